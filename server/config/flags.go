@@ -270,22 +270,22 @@ func (f *flags) ours(o *Options) {
 	f.text(&o.Datastore, "datastore", "The URL of a PostgreSQL database for the data, such as postgres://user@host/database?sslmode=verify-full, with "+
 		"libpq's parameters. Several servers may share it. With the value 'memory:', all data is kept in memory, and is lost when the server stops. "+
 		"If empty, the data is in an SQLite file under --data-dir.")
-	f.text(&o.DatastoreName, "datastore-name", "The schema in that database. Each cluster needs its own.")
+	f.text(&o.DatastoreName, "datastore-name", "The PostgreSQL schema in the --datastore database. Each cluster needs its own.")
 	f.duration(&o.HistoryRetention, "history-retention", "How long to keep old values for 'keelson history' and 'keelson rewind', even after a "+
 		"compaction. Use the same value on all servers. Old values count toward --quota-backend-bytes, and are dropped early when the store is nearly "+
 		"full. 0: keep none.")
 	f.boolean(&o.HistoryCertificateNames, "history-certificate-names", "While authentication is off, record the name from the client's certificate with "+
-		"each put, for 'keelson history'. Deletes always record that name. Use the same value on all servers. "+
-		"Once this is on, Keelson 0.1 can no longer open the store or be a member of the cluster.")
+		"each put, for 'keelson history'. Deletes record that name even without this flag. Use the same value on all servers. "+
+		"Once you have used this flag, Keelson 0.1 can no longer open the store or be a member of the cluster.")
 	f.boolean(&o.MetricsNamePrefixes, "metrics-name-prefixes", "Show key prefixes in /metrics even if authentication is enabled. Anyone can read /metrics without logging in.")
 	f.duration(&o.PatrolInterval, "patrol-interval", "How often the server slowly reads the whole store in the background, to detect corruption. "+
 		"The first scan begins 5 minutes after the start. 0: never.")
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
-	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so "+
-		"that all clients relist. Use 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
+	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact at "+
+		"the new revision, so that all clients relist. Use 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
 	f.value(units.Size(&o.AnswerBudgetBytes), "answer-budget-bytes", "How much memory unsent responses larger than 1 MiB may use in total, in bytes or "+
-		"with a unit, such as 512MiB. Beyond this limit, further large requests wait. 0: an eighth of the memory limit, from 16 to 256 MiB. "+
-		"A negative number: no limit.")
+		"with a unit, such as 512MiB. Beyond this limit, further large requests wait. 0: an eighth of Go's memory limit (GOMEMLIMIT), "+
+		"but at least 16 MiB and at most 256 MiB. A negative number: no limit.")
 	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
 	f.sync(o)
 	f.boolean(&o.NoDirectIO, "no-direct-io", "Write the Raft log of a single server through the page cache, instead of with direct I/O. "+
@@ -295,7 +295,8 @@ func (f *flags) ours(o *Options) {
 func (f *flags) backups(o *Options) {
 	g := f.begin("Keelson's own: backups")
 	g.own, g.security = true, true
-	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and upload it after at most this long: from 10ms to 1h, such as 5s. 0: no continuous backup.")
+	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change. The value is the longest delay before a change is uploaded: "+
+		"from 10ms to 1h, such as 5s. 0: no continuous backup.")
 	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. "+
 		"To set the time zone, begin with CRON_TZ=Zone/Name. A backup that was missed while no server was running is made at startup. "+
 		"In a cluster only the leader makes backups.")
@@ -318,9 +319,10 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+
 		"If the directory or bucket cannot be read, the server waits.")
-	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or keelson host: the file with the secret key for an encrypted backup, as age-keygen writes it.")
-	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has several. "+
-		"A server that was restored from a snapshot continues the backup of that store. 'keelson backup list' shows the IDs.")
+	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or 'keelson host': the file with the secret key for an encrypted backup, as age-keygen writes it.")
+	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+
+		"several stores (clusters). If the server was already restored from a snapshot, it continues the backup that has this ID. "+
+		"'keelson backup list' shows the IDs.")
 	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
 	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")
 	f.text(&o.BackupS3Prefix, backupPrefix, "A folder in the bucket of --backup-s3-bucket.")

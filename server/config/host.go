@@ -25,10 +25,11 @@ const (
 func (f *flags) host(o *Options) {
 	g := f.begin("Keelson's own: keelson host")
 	g.own, g.security = true, true
-	f.text(&o.AdminSocket, adminSocket, "The private socket for 'keelson store'. If empty: admin.sock in --data-dir.")
+	f.text(&o.AdminSocket, adminSocket, "The private socket through which 'keelson store' manages a host. A host is a 'keelson host' process, "+
+		"which serves many independent stores. If empty: admin.sock in --data-dir.")
 	f.text(&o.AdminCAFile, adminCAFile, "The CAs that sign administrators' certificates. Administrators can run 'keelson store' against the client URLs. "+
 		"Do not use these CAs for anything else.")
-	f.duration(&o.IdleTime, idleTime, "How long a store stays loaded after its last connection. 0: 5 minutes.")
+	f.duration(&o.IdleTime, idleTime, "How long a store stays loaded after its last connection closes. 0: 5 minutes.")
 	f.uint(&o.DatastoreConnections, datastoreConnections, "How many connections to Postgres the host opens at most, for all its stores. 0: 30.")
 }
 

@@ -17,9 +17,9 @@ const (
 const DefaultSyncInterval = 2 * time.Minute
 
 func (f *flags) sync(o *Options) {
-	f.text(&o.Sync, "sync", "strict: every write is fsynced before it is acknowledged. relaxed (single server only): Kubernetes' heartbeats and events "+
-		"are acknowledged before the fsync, so a crash may lose the most recent ones. That reduces the wear on an SD card, and keeps those writes fast "+
-		"while the card stalls.")
+	f.text(&o.Sync, "sync", "strict: every write is fsynced before it is acknowledged. relaxed (single server only): Kubernetes' events and heartbeats "+
+		"(such as Lease renewals) are acknowledged before the fsync, so a crash may lose the most recent ones. Relaxed mode reduces the wear on an "+
+		"SD card, and keeps those writes fast while the card stalls.")
 	f.duration(&o.SyncInterval, "sync-interval", "With --sync=relaxed: how long a relaxed write may stay in memory, from 1s to 1h. 0: 2 minutes.")
 	f.text(&o.SyncRelaxedPrefixes, "sync-relaxed-prefixes", "With --sync=relaxed: more prefixes of keys whose writes are relaxed, separated by commas.")
 }

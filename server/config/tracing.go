@@ -12,7 +12,7 @@ func (f *flags) tracing(o *Options) {
 	f.text(&o.DistributedTracingServiceName, "distributed-tracing-service-name", "The service.name of the spans. Use the same value on all servers.")
 	f.text(&o.DistributedTracingInstanceID, "distributed-tracing-instance-id", "The service.instance.id of the spans. Use a different value on each server.")
 	f.int(&o.DistributedTracingSamplingRate, "distributed-tracing-sampling-rate",
-		"How many requests per million start a trace. A request that is already part of a trace follows its client's decision.")
+		"How many requests per million start a trace. A request that is already part of a trace follows the client's sampling decision.")
 }
 
 // validateTracing begins its message like etcd's, including the spelling.

@@ -7,7 +7,7 @@ func addDamage(f *set, stats func() damage.Stats) {
 	if stats == nil {
 		stats = func() damage.Stats { return damage.Stats{} }
 	}
-	f.gauge("keelson_damaged_entries", "The number of log entries that this server knows to be damaged. The server's log names them.", func() float64 { return float64(stats().Damaged) })
+	f.gauge("keelson_damaged_entries", "The number of entries in the store's log of changes that this server knows to be damaged. The server's log messages identify them.", func() float64 { return float64(stats().Damaged) })
 	f.counter("keelson_damaged_entries_found_total", "The total number of damaged entries that this server has found and could not heal at once.", func() float64 { return float64(stats().Found) })
 	f.counter("keelson_damaged_entries_healed_total", "The total number of damaged entries that this server has replaced with intact copies from other members or a backup.", func() float64 { return float64(stats().Healed) })
 	f.gauge("keelson_unchecked_position", "The log position up to which entries may lack checksums, because an older Keelson wrote them. 0 once all entries have checksums.", func() float64 { return float64(stats().Unchecked) })

@@ -15,7 +15,7 @@ func addSize(f *set, index func() *mvcc.Index) {
 			}
 		})
 	}
-	gauge("keelson_cluster_wanted_members", "The number of members that the cluster should have. keelson member resize sets it. After keelson init, it depends on the number of machines.", func(ix *mvcc.Index) int {
+	gauge("keelson_cluster_wanted_members", "The number of voting members that the cluster should have, as set by 'keelson member resize'. In a cluster created by 'keelson init', Keelson adjusts the number when machines join or are removed.", func(ix *mvcc.Index) int {
 		return ix.WantedSize().Members
 	})
 	gauge("keelson_cluster_voters", "The number of voting members, whether they are up or down.", func(ix *mvcc.Index) (n int) {

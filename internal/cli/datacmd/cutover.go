@@ -20,14 +20,16 @@ var Cutover = &command.Command{
 		"keelson cutover --endpoints https://10.0.1.1:2379 --cacert ca.crt --yes",
 	},
 	Usage: []string{"[flags]"},
-	Details: `A standby is a cluster whose servers run with --standby-of. It replicates from a running etcd or Keelson, the source,
-and forwards its clients' requests there. A cutover makes the standby the owner: it handles the requests itself from then on.
-Point all clients at the standby first. Give this command the endpoints and certificates of the standby, not of the source.
+	Details: `A standby is a cluster whose servers run with --standby-of. It replicates from a running etcd or Keelson, the
+source, and forwards its clients' requests there. A cutover makes the standby the owner of the data: the standby handles the
+requests itself from then on. Point all clients at the standby first. Give this command the endpoints and certificates of the
+standby, not of the source.
 
-The command refuses while clients still use the source directly. It detects them by the source's watch streams, and by the writes
-of the last 15 seconds. It then compares all keys, which may take minutes, shows its plan, and asks for confirmation. The standby
-pauses writes briefly, blocks writes on the source by raising the CORRUPT alarm there, catches up, and takes over the leases. If
-that takes longer than --max-pause, the cutover is canceled, and the source stays the owner.
+The command refuses while clients still use the source directly. To detect such clients, it checks the source for watch streams,
+and for writes in the last 15 seconds, that did not come from the standby. It then compares all keys, which may take minutes,
+shows its plan, and asks for confirmation. The standby pauses writes briefly, blocks writes on the source by raising the CORRUPT
+alarm there, catches up, and takes over the leases. If that takes longer than --max-pause, the cutover is canceled, and the source
+stays the owner.
 
 If the source is lost, --accept-loss lets the standby take over without it. Writes that the standby has not copied are lost. The
 revision is raised, so that all clients relist.

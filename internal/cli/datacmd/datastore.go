@@ -37,9 +37,9 @@ var DatastoreAccept = &command.Command{
 	Details: `The command clears the condition writes_lost on all servers. First check whether the old primary or a backup still has
 the lost writes.
 
-The command raises the revision far above every revision that clients have seen and compacts there, so that all clients relist.
-The servers may keep running. If no server has recorded a loss, the command changes nothing. For a store of a host, use 'keelson
-store accept'.`,
+The command raises the revision far above every revision that clients have seen, and compacts up to the new revision, so that all
+clients relist. The servers may keep running. If no server has recorded a loss, the command changes nothing. For a store of a
+host, use 'keelson store accept'.`,
 	NewRunner: func() command.Runner { return new(datastoreAcceptCommand) },
 }
 

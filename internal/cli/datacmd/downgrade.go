@@ -46,9 +46,10 @@ removes all of these quotas, and lists them.
 The command checks the store first, and refuses a damaged store, because the older version would not notice the damage. You can
 interrupt the command, and run it again. If you start this version on the store afterwards, it upgrades the store again.
 
-For the store of keelson kine or of an embedded server, give the directory state.db.keelson, or its parent directory. On Postgres,
-kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public. kine's table becomes readable again,
-as the older versions expect. It still refuses writes.`,
+For the store of keelson kine or of a server that is embedded in a Go program, set --data-dir to the directory state.db.keelson,
+or to its parent directory. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in
+public. This version renames a column of kine's old table, so that kine cannot read it. The command undoes that, because the older
+versions expect a readable table. The table still refuses writes.`,
 	NewRunner: func() command.Runner { return new(downgradeCommand) },
 }
 

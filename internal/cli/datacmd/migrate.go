@@ -51,11 +51,11 @@ would lack them. Existing data is overwritten only if you ask for it. If the com
 SOURCE and TARGET are one of:
 
   https://HOST:PORT[,…]   a running etcd or Keelson, also http://, unix:// and unixs://
-                          A target gets the current keys, at new revisions
+                          As a target, it gets the current keys, at new revisions
   dir:PATH                a data directory of Keelson. As a source, also of a stopped etcd
   snapshot:PATH           a snapshot. As a source, also a member's database (member/snap/db)
   postgres://…            Keelson's data in Postgres. ?datastore-name=NAME selects the schema
-                          A target must not exist yet
+                          As a target, the schema must not exist yet
   kine+sqlite:PATH        kine's SQLite file. k3s has it in server/db/state.db
   kine+postgres://…       kine's database in Postgres
   kine+mysql://USER:PW@tcp(H:P)/DB
@@ -72,7 +72,8 @@ A password on the command line is visible in the process list. Put it into a fil
 --check copies nothing. It compares the source of an earlier migration with the store that was made from it. The store may have
 changed since. STORE has the same syntax as SOURCE.
 
-The exit code is 0 if both sides are equal, 1 if something failed or would be lost, and 2 for wrong usage.`,
+With or without --check, the exit code is 0 if the copy matches the source, 1 if something failed or would be lost, and 2 for
+wrong usage.`,
 	NewRunner: func() command.Runner { return new(migrateCommand) },
 }
 
@@ -98,7 +99,7 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
 	f.Own("--to-key FILE", "as --key, for the target only", &o.TargetClient.Key)
 	f.Own("--to-user NAME[:PASSWORD]", "as --user, for the target only", &o.TargetClient.User)
-	f.Own("--name NAME", "for a new data directory: the member's name; "+o.Member.Name+" if not given", &o.Member.Name)
+	f.Own("--name NAME", "for a new data directory: the member's name; '"+o.Member.Name+"' if not given", &o.Member.Name)
 	f.Own("--initial-cluster NAME=URL[,…]", "for a new data directory: the members of the new cluster. Run the command for each member, with the same source", &o.Member.InitialCluster)
 	f.Own("--initial-cluster-token TOKEN", "the token of the new cluster", &o.Member.InitialClusterToken)
 	f.Own("--initial-advertise-peer-urls URL[,…]", "the member's peer URLs in the new cluster", &o.Member.AdvertisePeerURLs)

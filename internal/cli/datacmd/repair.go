@@ -40,8 +40,8 @@ something would be lost, run it again with --from and your continuous backup or 
 With --apply, the command writes new files, verifies them, and moves the old files to a directory whose name it prints. It needs
 enough free disk space for a second copy of the database. If data was lost, it raises the revision, so that all clients relist.
 
-A member of a cluster is repaired only if the repair loses nothing. With --datastore, the command can only replace damaged values
-from a backup, and the servers may keep running.
+A member of a cluster is repaired only if the repair loses nothing. Otherwise the command changes nothing, and says how to replace
+the member. With --datastore, the command can only replace damaged values from a backup, and the servers may keep running.
 
 The exit code is 0 if the store is intact or was repaired, 1 if it is still damaged or could not be read, and 2 for wrong usage.`,
 	NewRunner: func() command.Runner { return new(repairCommand) },

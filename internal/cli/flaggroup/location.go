@@ -46,7 +46,7 @@ func DefineDestination(f *command.Flags, o *config.Options) {
 	f.Under("Flags for the new store", func() {
 		f.Own("--data-dir DIR", "the data directory, which must be missing or empty; NAME.etcd if not given", &o.DataDir)
 		f.Own("--wal-dir DIR", "a separate directory for the Raft log, for a member of a cluster", &o.WALDir)
-		f.Own("--name NAME", "the member's name; default if not given", &o.Name)
+		f.Own("--name NAME", "the member's name; 'default' if not given", &o.Name)
 		f.Own("--initial-cluster LIST", "the members of the new cluster, as name=url,name=url", &o.InitialCluster)
 		f.Own("--initial-cluster-token TOKEN", "a string that distinguishes this cluster from others; etcd-cluster if not given", &o.InitialClusterToken)
 		f.Own("--initial-advertise-peer-urls LIST", "the URLs at which the other members reach this one", &o.AdvertisePeerURLs)

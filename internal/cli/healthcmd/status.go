@@ -18,10 +18,10 @@ var Status = &command.Command{
 		"keelson status --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The command tests four promises: the store serves requests, survives a restart, survives the loss of any one machine,
-and can be restored. It also prints the members, the size and the quota, the free disk space, and each condition (a problem that a
-server has detected) with its fix. It queries all members, works without quorum, and does not change the revision. The tests time
-out after five seconds, or after --command-timeout. See docs/every-day/status.md.
+	Details: `The command makes four checks, called promises: that the store serves requests, would survive a restart, would
+survive the loss of any one machine, and can be restored. It also prints the members, the size and the quota, the free disk space,
+and each condition (a problem that a server has detected) with its fix. It queries all members, works without quorum, and does not
+change the revision. The checks time out after five seconds, or after --command-timeout. See docs/every-day/status.md.
 
 The exit code is 0 if all members have responded, no promise is broken or unknown, and no condition is active. Otherwise it is 1.
 Conditions that are only advice, such as a missing backup, do not affect the exit code.`,
@@ -36,7 +36,7 @@ type statusCommand struct {
 }
 
 func (c *statusCommand) Define(f *command.Flags) {
-	f.Server("--admin-socket PATH", "show the 'keelson host' that listens on this socket, and all its stores. Connecting with an administrator's certificate does the same", &c.socket)
+	f.Server("--admin-socket PATH", "show the 'keelson host' that listens on this socket, and all its stores. Over the network, use a host administrator's certificate instead", &c.socket)
 	f.Output("one object, with sizes in bytes", command.FormatTable)
 	f.Own("--report FILE", "also write a new .tar.gz for a bug report: versions, flags, conditions, metrics and profiles", &c.report)
 	c.client.UsualTimeout = "--dial-timeout"

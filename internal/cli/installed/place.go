@@ -42,7 +42,7 @@ type Place struct {
 
 // DefineDir defines --dir.
 func DefineDir(f *command.Flags, dir *string) {
-	f.Own("--dir DIR", "use this directory for the server's settings, certificates and data, instead of /etc/keelson and /var/lib/keelson. The command "+
+	f.Own("--dir DIR", "the directory that holds the server's settings, certificates and data, in place of /etc/keelson and /var/lib/keelson. The command "+
 		"then needs neither root nor systemd", func(value string) error {
 		if value == "" { // an unset shell variable must not select the package's server
 			return errors.New("--dir must not be empty")

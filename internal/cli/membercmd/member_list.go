@@ -25,9 +25,10 @@ var MemberList = &command.Command{
 		"keelson member list --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `For a cluster that runs with --peers, the command also shows the wanted size (see 'keelson member resize'), and which
-members are missing or leaving. If there is no leader, the list comes from a single server and may be stale. Logging in with a
-password requires a leader.`,
+	Details: `For a cluster that runs with --peers (the server flag that lists all its servers), the command also shows which
+members are missing or leaving, and the wanted size. That is the desired number of members, which 'keelson member resize' sets. If
+there is no leader, the list comes from a single server and may be stale. You cannot log in with a password while there is no
+leader.`,
 	NewRunner: func() command.Runner { return new(memberListCommand) },
 }
 

@@ -52,7 +52,7 @@ func (o *memberOrder) Define(f *command.Flags) {
 	flaggroup.DefineLocal(f)
 	f.Own("--timeout DURATION", "how long to wait for the member's response; 30s if not given", &o.timeout)
 	f.DryRun("check whether the member would agree, say what would be lost", &o.dryRun)
-	f.Output(`"changed"`)
+	f.Output(`the field "changed"`)
 }
 
 // preview prints the server's view and the effect of the order, or returns the server's refusal.

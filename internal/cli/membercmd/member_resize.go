@@ -29,8 +29,8 @@ var MemberResize = &command.Command{
 	Details: `The first N servers in --peers become the members.
 
 When the cluster shrinks, the command waits until the surplus members have left. Stop their servers only after it has succeeded.
-When the cluster grows, the command does not wait for the new members. It retries until --timeout, and it is safe to run it again.
-With authentication on, only root may run it.`,
+When the cluster grows, the command does not wait for the new members. The command retries failed requests until --timeout
+expires. You can safely run it again. With authentication on, only root may run it.`,
 	Needs:     "the size N",
 	MaxArgs:   1,
 	Synonyms:  []string{"resize", "scale"},
@@ -62,7 +62,7 @@ func (c *resizeCommand) Define(f *command.Flags) {
 	c.CommandTimeout = resizeAnswer
 	f.Own("--timeout DURATION", "how long to keep retrying and waiting; 5m if not given", &c.patience)
 	f.DryRun("say how many members would leave or join", &c.dryRun)
-	f.Output(`the "size" of keelson member list`)
+	f.Output(`the same "size" field as in keelson member list`)
 	c.memberClient.Define(f)
 }
 

@@ -28,7 +28,7 @@ var BackupHeal = &command.Command{
 	Usage: []string{"--from SOURCE [flags]"},
 	Details: `The command asks each server which of its values are damaged, reads those values from the source, and sends them to
 the server. A server accepts a value only if it matches the stored checksum, so nothing can be lost. The revision does not change.
-The backup's secret key stays on this machine. If authentication is enabled, the command needs the role root.
+The backup's decryption key stays on this machine. If authentication is enabled, the command needs the role root.
 
 A server that can read its own continuous backup repairs damaged values automatically.
 

@@ -32,8 +32,8 @@ them. Kubernetes objects are shown as YAML.
 A delete that removed many keys is shown as one line, and counts as one change for --limit. To list each key, use --expand,
 --diff, -w json or -w yaml.
 
-With --from the command reads a backup or a snapshot instead, and needs no server. With --since or --limit it has to read less of
-a large backup.
+With --from the command reads a backup or a snapshot instead, and needs no server. Use --since or --limit to reduce how much of a
+large backup is read.
 
 A MOMENT is ` + source.MomentForms + `. A time without a time zone is in this machine's local time.`,
 	MaxArgs:   command.AnyNumber,

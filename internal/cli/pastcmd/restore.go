@@ -38,8 +38,8 @@ var Restore = &command.Command{
 command uses the continuous backup there, or the newest snapshot if there is no continuous backup. A snapshot can only be restored
 as a whole. A server with --restore-if-empty restores its continuous backup automatically, without this command.
 
-Stop every kube-apiserver and the old server first. The restore raises the revision far above every revision in the source and
-compacts there, so that all clients relist. Alarms are not restored.
+Stop every kube-apiserver and the old server first. The restore raises the revision far above every revision in the source, and
+compacts up to the new revision, so that all clients relist. Alarms are not restored.
 
 Existing data is never overwritten: DIR must be missing or empty. The command writes the new data to DIR/restoring, and verifies
 it before moving it into place. If that directory is left behind, the next restore removes it. The source is never changed.
@@ -48,16 +48,16 @@ The command asks for confirmation if it would skip newer data in the source: a n
 (another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --to or --timeline.
 
 For a cluster, restore one member first. The command prints the flags for restoring the other members. With --peers, restore only
-the first peer in the list. It starts serving once all other peers have joined it. If a machine is lost, restore any one peer with
---alone instead: that peer serves immediately.
+the first peer in the list. That peer starts serving only after all other peers have joined it. If a machine is lost and so cannot
+join, restore any one peer with --alone instead: that peer serves immediately.
 
 The command ignores the server's environment variables, except KEELSON_PEERS and the variables that locate and decrypt the backup.
 
 --local restores the server that is installed on this machine, and --dir restores the server that was set up in that directory.
-The command finds the backup, the keys and the data through the server's settings. It shows its plan and asks for confirmation. It
-then saves a snapshot of the running server, stops the service, restores, moves the old data aside, and starts the service. With
---dir, you stop and start the server yourself. In a cluster, first stop the other members, then restore any one member, and then
-run the command with --rejoin on each of the others.
+The command finds the backup, its credentials and decryption key, and the data through the server's settings. It shows its plan
+and asks for confirmation. It then saves a snapshot of the running server, stops the service, restores, moves the old data aside,
+and starts the service. With --dir, you stop and start the server yourself. With --local or --dir, you can restore any one member
+of a cluster, not only the first peer. Stop the other members first, and afterwards run the command with --rejoin on each of them.
 
 If you combine --local with --data-dir or --datastore, the command restores a separate copy there, and takes only the backup
 settings from the installed server.`,

@@ -78,7 +78,7 @@ func (c *rewindCommand) Define(f *command.Flags) {
 	f.Apply(&o.ToApply)
 	f.Own("--force", "also overwrite keys that another client has changed since the command listed them", &o.Force)
 	f.Own("--other-store", "write the keys even if the source seems to be a backup of a different store", &o.OtherStore)
-	f.Own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server allows no more", usualMaxOps), &o.MaxOps)
+	f.Own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server's limit is lower", usualMaxOps), &o.MaxOps)
 	f.Own("--list", fmt.Sprintf("print a line for each key. Otherwise a rewind of more than %d keys prints a summary", maxListed), &c.list)
 	f.Output("an object for each key, and one for the summary")
 	c.source.DefineOptional(f)

@@ -25,8 +25,8 @@ var StoreHeal = &command.Command{
 	},
 	Usage: []string{"NAME --from SOURCE [flags]"},
 	Details: `The command does what 'keelson backup heal' does, but you need no certificate or password for the store. The store
-must be active, and keeps serving during the repair. 'keelson status' prints this command with the store's own backup filled in.
-The exit code is 1 if damage remains.`,
+must be active (not suspended or deleted), and keeps serving during the repair. 'keelson status' prints this command with the
+store's own backup filled in. The exit code is 1 if damage remains.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeHealCommand) },

@@ -24,8 +24,8 @@ var Kine = &command.Command{
 		"keelson kine --endpoint postgres://kine@db/kine --listen-address unix://kine.sock",
 	},
 	Usage: []string{"[flags]"},
-	Details: `Running the binary through a link named kine does the same. The first start takes over kine's data, and blocks kine's
-table so that kine can no longer use it.`,
+	Details: `Running the binary through a link named kine is the same as running 'keelson kine'. At the first start, Keelson
+copies kine's data, and blocks kine's table, so that kine can no longer read or write it.`,
 	Foreign: kineLine(""),
 }
 
@@ -65,8 +65,12 @@ var KineAccept = &command.Command{
 		"keelson kine accept --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine accept --endpoint postgres://kine@db/kine",
 	},
-	Usage:   []string{"[flags]"},
-	Details: `If kine's SQLite file is damaged, the command moves it aside, and replaces it with a file that has no rows.`,
+	Usage: []string{"[flags]"},
+	Details: `Restoring kine's file or table does not change the keys, because Keelson no longer reads them from there. Keelson
+then refuses to start, so that you do not mistake it for a successful restore. Run this command to continue with Keelson's current
+data.
+
+If kine's SQLite file is damaged, the command moves it aside, and replaces it with a file that has no rows.`,
 	Foreign: kineLine("accept"),
 }
 

@@ -15,7 +15,7 @@ import (
 var Version = &command.Command{
 	Name:    "version",
 	Brief:   "print the versions",
-	Summary: "Print the version of Keelson, and that of the etcd which it stands in for.",
+	Summary: "Print the version of Keelson, and the etcd version that it is compatible with.",
 	Examples: [2]string{
 		"keelson version",
 		"keelson version -w json",

@@ -27,7 +27,7 @@ var (
 		{"--to MOMENT", "for a backup: a revision or a time, as for keelson restore; the newest if not given"},
 		{"--backup-store ID", "for a backup: which store to restore, if the backup contains several"},
 		{"--timeline ID", "for a backup: which timeline (unbroken history) to restore. keelson backup list shows them"},
-		{"--skip-hash-check", "for a snapshot without a sha256, such as member/snap/db"},
+		{"--skip-hash-check", "for a snapshot: do not check its sha256. Needed for files without one, such as member/snap/db"},
 	}
 	migrateFlags = []sourceFlag{
 		{"--yes", "continue even if some of the source's data cannot be copied"},

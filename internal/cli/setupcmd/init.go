@@ -42,12 +42,12 @@ With --backup-to the server backs up continuously, keeps the backup for 30 days,
 data is lost. The service cannot see credentials in your environment, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, so they are
 written to files that only the service can read.
 
---from accepts every source that 'keelson restore' or 'keelson migrate' accepts. A backup or a snapshot file is restored, which
-raises the revision. Any other source is migrated, which keeps the revisions. To migrate a snapshot instead of restoring it, write
-snapshot:FILE.
+--from accepts every source that 'keelson restore' or 'keelson migrate' accepts. A backup or a snapshot file is restored: the
+store's revision is raised, so that all clients relist. Any other source is migrated, and the revisions stay the same. To migrate
+a snapshot instead of restoring it, write snapshot:FILE.
 
---standby-of moves a running etcd or Keelson here without downtime. The new server copies that source and keeps replicating from
-it, until you run 'keelson cutover'.
+--standby-of moves the data of a running etcd or Keelson to the new server without downtime. The new server copies that source and
+keeps replicating from it, until you run 'keelson cutover'.
 
 To recover after all machines are lost, give the old --backup-to, and give your saved copy of ca-and-key.pem as --ca. The clients'
 certificates then stay valid.
@@ -79,11 +79,11 @@ func (c *initCommand) Define(f *command.Flags) {
 	o := &c.backup.Server
 	o.DatastoreName = config.Default().DatastoreName
 	f.Server("--backup-to BACKUP", "keep a continuous backup in a directory on another disk, or in s3://BUCKET/PREFIX", &o.BackupTo)
-	f.Server("--witness PLACE", "the tie-breaker that gives a cluster of two machines failover: a directory on a network share, or s3://BUCKET/PREFIX", &o.Witness)
+	f.Server("--witness PLACE", "the tie-breaker that lets a two-machine cluster fail over: a directory on a network share, or s3://BUCKET/PREFIX", &o.Witness)
 	c.source.define(f)
 	f.Own("--ca FILE", "use this CA for the clients instead of a new one: a ca-and-key.pem, or a directory with ca.crt and ca.key", &c.caFile)
 	f.Own("--empty", "start with no data even though --ca is from an earlier cluster. That cluster's clients will find an empty store", &c.empty)
-	f.Server("--sync MODE", "strict, or relaxed for a single server on an SD card; strict if not given", &o.Sync)
+	f.Server("--sync MODE", "strict (fsync every write), or relaxed (delay the fsync of Kubernetes' heartbeats and events, for a single server on an SD card); strict if not given", &o.Sync)
 	c.flags.define(f, "the address of the default route's interface")
 	c.defineStandby(f)
 	f.Under("Flags for Postgres", func() {

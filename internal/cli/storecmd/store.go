@@ -27,7 +27,7 @@ returns when all running hosts have applied the change.`,
 type storeChange struct{ flaggroup.Host }
 
 func (c *storeChange) Define(f *command.Flags) {
-	f.Output(`"changed", and the store as 'keelson store show' prints it`)
+	f.Output(`the field "changed", and the store as 'keelson store show' prints it`)
 	c.Host.Define(f)
 }
 
@@ -105,9 +105,9 @@ var StoreSet = &command.Command{
 		"keelson store set red --unset quota",
 	},
 	Usage: []string{"NAME [--client-name CN]… [--client-ca FILE] [--quota SIZE] [--unset SETTING]"},
-	Details: `The names that you give replace the whole previous list. The hosts close the connections of clients that the store no
-longer admits. To rotate a CA, first set a file that contains both the old and the new CA. Changing the quota reloads the store,
-so its clients reconnect.`,
+	Details: `If you give --client-name or --server-name, the new names replace all previous names of that flag. The hosts close
+the connections of clients that the store no longer admits. To rotate a CA, first set a file that contains both the old and the
+new CA. Changing the quota reloads the store, so its clients reconnect.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeSetCommand) },
@@ -214,8 +214,8 @@ var StoreDelete = &command.Command{
 		"keelson store delete red --purge --dry-run",
 	},
 	Usage: []string{"NAME [--purge | --forget] [flags]"},
-	Details: `During that day the store's name and clients stay reserved, and 'keelson store resume' brings the store back. Backups
-are never removed.`,
+	Details: `During that day, 'keelson store resume' brings the store back, and no other store can take its name or admit its
+clients. Backups are never removed.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeDeleteCommand) },
@@ -228,7 +228,7 @@ type storeDeleteCommand struct {
 }
 
 func (c *storeDeleteCommand) Define(f *command.Flags) {
-	f.Own("--purge", "drop the data now, and free the name and the clients. This cannot be undone", &c.request.Purge)
+	f.Own("--purge", "drop the data now, and let other stores take the name and the clients. This cannot be undone", &c.request.Purge)
 	f.Own("--forget", "remove a store's damaged entry from the host's catalog, and keep the store's data", &c.request.Forget)
 	f.DryRun("say what would be dropped, and when", &c.dryRun)
 	c.storeChange.Define(f)

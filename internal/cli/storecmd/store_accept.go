@@ -25,8 +25,8 @@ var StoreAccept = &command.Command{
 hosts. Run 'keelson store show NAME' first: it lists what was lost. Repeat any lost change that you still want. For example, if a
 lost change had removed a client, that client is admitted again after this command.
 
-If writes were lost, the command raises the revision far above every revision that clients have seen and compacts there, so that
-all clients relist. 'keelson store restore' may be able to recover those writes instead.
+If writes were lost, the command raises the revision far above every revision that clients have seen, and compacts up to the new
+revision, so that all clients relist. 'keelson store restore' may be able to recover those writes instead.
 
 The command also clears newer_catalog (the backup has newer settings than the host). The host's settings for the store then
 replace those in the backup. If the host does not have the store, the backup records that the store is gone.`,

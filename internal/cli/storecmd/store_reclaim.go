@@ -24,7 +24,8 @@ var StoreReclaim = &command.Command{
 	},
 	Usage: []string{"NAME [flags]"},
 	Details: `The host does what 'keelson reclaim' does, but you need no certificate or password for the store. The store must be
-active. It loses old versions, but no current key. The exit code is 1 if the store is still short of space afterwards.`,
+active (not suspended or deleted). It loses old versions, but no current key. The exit code is 1 if the store is still short of
+space afterwards.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeReclaimCommand) },

@@ -51,7 +51,7 @@ func (c *storeRecoverCommand) Define(f *command.Flags) {
 	c.CommandTimeout = 24 * time.Hour
 	c.Bulk = true
 	c.place.DefineIdentity(f)
-	f.Own("--accept-loss", "recover a store even if that skips newer data in the backup. A store without a continuous backup becomes empty and suspended", &c.request.AcceptLoss)
+	f.Own("--accept-loss", "recover a store even if that skips newer data in the backup. A store without a continuous backup is recreated empty and suspended", &c.request.AcceptLoss)
 	f.DryRun("list and check the stores in the backup", &c.request.DryRun)
 	f.Output("one object with all stores")
 	c.Host.Define(f)

@@ -37,8 +37,8 @@ it to the host. If the SOURCE is a continuous backup, the command needs disk spa
 The host suspends the store while it writes and verifies the new data. Other stores keep serving. If the restore fails, the store
 is unchanged. After a restore the old data is kept for a day. The restore also works if the old data is lost or damaged.
 
-Stop the store's kube-apiservers first. The restore raises the revision far above every earlier one and compacts there, so that
-all clients relist.
+Stop the store's kube-apiservers first. The restore raises the revision far above every earlier one, and compacts up to the new
+revision, so that all clients relist.
 
 The command exits with 1 if the restore would skip newer data in the backup: a newer snapshot, or writes in another timeline
 (another history of the same store). To accept that loss, give --timeline or --to. Even '--to latest' accepts it.

@@ -211,7 +211,7 @@ func (l *List) All() (all []Condition) {
 // Metric and Help describe the gauge. Its label "name" has the condition.
 const (
 	Metric = "keelson_condition"
-	Help   = "1 while the condition in the label name is active and needs an operator, otherwise 0. keelson status shows the remedy."
+	Help   = "1 while a condition (a problem that needs an operator) is active, otherwise 0. The 'name' label identifies the condition. 'keelson status' shows the remedy."
 )
 
 var desc = prometheus.NewDesc(Metric, Help, []string{"name"}, nil)

@@ -109,7 +109,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: AwaitsPartner, Severity: Critical,
-		Meaning: "A member of a two-member cluster cannot reach the other member, and cannot safely take over. It does not serve clients",
+		Meaning: "A member of a two-member cluster cannot reach the other member, and cannot safely take over. The waiting member does not serve clients",
 		Cure:    "[Start the other member, or fix the network](../set-up/two-machines.md#if-a-member-waits)",
 	},
 	{
@@ -214,7 +214,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SourceChanged, Severity: Critical, OfStore: true,
-		Meaning: "A standby has stopped copying its source (`--standby-of`), and keeps the copy that it has. Either the source was rolled back or replaced, or the standby may have lost the record of its own cutover",
+		Meaning: "A standby has stopped copying its source (`--standby-of`), and keeps the copy that it has. Either the source was rolled back or replaced, or the standby may have taken over earlier and then lost its record of that cutover",
 		Cure:    "To continue with the standby's copy, run `keelson cutover --accept-loss`. To copy the source as it is now, start a new, empty standby",
 	},
 	{
@@ -244,7 +244,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KineUnnoted, Severity: Warning,
-		Meaning: "kine's old file or table is corrupt, or Keelson cannot write to it. Keelson may then not notice if someone restores an old copy of it, and kine may be able to start on the stale data",
+		Meaning: "Keelson cannot mark kine's old database file or table as taken over, because it is corrupt or not writable. Without that mark, Keelson may not notice if someone restores an old copy, and kine may be able to start on the stale data",
 		Cure:    "Free up disk space, or fix the permissions. The server retries automatically. If the file is corrupt, [replace it](../advanced/kine.md#if-kines-file-is-damaged)",
 	},
 	{
@@ -269,7 +269,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupNotShared, Severity: Critical,
-		Meaning: "The leader's backup does not appear in this server's backup destination. If that destination has a backup that this server could continue, the server keeps history for it, and this history counts against the quota",
+		Meaning: "The leader's backup does not appear in this server's backup destination. If that destination has an older backup of this store, the server may keep all changes since then, to upload them if it becomes the leader. These changes count against the quota",
 		Cure:    "Give all servers [the same destination](../every-day/backups.md), or fix the leader's uploads",
 	},
 	{
@@ -284,7 +284,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KinePutBack, Severity: Critical,
-		Meaning: "kine's old database file was replaced or modified. That restores nothing, because Keelson keeps the data in its own files. If the file is clearly a restored copy, the server will refuse to start next time",
+		Meaning: "The database file that kine used before Keelson took over was replaced or modified. Restoring that file does not restore any keys, because Keelson keeps the data in its own files. If the server can tell that the file is a restored copy, it will refuse to start next time",
 		Cure:    "[Restore a backup of Keelson's data, or keep the current data with `keelson kine accept`](../advanced/kine.md#if-a-copy-of-kines-data-is-put-back)",
 	},
 	{
@@ -299,7 +299,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupBehind, Severity: Critical,
-		Meaning: "A host has unloaded a store, and the store's last writes may not have reached the continuous backup",
+		Meaning: "A host has unloaded (closed) a store, and the store's last writes may not have reached the continuous backup",
 		Cure:    "Fix the backup directory or bucket. [The host retries automatically](host.md#loading-and-unloading)",
 	},
 	{
@@ -324,7 +324,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NewerBackup, Severity: Critical,
-		Meaning: "An empty server, or a cluster that has lost quorum, is waiting, because the backup is newer than the data that it would continue with",
+		Meaning: "The backup has newer data than an empty server would restore, or than the running members have after a loss of quorum. The server or cluster waits for you to decide",
 		Cure:    "[Restore the newer data](../emergencies/data-lost.md#if-the-restore-is-refused), or accept the loss as the message says",
 	},
 	{
@@ -334,7 +334,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SeveralStores, Severity: Critical,
-		Meaning: "The backup destination also contains another store's backup, so a restore would not choose this store by default. An empty server with `--restore-if-empty` waits",
+		Meaning: "The backup destination also contains another store's backup, so a restore would not choose this store by default. An empty server with `--restore-if-empty` waits until you choose",
 		Cure:    "Choose the store with `--backup-store`, or [retire the other stores' backups](backups.md#several-stores-in-one-destination)",
 	},
 	{
@@ -344,8 +344,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: DamagedMember, Severity: Critical,
-		Meaning: "A member cannot run on its data, which is corrupt or was rolled back. It keeps the data, because that may be the only or the newest copy. This applies to clusters that use `--peers` or were set up by `keelson init`",
-		Cure:    "[Start the other members](../every-day/members.md#if-a-member-reports-damaged_member): this member rejoins once a leader has all its writes. Otherwise run `keelson repair`, or discard the data with `keelson member accept`",
+		Meaning: "A member cannot use its data, which is corrupt or was rolled back. The member keeps the data, because it may be the only or the newest copy. This applies to clusters that use `--peers` or were set up by `keelson init`",
+		Cure:    "[Start the other members](../every-day/members.md#if-a-member-reports-damaged_member): this member rejoins once a leader has all its writes. If it does not rejoin, run `keelson repair`, or discard the data with `keelson member accept`",
 	},
 	{
 		Name: WrongVolume, Severity: Critical,

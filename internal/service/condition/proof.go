@@ -236,7 +236,7 @@ func (l *List) Latest() Answer {
 // PromiseMetric and PromiseHelp describe the gauge. Its labels are "name" and "state".
 const (
 	PromiseMetric = "keelson_promise"
-	PromiseHelp   = "1 for the current state of each promise that keelson status checks (serves, restart, failover, restore), as this server sees it. 0 for the other states."
+	PromiseHelp   = "The state of each promise (a health check of 'keelson status'), as this server sees it. The 'name' label is serves, restart, failover or restore. 1 if the 'state' label is the current state, otherwise 0."
 )
 
 var promiseDesc = prometheus.NewDesc(PromiseMetric, PromiseHelp, []string{"name", "state"}, nil)

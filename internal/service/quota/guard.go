@@ -89,7 +89,7 @@ func (g *Guard) Register(r prometheus.Registerer, index func() *mvcc.Index) erro
 		counter(prometheus.CounterOpts{
 			Name: "keelson_quota_delayed_writes_total", Help: "The number of writes that were delayed by the write rate limit of a quota.",
 		}, &g.delayed),
-		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "keelson_quotas", Help: "The number of quotas by prefix."},
+		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "keelson_quotas", Help: "The number of prefix quotas that are set."},
 			func() float64 { return float64(index().QuotaCount()) })),
 	)
 }

@@ -37,9 +37,9 @@ var storeSeries = []struct {
 	value func(Stats) int64
 }{
 	{storeDesc("connections", "The number of the store's client connections to this host."), prometheus.GaugeValue, func(s Stats) int64 { return int64(s.Connections) }},
-	{storeDesc("keys", "The store's keys."), prometheus.GaugeValue, func(s Stats) int64 { return s.Keys }},
+	{storeDesc("keys", "The number of keys in the store."), prometheus.GaugeValue, func(s Stats) int64 { return s.Keys }},
 	{storeDesc("size_bytes", "The size that counts against the store's quota."), prometheus.GaugeValue, func(s Stats) int64 { return s.Bytes }},
-	{storeDesc("quota_bytes", "The store's quota."), prometheus.GaugeValue, func(s Stats) int64 { return s.Quota }},
+	{storeDesc("quota_bytes", "The store's storage quota in bytes."), prometheus.GaugeValue, func(s Stats) int64 { return s.Quota }},
 	{storeDesc("alarms", "The number of the store's active alarms."), prometheus.GaugeValue, func(s Stats) int64 { return int64(len(s.Alarms)) }},
 	{storeDesc("requests_total", "The number of requests since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Requests }},
 	{storeDesc("writes_total", "The number of writes since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Writes }},

@@ -75,14 +75,14 @@ func (s *Shipper) Collect(out chan<- prometheus.Metric) {
 	}
 	st, inCharge := s.current(), s.source.InCharge()
 	flag("shipping", "Whether this server writes the continuous backup: 1 is yes, 0 is no.", inCharge)
-	flag("rival", "Whether another server writes a diverged copy of this store to the same backup destination: 1 is yes, 0 is no.", st.rival && inCharge)
+	flag("rival", "Whether another server uploads a different history of this store to the same backup destination: 1 is yes, 0 is no.", st.rival && inCharge)
 	if inCharge {
 		put(prometheus.GaugeValue, "unsafe_seconds", "The lag of the continuous backup: the age of the oldest change that may not be uploaded yet. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
 	}
 	if !st.oldest.IsZero() {
 		put(prometheus.GaugeValue, "oldest_timestamp_seconds", "The Unix time of the oldest point in time that can be restored.", float64(st.oldest.UnixMilli())/1e3)
 	}
-	put(prometheus.CounterValue, "gaps_total", "The total number of gaps in the continuous backup. A gap arises when the store discards changes before they are uploaded.", float64(st.gaps))
+	put(prometheus.CounterValue, "gaps_total", "The total number of gaps in the continuous backup. A gap arises when the store discards compacted history that has not been uploaded yet.", float64(st.gaps))
 	put(prometheus.CounterValue, "failures_total", "The total number of failed attempts to upload, list, merge or remove objects of the continuous backup.", float64(st.failures))
 	put(prometheus.CounterValue, "logged_bytes_total", "The total size of the uploaded log entries, before compression.", float64(st.logged))
 	uploaded := prometheus.NewDesc(prefix+"uploaded_bytes_total", "The total size of the uploaded objects, by kind.", []string{"kind"}, nil)
