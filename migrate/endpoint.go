@@ -185,7 +185,7 @@ func differences(want, got map[int64]int64) string {
 		switch got[id] {
 		case want[id]:
 		case 0:
-			texts = append(texts, fmt.Sprintf("lease %x has expired", id))
+			texts = append(texts, fmt.Sprintf("lease %x no longer exists", id))
 		default:
 			texts = append(texts, fmt.Sprintf("lease %x has %d s instead of %d s", id, got[id], want[id]))
 		}

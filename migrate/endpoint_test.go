@@ -155,7 +155,7 @@ func TestLeaseEnded(t *testing.T) {
 			}
 		},
 	}
-	if proof, err := Run(t.Context(), o); !errors.Is(err, ErrDiffers) || !strings.Contains(err.Error(), "lease 3c has expired") || proof.Source == proof.Target {
+	if proof, err := Run(t.Context(), o); !errors.Is(err, ErrDiffers) || !strings.Contains(err.Error(), "lease 3c no longer exists") || proof.Source == proof.Target {
 		t.Errorf("Run = %+v, %v; want different digests, and ErrDiffers for lease 3c", proof, err)
 	}
 }

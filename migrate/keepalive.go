@@ -138,6 +138,6 @@ func (k *leaseKeeper) renewed(resp *pb.LeaseKeepAliveResponse, at time.Time) {
 	}
 	delete(k.leases, resp.ID)
 	if k.ended == nil {
-		k.ended = fmt.Errorf("lease %x expired before it could be renewed", resp.ID)
+		k.ended = fmt.Errorf("lease %x expired or was revoked before it could be renewed", resp.ID)
 	}
 }

@@ -77,7 +77,7 @@ a        1   leader   p1         c1,c2
 "x\x1b"  2   learner  p2         -
 
 the wanted size is 2, and 1 member votes
-the cluster is still bootstrapping: the cluster serves no clients until it has the wanted size
+the cluster is still bootstrapping, and serves no clients until it has the wanted size
 missing: b. Start each one that does not run, and it joins by itself
 leaving: "x\x1b"
 the cluster cannot shrink now: start b

@@ -127,7 +127,7 @@ func (f *flags) discovery(o *Options) {
 	f.text(&d.Username, "discovery-user", "The user name for the discovery etcd, or name:password.")
 	f.text(&d.Password, discoveryPassword, "The password of that user. Other users of the machine can see flags, so prefer the environment variable.")
 	f.text(&o.DNSCluster, "discovery-srv", "A DNS domain. Its SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members of the cluster, in place of --initial-cluster. Read only if this member has no data.")
-	f.text(&o.DNSClusterServiceName, "discovery-srv-name", "A suffix for these names: with 'a' they are _etcd-server-ssl-a._tcp and _etcd-server-a._tcp.")
+	f.text(&o.DNSClusterServiceName, "discovery-srv-name", "A suffix for the SRV record names of --discovery-srv: with 'a' they are _etcd-server-ssl-a._tcp and _etcd-server-a._tcp.")
 	f.value(choice{&d.Fallback, []string{fallbackExit, fallbackProxy}}, "discovery-fallback", "What to do when discovery fails. Only 'exit' is possible.")
 	f.begin("Discovery, version 2 (not supported)").unused = true
 	f.text(&d.URL, "discovery", "The URL of a discovery service. The server does not start.")

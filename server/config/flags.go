@@ -219,7 +219,7 @@ func (f *flags) peerSecurity(o *Options) {
 	f.text(&t.CRLFile, "peer-crl-file", "A revocation list for certificates of members.")
 	f.value(words{&t.AllowedCNs}, "peer-cert-allowed-cn", "Common names, separated by commas. A member's certificate must have one of them.")
 	f.value(words{&t.AllowedHostnames}, "peer-cert-allowed-hostname", "Host names, separated by commas. A member's certificate must have one of them.")
-	f.boolean(&t.SkipClientSANVerify, "peer-skip-client-san-verification", "Accept a member's certificate from any address.")
+	f.boolean(&t.SkipClientSANVerify, "peer-skip-client-san-verification", "Do not check that a member connects from a host that its certificate names.")
 	f.text(&t.ClientCertFile, "peer-client-cert-file", "The certificate for connections to other members. --peer-cert-file if empty.")
 	f.text(&t.ClientKeyFile, "peer-client-key-file", "The key of that certificate.")
 }
@@ -244,7 +244,7 @@ func (f *flags) logging(o *Options) {
 	f.text(&o.Logger, "logger", "Only 'zap', the name of etcd's logger. --log-format chooses the format.")
 	f.text(&o.LogLevel, "log-level", "debug, info, warn (or warning), error, panic or fatal.")
 	f.text(&o.LogFormat, "log-format", "json or console.")
-	f.value(set{&o.LogOutputs}, "log-outputs", "stderr, stdout, systemd/journal or paths of files, separated by commas. stderr if empty.")
+	f.value(set{&o.LogOutputs}, "log-outputs", "stderr, stdout, systemd/journal or paths of files, separated by commas. If empty or 'default': stderr.")
 	f.boolean(&o.EnableLogRotation, "enable-log-rotation", "Rotate the log file. --log-outputs must name exactly one file.")
 	f.text(&o.LogRotationJSON, "log-rotation-config-json",
 		"How to rotate: maxsize in MB, maxage in days, maxbackups (0: no limit), localtime, compress.")
@@ -305,7 +305,7 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
 	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "The S3 addressing style: virtual (bucket in the host name) or path. "+
 		"If empty or auto: virtual for Amazon, Google and Alibaba, and path elsewhere.")
-	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "An AWS credentials file, which is reread for every backup. The profile is AWS_PROFILE, or 'default'. "+
+	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "An AWS credentials file, which you can replace without a restart. The profile is AWS_PROFILE, or 'default'. "+
 		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or an IAM role.")
 	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "CAs for the S3 service's certificate, in addition to the system's CAs.")
 	f.int(&o.BackupKeep, "backup-keep", "How many scheduled snapshots to keep. Older ones are removed after a new one was verified, unless "+
@@ -321,7 +321,7 @@ func (f *flags) backups(o *Options) {
 		"If the directory or bucket cannot be read, the server waits.")
 	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or 'keelson host': the file with the secret key for an encrypted backup, as age-keygen writes it.")
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+
-		"several stores (clusters). If the server was already restored from a snapshot, it continues the backup that has this ID. "+
+		"several stores (clusters). A server already restored from a snapshot takes this ID, and adds its changes to that store's backup. "+
 		"'keelson backup list' shows the IDs.")
 	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
 	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")

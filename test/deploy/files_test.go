@@ -118,6 +118,7 @@ func TestReleaseFiles(t *testing.T) {
 	}
 
 	contains(t, shell(t, clone, "! REPOSITORY=keelson/etcd ./release"), "must be a host and a path")
+	contains(t, shell(t, clone, "git worktree add -q --detach .build/linked && cd .build/linked && ! ./release amd64"), "not in a linked worktree")
 	contains(t, shell(t, clone, "export GIT_CONFIG_GLOBAL=/dev/null && git tag "+fakeVersion+` && ./release amd64 &&
 		git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m b && ! ./release amd64`), "was released from another commit")
 	contains(t, shell(t, clone, "echo 'USER 1' >>deploy/Dockerfile && ! deploy/tools/oci x.tar a:b amd64"), "does not know this line", "USER 1")

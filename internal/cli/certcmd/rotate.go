@@ -133,7 +133,8 @@ func (c *rotateCommand) end(ctx context.Context, p *command.Program, checked *tr
 	behind := dependents(checked, certificatesOf(checked, answers), now)
 	var obstacles string
 	if len(behind) > 0 {
-		obstacles = "These clients still depend on a certificate of the old CA. Give each new files with keelson cert issue and restart it, or revoke it:\n" + table(behind, now)
+		obstacles = "These clients still depend on a certificate of the old CA. Make sure that each client has new files from keelson cert issue, " +
+			"and restart it. Revoke the certificate of a client that is gone:\n" + table(behind, now)
 	}
 	if lines := unconfirmed(answers); len(lines) > 0 {
 		obstacles += "These machines may have clients with old certificates:\n" + strings.Join(lines, "\n") + "\n"

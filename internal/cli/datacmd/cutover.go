@@ -27,9 +27,9 @@ standby, not of the source.
 
 The command refuses while clients still use the source directly. To detect such clients, it checks the source for watch streams,
 and for writes in the last 15 seconds, that did not come from the standby. It then compares all keys, which may take minutes,
-shows its plan, and asks for confirmation. The standby pauses writes briefly, blocks writes on the source by raising the CORRUPT
-alarm there, catches up, and takes over the leases. If that takes longer than --max-pause, the cutover is canceled, and the source
-stays the owner.
+shows its plan, and asks for confirmation. The standby then blocks writes on the source by raising the CORRUPT alarm there,
+catches up, and takes over the leases. The clients' writes pause briefly during these steps. If the steps take longer than
+--max-pause, the cutover is canceled, and the source stays the owner.
 
 If the source is lost, --accept-loss lets the standby take over without it. Writes that the standby has not copied are lost. The
 revision is raised, so that all clients relist.

@@ -48,8 +48,9 @@ interrupt the command, and run it again. If you start this version on the store 
 
 For the store of keelson kine or of a server that is embedded in a Go program, set --data-dir to the directory state.db.keelson,
 or to its parent directory. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in
-public. This version renames a column of kine's old table, so that kine cannot read it. The command undoes that, because the older
-versions expect a readable table. The table still refuses writes.`,
+public. At its first start, this version of 'keelson kine' renames a column of kine's old table, so that kine cannot read the
+table. The downgrade restores the column's name, because older Keelson versions expect a readable table. The table still refuses
+writes.`,
 	NewRunner: func() command.Runner { return new(downgradeCommand) },
 }
 

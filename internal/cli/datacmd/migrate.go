@@ -52,7 +52,8 @@ SOURCE and TARGET are one of:
 
   https://HOST:PORT[,…]   a running etcd or Keelson, also http://, unix:// and unixs://
                           As a target, it gets the current keys, at new revisions
-  dir:PATH                a data directory of Keelson. As a source, also of a stopped etcd
+  dir:PATH                a Keelson data directory. A source may also be a stopped etcd's
+                          data directory
   snapshot:PATH           a snapshot. As a source, also a member's database (member/snap/db)
   postgres://…            Keelson's data in Postgres. ?datastore-name=NAME selects the schema
                           As a target, the schema must not exist yet
@@ -60,14 +61,16 @@ SOURCE and TARGET are one of:
   kine+postgres://…       kine's database in Postgres
   kine+mysql://USER:PW@tcp(H:P)/DB
                           kine's database in MySQL or MariaDB
-  store:NAME              a store of keelson host, as the target. As a source, give the host's URL
+  store:NAME              a store of keelson host, as the target only. To copy from such a
+                          store, give the host's URL and a client certificate for that store
   PATH                    as a source: a file, a data directory or a backup directory
   s3://BUCKET/PREFIX      as a source: a backup or a snapshot in a bucket
 
 From a continuous backup, the command copies the keys as of one point in time, without their history.
 
 A password on the command line is visible in the process list. Put it into a file and use --from-password-file or
---to-password-file. etcdctl's variables are read too. ETCDCTL_USER is for the source only.
+--to-password-file. The command also reads etcdctl's environment variables, such as ETCDCTL_PASSWORD. ETCDCTL_USER applies only to
+the source.
 
 --check copies nothing. It compares the source of an earlier migration with the store that was made from it. The store may have
 changed since. STORE has the same syntax as SOURCE.
@@ -92,7 +95,7 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--wal-dir DIR", "the --wal-dir of the source's server, if the source is a data directory", &o.WALDir)
 	f.Own("--ignore-wal", "if the source's server did not shut down cleanly, copy only its database, and ignore the write-ahead log", &o.IgnoreWAL)
 	f.Own("--lost-quorum", "copy from a running server even if it lags behind its cluster or has no leader", &o.LostQuorum)
-	f.Own("--quiet-time DURATION", "how long to watch a running source for writes, before the target is written; "+o.QuietTime.String()+" if not given", &o.QuietTime)
+	f.Own("--quiet-time DURATION", "how long to check that a running source receives no writes, before the target is written; "+o.QuietTime.String()+" if not given", &o.QuietTime)
 	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
 	f.Own("--to-cacert FILE", "as --cacert, for the target only. If you give --to-cacert, --to-cert, --to-key or --to-user, none of the source's "+
 		"credentials are used for the target", &o.TargetClient.CACert)

@@ -103,7 +103,7 @@ func (s *Place) defineSeparate(f *command.Flags) {
 	DefineLocal(f)
 	s.DefineBucket(f)
 	f.Under(command.OtherSpellings, func() {
-		f.Server("--backup-dir DIR", "the same as --backup-to DIR, but commands that read a backup use only the continuous backup in DIR, and no snapshots", &s.Server.BackupDir)
+		f.Server("--backup-dir DIR", "like --backup-to DIR, except that commands that read DIR use only its continuous backup, and ignore its snapshots", &s.Server.BackupDir)
 		f.Server("--backup-s3-bucket NAME", "like --backup-dir, for the bucket s3://NAME", &s.Server.BackupS3Bucket)
 		f.Server("--backup-s3-prefix PREFIX", "the folder in that bucket", &s.Server.BackupS3Prefix)
 	})

@@ -33,8 +33,8 @@ var Top = &command.Command{
 1 to 5 choose a tab, Enter opens a prefix, the left arrow goes back, and q quits. Otherwise it prints one table. To see the
 details of a row, give its prefix as PREFIX.
 
-With --admin-socket, or an administrator's certificate, it shows the stores of a 'keelson host' by size, writes and
-connections.`,
+For a 'keelson host', the command shows the stores by size, writes and connections. Give --admin-socket, or the certificate of a
+host administrator.`,
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(topCommand) },
 }

@@ -120,9 +120,9 @@ var MemberRemove = &command.Command{
 		"keelson member remove 8e9e05c52164694d --id",
 	},
 	Usage: []string{"MEMBER [flags]"},
-	Details: `In a cluster that runs with --peers, a removed member that is still needed for the wanted size rejoins automatically,
-with a fresh copy of the data. To shrink such a cluster, use 'keelson member resize'. With authentication on, only root may run
-this command.`,
+	Details: `In a cluster that runs with --peers, this command does not change the wanted size (the desired number of members). If the
+cluster needs the removed member to reach that size, the member rejoins automatically, with a fresh copy of the data. To shrink
+such a cluster, use 'keelson member resize'. With authentication on, only root may run this command.`,
 	MaxArgs:   command.AnyNumber,
 	NewRunner: func() command.Runner { return new(memberRemoveCommand) },
 }

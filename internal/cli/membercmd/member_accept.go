@@ -23,7 +23,7 @@ lacks. The member's log says so. Run the command on that member's machine, while
 
   kubectl exec POD -- keelson member accept
 
-The command also discards the data of a server with the condition damaged_member.
+The command also discards a server's data if that server reports the condition damaged_member.
 
 The server renames its directory "member" to "member.removed", and rejoins the cluster. It refuses if none of its peers has a
 leader. To keep this server's data instead, see 'keelson member recover'.

@@ -93,7 +93,7 @@ func writeMembers(out io.Writer, l *memberLink, size *selfmanage.Size) error {
 func describeSize(s selfmanage.Size) string {
 	lines := []string{fmt.Sprintf("the wanted size is %d, and %s", s.Wanted, units.Agree(s.Voters, "member votes", "members vote"))}
 	if s.Founding && s.Voters < s.Wanted { // otherwise it is about to end
-		lines = append(lines, "the cluster is still bootstrapping: the cluster serves no clients until it has the wanted size")
+		lines = append(lines, "the cluster is still bootstrapping, and serves no clients until it has the wanted size")
 	}
 	if len(s.Missing) > 0 {
 		lines = append(lines, "missing: "+printable.List(s.Missing, ", ")+". Start each one that does not run, and it joins by itself")

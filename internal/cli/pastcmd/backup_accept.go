@@ -35,8 +35,8 @@ buried writes. To inspect such a timeline before you decide, serve it with 'keel
 
 --timeline accepts the loss of a timeline's buried writes. The server clears the condition buried_writes as soon as you ask for
 its status, and a restore no longer asks about these writes. Nothing is deleted: the timeline can still be restored until
---backup-keep-for expires it. You need the decryption key only to accept a branch that 'keelson backup list' does not show. A
-timeline branches when a clone of the server writes into it too.
+--backup-keep-for expires it. If a server and its clone both write to the same timeline, the timeline splits into branches. You
+need the decryption key only to accept a branch that 'keelson backup list' does not show.
 
 --snapshot does the same for a snapshot in the destination, and for the earlier snapshots of the same history. It clears the
 condition buried_snapshot.

@@ -47,9 +47,10 @@ it before moving it into place. If that directory is left behind, the next resto
 The command asks for confirmation if it would skip newer data in the source: a newer snapshot, or writes in another timeline
 (another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --to or --timeline.
 
-For a cluster, restore one member first. The command prints the flags for restoring the other members. With --peers, restore only
-the first peer in the list. That peer starts serving only after all other peers have joined it. If a machine is lost and so cannot
-join, restore any one peer with --alone instead: that peer serves immediately.
+For a cluster, restore one member first. The command prints the flags for restoring the other members. If the cluster runs with
+--peers (the server flag that lists all its servers), restore only the first peer in that list, unless you use --local or --dir
+(see below). The first peer starts serving only after all other peers have joined it. If a machine is lost and so cannot join,
+restore any one peer with --alone instead: that peer serves immediately.
 
 The command ignores the server's environment variables, except KEELSON_PEERS and the variables that locate and decrypt the backup.
 
@@ -81,7 +82,7 @@ type restoreCommand struct {
 func (c *restoreCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.request.At))
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
-	f.Own("--new-revision N", "the revision after the restore. For further members, use the value that the first member's restore printed", &c.request.Revision)
+	f.Own("--new-revision N", "the revision after the restore. For the other members, use the value that the first member's restore printed", &c.request.Revision)
 	f.Own("--alone", "with --peers: restore on any one peer, which then serves without waiting for the others. Never start the others on their old data again", &c.request.Alone)
 	f.Output("one object")
 	c.source.Define(f)

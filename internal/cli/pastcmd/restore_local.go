@@ -282,7 +282,7 @@ func (r *replacement) describePlan() []string {
 		lines = append(lines, strings.Split(text, "\n")...)
 	}
 	if len(r.others) > 0 {
-		lines = append(lines, fmt.Sprintf("Afterwards %s must discard their data, with: %s", namesOf(r.others), r.in.rejoinCommand()))
+		lines = append(lines, fmt.Sprintf("Afterwards, discard the old data on %s before a server starts there: %s", namesOf(r.others), r.in.rejoinCommand()))
 	}
 	if r.in.opts.Datastore != "" {
 		lines = append(lines, "Stop all other servers of this database first.")

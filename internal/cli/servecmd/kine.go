@@ -66,9 +66,9 @@ var KineAccept = &command.Command{
 		"keelson kine accept --endpoint postgres://kine@db/kine",
 	},
 	Usage: []string{"[flags]"},
-	Details: `Restoring kine's file or table does not change the keys, because Keelson no longer reads them from there. Keelson
-then refuses to start, so that you do not mistake it for a successful restore. Run this command to continue with Keelson's current
-data.
+	Details: `Restoring kine's file or table does not change the keys, because Keelson no longer reads them from there. After
+such a restore, Keelson refuses to start, so that you do not assume that the keys were restored. Run this command to continue with
+Keelson's current data.
 
 If kine's SQLite file is damaged, the command moves it aside, and replaces it with a file that has no rows.`,
 	Foreign: kineLine("accept"),

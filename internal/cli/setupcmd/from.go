@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -36,7 +37,7 @@ var (
 		{"--wal-dir DIR", "for a data directory: the --wal-dir that its server used"},
 		{"--ignore-wal", "for a data directory whose server did not shut down cleanly: copy only its database, and ignore the write-ahead log"},
 		{"--renumber", "for kine: assign new revisions to changes that have the same revision"},
-		{"--quiet-time DURATION", "how long to watch a running source for writes"},
+		{"--quiet-time DURATION", "how long to check that a running source receives no writes"},
 		{"--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given"},
 	}
 	// clientFlags go to migrate too.
@@ -195,12 +196,17 @@ func (c *initCommand) sourceAccess() *config.Options {
 type restored struct {
 	Keys           int64
 	Revision       int64
-	SourceRevision int64 `json:"source_revision"`
+	SourceRevision int64      `json:"source_revision"`
+	SourceTime     *time.Time `json:"source_time"`
 	Obstacle       string
 }
 
 func (r restored) String() string {
-	return fmt.Sprintf("%s at revision %d", units.Count(r.Keys, "key"), r.SourceRevision)
+	text := fmt.Sprintf("%s at revision %d", units.Count(r.Keys, "key"), r.SourceRevision)
+	if r.SourceTime != nil {
+		text += r.SourceTime.UTC().Format(" (2006-01-02 15:04:05 UTC)")
+	}
+	return text
 }
 
 func (s *setup) restore(ctx context.Context, args ...string) (r restored, err error) {

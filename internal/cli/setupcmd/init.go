@@ -49,8 +49,8 @@ a snapshot instead of restoring it, write snapshot:FILE.
 --standby-of moves the data of a running etcd or Keelson to the new server without downtime. The new server copies that source and
 keeps replicating from it, until you run 'keelson cutover'.
 
-To recover after all machines are lost, give the old --backup-to, and give your saved copy of ca-and-key.pem as --ca. The clients'
-certificates then stay valid.
+Keep a copy of /var/lib/keelson/pki/ca-and-key.pem (the CA and its private key) outside the cluster. To recover after all machines
+are lost, give the old --backup-to, and give that copy as --ca. The clients' certificates then stay valid.
 
 Add more machines with 'keelson join'. If the data is in Postgres, run 'keelson init' on each machine instead, with the same
 --datastore and --ca.`,
@@ -338,7 +338,7 @@ func (c *initCommand) ending() ending {
 	e := ending{result: c.result(), voters: 1}
 	e.before = fmt.Sprintf("The server %s is set up. Clients reach it at %s.\n", c.self.Name, c.self.ClientURL)
 	if c.restores {
-		e.before += "It restores " + c.backupPlace().String() + " at its first start.\n"
+		e.before += "Its data comes from " + c.backupPlace().String() + ".\n"
 	}
 	if c.opts.StandbyOf != "" {
 		e.before += "It is a standby of " + printable.Escape(c.opts.StandbyOf) + ", and forwards its clients' requests there.\n"

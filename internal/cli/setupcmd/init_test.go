@@ -177,7 +177,7 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 	m.unchanged(func() output { return m.init(ca) }).want(t, 1, "--backup-to is not given")
 	m.unchanged(func() output { return m.init(ca, "--backup-to", backups, "--empty") }).want(t, 1, "leave --empty out")
 	m.init(ca, "--empty", "--dry-run").want(t, 0)
-	m.init("--backup-to", backups, "--ca", old.state+"/pki/ca-and-key.pem").want(t, 0, "will restore")
+	m.init("--backup-to", backups, "--ca", old.state+"/pki/ca-and-key.pem").want(t, 0, "will restore", " UTC). It first waits")
 	if read(t, m.state+"/pki/ca.crt") != read(t, old.state+"/pki/ca.crt") {
 		t.Error("the CA has changed")
 	}

@@ -274,8 +274,8 @@ func (c *joinCommand) describe(o pki.Outlook) (text string) {
 	}
 	switch {
 	case !o.Votes:
-		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins, because %d members tolerate no more "+
-			"failures than %d.\n", o.Machines, o.Machines-1)
+		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins. A cluster of %d would tolerate no more "+
+			"failures than a cluster of %d.\n", o.Machines, o.Machines-1)
 	case o.Machines == 2:
 		return text + "It is a voting member, and forms a pair with the other machine. The witness lets either one take over.\n"
 	}

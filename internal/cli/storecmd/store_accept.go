@@ -28,8 +28,9 @@ lost change had removed a client, that client is admitted again after this comma
 If writes were lost, the command raises the revision far above every revision that clients have seen, and compacts up to the new
 revision, so that all clients relist. 'keelson store restore' may be able to recover those writes instead.
 
-The command also clears newer_catalog (the backup has newer settings than the host). The host's settings for the store then
-replace those in the backup. If the host does not have the store, the backup records that the store is gone.`,
+The command also clears the condition newer_catalog, which means that the backup has newer settings for the store than the host.
+In that case, the host's settings replace those in the backup. If the host does not have the store at all, the store is recorded
+as gone in the backup.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeAcceptCommand) },

@@ -41,7 +41,8 @@ Stop the store's kube-apiservers first. The restore raises the revision far abov
 revision, so that all clients relist.
 
 The command exits with 1 if the restore would skip newer data in the backup: a newer snapshot, or writes in another timeline
-(another history of the same store). To accept that loss, give --timeline or --to. Even '--to latest' accepts it.
+(another history of the same store). To accept that loss, give --timeline or --to. Any value of --to accepts the loss,
+including 'latest'.
 
 If the host's catalog of stores is lost too, use 'keelson store recover'.`,
 	Needs:     "the store's NAME",

@@ -215,7 +215,7 @@ func (r *Result) describeOwner(l *lines) {
 	if r.Source == "" { // the flag is gone, so the move is over
 		return
 	}
-	remove := "Then you may remove --standby-of and its certificate flags from the servers."
+	remove := "Then you may remove standby-of and the standby's certificate settings from the servers."
 	if r.AcceptLoss {
 		remove = "Keep --standby-of until the old source can never start again. With that flag the servers block its writes if it returns."
 	}

@@ -119,7 +119,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	var found *condition.Condition
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
 		found = &condition.Condition{
-			Text: fmt.Sprintf("split brain: the data of a peer has diverged from this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
+			Text: fmt.Sprintf("split brain: the data of a peer has diverged from the data of this member (cluster %x): %v", l.Self().Cluster, v.Rivals),
 			Remedy: "To keep this member's data, run keelson member accept on each diverged peer, as that peer's log says. " +
 				"The command needs a leader, so if this member has none, recover it first. " +
 				"If a diverged peer still serves clients, stop it, move its data directory away, and start it again",

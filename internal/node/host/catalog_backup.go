@@ -205,11 +205,11 @@ func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) 
 	switch id := history.Present(); {
 	case !e.Exists():
 		c.Text = "the backup has a store that this host lacks, in the folder " + id
-		c.Remedy = `If you no longer need that store, use "keelson store accept %s". Otherwise recover it from the backup`
+		c.Remedy = `Recover that store from the backup, unless you discard it with "keelson store accept %s"`
 		c.Command = admin.Command("recover", name)
 	case id == "":
 		c.Text = "the backup says that this store was purged"
-		c.Remedy = `To drop the store here too, use "keelson store delete --purge %s". Otherwise keep it`
+		c.Remedy = `Keep the store, unless you delete it permanently with "keelson store delete --purge %s"`
 	default:
 		c.Text = "the backup has an entry for this store name that is missing from the host's catalog: " + history.Newest()
 		c.Remedy = `To use the store from the backup, purge the host's store, and run "keelson store recover %s". Otherwise keep the host's store`

@@ -207,7 +207,7 @@ func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error)
 
 var (
 	errOnlySnapshots = errors.New("the destination holds only scheduled snapshots")
-	errWatching      = errors.New("the store may still run elsewhere, so the server first watches the backup. It restores the backup if nothing writes to it")
+	errWatching      = errors.New("the store may still run elsewhere. The server restores the backup once it has checked that nothing writes to it")
 	errInUse         = errors.New("the backup has just been written to, so its store may still run elsewhere")
 )
 

@@ -190,7 +190,7 @@ func (e endpoint) checkOld(ctx context.Context, record mvcc.Standby) condition.C
 }
 
 var (
-	lagRevisions = prometheus.NewDesc("keelson_standby_lag_revisions", "The number of revisions by which the standby's copy lags behind its source.", nil, nil)
+	lagRevisions = prometheus.NewDesc("keelson_standby_lag_revisions", "The number of revisions by which this standby lags behind its source, the cluster that it copies (--standby-of).", nil, nil)
 	lagSeconds   = prometheus.NewDesc("keelson_standby_lag_seconds", "The standby's lag in seconds: how long it has known of a revision of the source that it has not copied yet.", nil, nil)
 )
 

@@ -136,7 +136,7 @@ func allLeases(ctx context.Context, conn *etcdclient.Conn) ([]mvcc.Lease, error)
 	}
 	leases, err := lookUp(ctx, conn, ids)
 	if err == nil && len(leases) != len(ids) {
-		err = errors.New("a lease has expired despite the fence")
+		err = errors.New("a lease expired or was revoked despite the fence")
 	}
 	return leases, err
 }

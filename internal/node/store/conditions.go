@@ -175,7 +175,7 @@ func (s *Store) memberAway(text, usual string) []condition.Condition {
 	case a.OfMembers != "":
 		return one(condition.MemberAway, text, a.OfMembers)
 	case a.ByInvitation:
-		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network: keelson cert list shows which machines respond. "+
+		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network. To see which machines respond, use keelson cert list. "+
 			"If a machine is gone for good, remove it with keelson member evict, or replace it with keelson member invite and keelson join under the same name")
 	}
 	return one(condition.MemberAway, text, usual)

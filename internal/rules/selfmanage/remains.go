@@ -43,7 +43,7 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 	case r.Cluster != leader.Cluster || r.Origin != nil && *r.Origin != leader.GetOrigin():
 		return fmt.Errorf("%s leads a different cluster than the one that this data belongs to", leader.Name)
 	case !slices.EqualFunc(r.Forks, leader.Forks, sameFork):
-		return errors.New("the cluster was recovered after this data was written, and may lack its last writes")
+		return errors.New("the cluster was recovered after this data was written, so the cluster may lack the last writes in this data")
 	case lineageOf(leader).Judge(r.Point).Lost():
 		return fmt.Errorf("this server has %w", ErrAhead)
 	case leader.GetLacksEnd(): // the histories have parted, and the lineage does not show entries that are unreadable or unapplied

@@ -160,7 +160,7 @@ func (f *Facts) findCluster() Step {
 	rank, damaged := f.Peers.Rank(f.Name), f.State() == Damaged
 	switch {
 	case f.Force:
-		return exit(errors.New("--force-new-cluster needs a member that has data, and this server has none: remove the flag"))
+		return exit(errors.New("--force-new-cluster needs a member with intact data, but this server is not a member, or its data is damaged: remove the flag"))
 	case damaged && f.Remains == nil:
 		return do(Examine)
 	case rank < 0:
@@ -491,7 +491,8 @@ func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake stri
 		}
 	default:
 		if refusal = survey.MayRevive(f.Kept.Own); refusal == nil && order != datadir.RecoverWithLoss {
-			refusal = errors.New("the cluster has continued without this member, and the writes that it has made since would be lost. To accept that, give --accept-loss")
+			refusal = errors.New("the cluster has continued without this member. A recovery from this member would lose every write that the cluster " +
+				"has accepted since. To accept that, give --accept-loss")
 		}
 	}
 	return fmt.Sprintf("this server has revision %d: %s", f.Kept.Own.GetRevision(), f.parked().Text), refusal

@@ -6,7 +6,7 @@ import "slices"
 func (l *List) explained(c Condition) Condition {
 	for name, h := range l.held {
 		if slices.ContainsFunc(h.reports, func(r report) bool { return slices.Contains(r.Causes, c.Name) }) {
-			c.Remedy = "First fix the cause, which is reported as the condition " + string(name) + ""
+			c.Remedy = "First fix the cause, which is reported as the condition " + string(name)
 			c.Command = nil
 		}
 	}

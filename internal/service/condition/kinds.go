@@ -134,7 +134,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoReplacement, Severity: Warning,
-		Meaning: "A lost member could not be replaced safely. Either this server's `--peers` does not match the cluster's members, or authentication is on and the members use no peer certificates",
+		Meaning: "If a member is lost, the cluster cannot replace it safely. Either this server's `--peers` does not match the cluster's members, or authentication is on and the members use no peer certificates",
 		Cure:    "Correct the flags that the message names, and restart the server",
 	},
 	{
@@ -214,7 +214,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SourceChanged, Severity: Critical, OfStore: true,
-		Meaning: "A standby has stopped copying its source (`--standby-of`), and keeps the copy that it has. Either the source was rolled back or replaced, or the standby may have taken over earlier and then lost its record of that cutover",
+		Meaning: "A standby has stopped copying its source (`--standby-of`), and keeps the copy that it has. The source was rolled back or replaced, or there are signs that the standby has already taken over from the source and lost its record of doing so",
 		Cure:    "To continue with the standby's copy, run `keelson cutover --accept-loss`. To copy the source as it is now, start a new, empty standby",
 	},
 	{
@@ -240,7 +240,7 @@ var Kinds = []Kind{
 	{
 		Name: Fenced, Severity: Critical, OfStore: true,
 		Meaning: "A standby has fenced this store in order to take over from it (`keelson cutover`). Writes fail, and reads may return stale data",
-		Cure:    "If the cutover succeeded, stop this store. Otherwise start the standby, which then removes the fence",
+		Cure:    "If the cutover succeeded, stop this store. Otherwise make sure that the standby is running. The standby then removes the fence",
 	},
 	{
 		Name: KineUnnoted, Severity: Warning,
@@ -269,8 +269,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupNotShared, Severity: Critical,
-		Meaning: "The leader's backup does not appear in this server's backup destination. If that destination has an older backup of this store, the server may keep all changes since then, to upload them if it becomes the leader. These changes count against the quota",
-		Cure:    "Give all servers [the same destination](../every-day/backups.md), or fix the leader's uploads",
+		Meaning: "The servers have different backup settings, or the leader's backup does not appear in this server's backup destination. If this server becomes the leader, it continues any older backup of this store in that destination. So it may keep all changes made since that older backup, and they count against the quota",
+		Cure:    "Give all servers [the same backup settings and destination](../every-day/backups.md), or fix the leader's uploads",
 	},
 	{
 		Name: BuriedSnapshot, Severity: Critical,
@@ -324,7 +324,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NewerBackup, Severity: Critical,
-		Meaning: "The backup has newer data than an empty server would restore, or than the running members have after a loss of quorum. The server or cluster waits for you to decide",
+		Meaning: "An empty server's automatic restore would skip newer data that is elsewhere in the backup, such as in a snapshot. Or the cluster has lost quorum, and the backup is newer than every running member. The server or cluster waits for you to decide",
 		Cure:    "[Restore the newer data](../emergencies/data-lost.md#if-the-restore-is-refused), or accept the loss as the message says",
 	},
 	{
@@ -345,7 +345,7 @@ var Kinds = []Kind{
 	{
 		Name: DamagedMember, Severity: Critical,
 		Meaning: "A member cannot use its data, which is corrupt or was rolled back. The member keeps the data, because it may be the only or the newest copy. This applies to clusters that use `--peers` or were set up by `keelson init`",
-		Cure:    "[Start the other members](../every-day/members.md#if-a-member-reports-damaged_member): this member rejoins once a leader has all its writes. If it does not rejoin, run `keelson repair`, or discard the data with `keelson member accept`",
+		Cure:    "[Start the other members](../every-day/members.md#if-a-member-reports-damaged_member): this member rejoins once they have a leader that has all of this member's writes. If it does not rejoin, run `keelson repair`, or discard the data with `keelson member accept`",
 	},
 	{
 		Name: WrongVolume, Severity: Critical,

@@ -236,7 +236,7 @@ func (l *List) Latest() Answer {
 // PromiseMetric and PromiseHelp describe the gauge. Its labels are "name" and "state".
 const (
 	PromiseMetric = "keelson_promise"
-	PromiseHelp   = "The state of each promise (a health check of 'keelson status'), as this server sees it. The 'name' label is serves, restart, failover or restore. 1 if the 'state' label is the current state, otherwise 0."
+	PromiseHelp   = "The state of each promise (a health check of 'keelson status'), as this server sees it. The 'name' label is serves, restart, failover or restore. The series for the promise's current 'state' is 1, and the others are 0."
 )
 
 var promiseDesc = prometheus.NewDesc(PromiseMetric, PromiseHelp, []string{"name", "state"}, nil)

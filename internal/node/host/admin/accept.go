@@ -53,7 +53,7 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 func WritesLost(name string, revision int64) condition.Condition {
 	return condition.Condition{
 		Name: condition.WritesLost, Text: fmt.Sprintf("the store has lost acknowledged writes, after clients had seen revision %d", revision),
-		Remedy:  fmt.Sprintf(`To accept the loss, use "keelson store accept %s". Otherwise restore the writes from the backup`, name),
+		Remedy:  fmt.Sprintf(`Restore the writes from the backup, unless you accept their loss with "keelson store accept %s"`, name),
 		Command: Command("restore", name),
 	}
 }

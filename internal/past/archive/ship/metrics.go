@@ -75,7 +75,7 @@ func (s *Shipper) Collect(out chan<- prometheus.Metric) {
 	}
 	st, inCharge := s.current(), s.source.InCharge()
 	flag("shipping", "Whether this server writes the continuous backup: 1 is yes, 0 is no.", inCharge)
-	flag("rival", "Whether another server uploads a different history of this store to the same backup destination: 1 is yes, 0 is no.", st.rival && inCharge)
+	flag("rival", "Whether another server runs a diverged copy of this store and backs it up to the same destination: 1 is yes, 0 is no.", st.rival && inCharge)
 	if inCharge {
 		put(prometheus.GaugeValue, "unsafe_seconds", "The lag of the continuous backup: the age of the oldest change that may not be uploaded yet. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
 	}
