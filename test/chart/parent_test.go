@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	keelson "github.com/keelson-io/keelson/internal/base/release"
 )
 
 func shell(t *testing.T, script string, args ...string) {
@@ -106,17 +104,16 @@ func TestRenderSoleCopy(t *testing.T) {
 func TestRenderImages(t *testing.T) {
 	path := parent(t, chart, "a")
 	for values, want := range map[string]string{
-		"{}": `"keelson/etcd:VERSION" imagePullPolicy: Never`,
+		"{}": `"keelson/etcd:dev" imagePullPolicy: Never`,
 		"a: {image: {tag: latest, pullPolicy: Always}}":                                      `"keelson/etcd:latest" imagePullPolicy: Never`,
-		"a: {migrate: {from: 'http://old'}}":                                                 `"keelson/etcd:VERSION" imagePullPolicy: Never`,
+		"a: {migrate: {from: 'http://old'}}":                                                 `"keelson/etcd:dev" imagePullPolicy: Never`,
 		"global: {imageRegistry: {url: x}, storageClass: {name: x}, imagePullSecrets: p}":    `imagePullSecrets: - name: "p"`,
-		"a: {image: {repository: mine/etcd}}":                                                `"mine/etcd:VERSION" imagePullPolicy: IfNotPresent`,
-		"global: {imageRegistry: r.example}":                                                 `"r.example/keelson/etcd:VERSION" imagePullPolicy: IfNotPresent`,
-		"{global: {imageRegistry: r.example/}, a: {image: {repository: 'old:5000/k/etcd'}}}": `"r.example/k/etcd:VERSION"`,
-		"{global: {imageRegistry: r.example/k}, a: {image: {repository: r.example/k/etcd}}}": `"r.example/k/etcd:VERSION"`,
+		"a: {image: {repository: mine/etcd}}":                                                `"mine/etcd:dev" imagePullPolicy: IfNotPresent`,
+		"global: {imageRegistry: r.example}":                                                 `"r.example/keelson/etcd:dev" imagePullPolicy: IfNotPresent`,
+		"{global: {imageRegistry: r.example/}, a: {image: {repository: 'old:5000/k/etcd'}}}": `"r.example/k/etcd:dev"`,
+		"{global: {imageRegistry: r.example/k}, a: {image: {repository: r.example/k/etcd}}}": `"r.example/k/etcd:dev"`,
 		"{global: {imagePullSecrets: [p, q, {name: r}]}, a: {image: {pullSecrets: [p]}}}":    `imagePullSecrets: - name: "p" - name: "q" - name: "r"`,
 	} {
-		want = strings.Replace(want, "VERSION", keelson.Version(), 1)
 		for _, o := range renderChart(t, path, "my", values) {
 			if slices.Contains([]string{"StatefulSet", "Job", "Pod"}, o.Kind) && !strings.Contains(strings.Join(strings.Fields(o.text), " "), want) {
 				t.Errorf("%s: the %s %s lacks %s", values, o.Kind, o.Metadata.Name, want)

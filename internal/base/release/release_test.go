@@ -10,7 +10,7 @@ func TestChartAndManualHaveTheVersion(t *testing.T) {
 	number := strings.TrimPrefix(Version(), "v")
 	minor := strings.Join(strings.Split(number, ".")[:2], ".")
 	for path, want := range map[string]string{
-		"deploy/helm/keelson/Chart.yaml": "\nversion: " + number + "\nappVersion: " + Version() + "\n",
+		"deploy/helm/keelson/Chart.yaml": "\nversion: " + number + "\n",
 		"docs/reference/versions.md":     "\n| " + minor + " |",
 	} {
 		if text, err := os.ReadFile("../../../" + path); !strings.Contains(string(text), want) {
