@@ -207,7 +207,8 @@ func TestForceRemoved(t *testing.T) {
 	})
 }
 
-// After an interrupted --force-new-cluster, the flag is required until the other members are removed.
+// After an interrupted --force-new-cluster, the flag is required until the other members are removed. Until then the member is not
+// in charge, although it leads.
 func TestForceRequiredAfterInterruption(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMembers(t, 2)
@@ -217,6 +218,13 @@ func TestForceRequiredAfterInterruption(t *testing.T) {
 		n, err := m.Open(t, 0, config.ClusterStateNew, "--force-new-cluster")
 		if err != nil {
 			t.Fatal(err)
+		}
+		await.Until(t, "the member to lead", func() bool {
+			_, _, leading, _ := clusterOf(n).Log().Leader()
+			return leading
+		})
+		if n.Group.InCharge() {
+			t.Error("the member is in charge before it has removed the other member")
 		}
 		if err := n.Close(); err != nil {
 			t.Fatal(err)
@@ -231,9 +239,6 @@ func TestForceRequiredAfterInterruption(t *testing.T) {
 			}
 			stop := nt.Run(t, n)
 			await.Until(t, "the member to lead", n.Group.InCharge)
-			if extra != nil {
-				<-clusterOf(n).ForceDone()
-			}
 			if _, err := n.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil || len(n.Group.Members()) != 1 {
 				t.Errorf("flags %v: put error %v, members %v; want no error and one member", extra, err, n.Group.Members())
 			}

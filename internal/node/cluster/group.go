@@ -114,9 +114,10 @@ func (c *Cluster) LeaderID() uint64 {
 	return leader
 }
 
+// InCharge is false until a founding or a forced start is complete. Both may be given up, and must then leave no backup.
 func (c *Cluster) InCharge() bool {
 	_, leading, _ := c.leader()
-	return leading && c.Serves() // a founding may be given up, and must leave no backup
+	return leading && c.Serves() && (c.forcing == nil || wait.Closed(c.forcing.done))
 }
 
 func (c *Cluster) Observe(u sqllog.Update) {
