@@ -205,7 +205,7 @@ func TestHealWithoutBackup(t *testing.T) {
 	other.want(0, "put app/db replicas=2")
 	other.want(0, "put app/web replicas=7")
 	other.want(0, "snapshot save "+file)
-	s.want(1, "backup heal --from "+file, "still damaged", "lacks a value")
+	s.want(1, "backup heal --from "+file, "still damaged", "no value that matches the stored checksum")
 
 	if command := s.awaitDamage(currentWeb, "no intact copy", "backup heal", "keelson del", "lost for good"); command != "" {
 		t.Errorf("the status offers %q, although the value may still be saved", command)

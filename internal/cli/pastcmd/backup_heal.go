@@ -100,7 +100,7 @@ func (c *healCommand) Run(ctx context.Context, p *command.Program, _ []string) e
 	case len(errs) > 0 && c.damaged > 0:
 		p.Note("If the backup cannot be read, " + withoutValue + ".")
 	case c.damaged > 0:
-		return fmt.Errorf("the %s lacks a value: %s", c.from.Noun, withoutValue)
+		return fmt.Errorf("the %s has no value that matches the stored checksum: %s", c.from.Noun, withoutValue)
 	case c.healed > 0:
 		p.Note("You should still check the disk.")
 	case len(errs) == 0:

@@ -69,7 +69,7 @@ func (c *storeHealCommand) Run(ctx context.Context, p *command.Program, args []s
 	case err != nil:
 		return err
 	case c.damaged > 0:
-		return fmt.Errorf("the %s lacks a value: try another backup, or ask the store's customer to write or delete that key", from.Noun)
+		return fmt.Errorf("the %s has no value that matches the stored checksum: try another backup, or ask the store's customer to write or delete that key", from.Noun)
 	case c.healed > 0:
 		p.Note("You should still check the disk.")
 	default:
