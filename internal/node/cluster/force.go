@@ -232,6 +232,9 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 	return nil
 }
 
+// forceDone reports whether --force-new-cluster, if set, has removed the other members.
+func (r *replica) forceDone() bool { return r.forcing == nil || wait.Closed(r.forcing.done) }
+
 // awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
 func (r *replica) awaitForceDone(ctx context.Context) {
 	if r.forcing == nil {

@@ -1,8 +1,10 @@
 package cluster_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
@@ -169,5 +172,61 @@ func TestRemovedWhileAway(t *testing.T) {
 		})
 		n, _ := m.StartOne(t, 2)
 		await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+	})
+}
+
+// lateLeader is a member that does not lead yet when the store calls Identify. It does a leader's first tasks in the background.
+type lateLeader struct{ *cluster.Cluster }
+
+func (l lateLeader) Identify(context.Context) (*mvcc.Member, error) {
+	return &mvcc.Member{ClusterID: l.Self().Cluster, Member: &pb.Member{ID: l.Self().Member}}, nil
+}
+
+// The operator may give up an unfinished forced start, and force another member. So its changes must stay out of the backup.
+func TestUnfinishedForceLeavesBackupAlone(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		place := t.TempDir()
+		files := func() (names []string) {
+			err := filepath.WalkDir(place, func(path string, entry fs.DirEntry, err error) error {
+				if err == nil && !entry.IsDir() {
+					names = append(names, path)
+				}
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return names
+		}
+		flags := []string{"--backup-continuous=1s", "--backup-to=" + place}
+		m := newMembers(t, 2)
+		nodes, stops := m.Start(t, flags...)
+		putSomewhere(t, "k", nodes...)
+		end := max(nodes[0].Data.Index().End.Position, nodes[1].Data.Index().End.Position)
+		await.Until(t, "the backup of the key", func() bool {
+			return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
+				covered, _ := n.Store().BackupCovers(end)
+				return covered
+			})
+		})
+		stops[0]()
+		stops[1]()
+		before := files()
+
+		n, err := m.Open(t, 0, config.ClusterStateNew, append(flags, "--force-new-cluster")...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The forced start removes this note in one of its last steps, and cannot remove a directory that has content.
+		if err := os.MkdirAll(filepath.Join(datadir.Recovering.In(m.Dir[0]), "content"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		n.Store().Group = lateLeader{clusterOf(n)}
+		stop := nt.Run(t, n)
+		await.Until(t, "the removal of the other member", func() bool { return len(n.Data.Index().Members()) == 1 })
+		stop()
+		if after := files(); !slices.Equal(after, before) {
+			t.Errorf("the backup has the files %v, want %v", after, before)
+		}
 	})
 }

@@ -40,13 +40,13 @@ func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	return &mvcc.Member{ClusterID: id.Cluster, Member: &pb.Member{ID: id.Member}}, err
 }
 
-func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) {
+func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) (started bool) {
 	for _, task := range []store.Task{c.run, c.pollMembers, c.detectNoLeader, c.abandonOldLeaders, c.compareMembers, c.watchRivals} {
 		spawn(task)
 	}
 	// The old members of a forced cluster must not be served as if they were still in it.
 	if c.awaitForceDone(ctx); ctx.Err() != nil {
-		return
+		return c.forceDone()
 	}
 	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
 	for _, task := range c.kind.tasks() {
@@ -55,6 +55,7 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 	if !c.witnessed && len(c.absent(c.store.Index())) > 0 {
 		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkOneDisk))
 	}
+	return true
 }
 
 func (c *Cluster) Announce(ctx context.Context, ready func()) error {
@@ -117,7 +118,7 @@ func (c *Cluster) LeaderID() uint64 {
 // InCharge is false until a founding or a forced start is complete. Both may be given up, and must then leave no backup.
 func (c *Cluster) InCharge() bool {
 	_, leading, _ := c.leader()
-	return leading && c.Serves() && (c.forcing == nil || wait.Closed(c.forcing.done))
+	return leading && c.Serves() && c.forceDone()
 }
 
 func (c *Cluster) Observe(u sqllog.Update) {

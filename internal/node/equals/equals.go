@@ -157,7 +157,7 @@ func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
 	return e.roster.Join(ctx, self.ID, info)
 }
 
-func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
+func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) (started bool) {
 	if e.db != nil {
 		spawn(e.link.run)
 		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
@@ -168,6 +168,7 @@ func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(cont
 			return nil
 		})
 	}
+	return true
 }
 
 func (e *Group) Announce(ctx context.Context, ready func()) error {

@@ -33,7 +33,8 @@ type Lifecycle interface {
 	// Identify returns this server's member record. It is called after the commit loop has started.
 	Identify(ctx context.Context) (*mvcc.Member, error)
 	// Launch starts the group's background tasks by calling spawn. It returns when clients may be served, or when ctx ends.
-	Launch(ctx context.Context, api etcdv3.Options, spawn func(Task))
+	// It returns false if ctx has ended a start that the operator may still give up. Neither a client nor the backup must see its changes.
+	Launch(ctx context.Context, api etcdv3.Options, spawn func(Task)) (started bool)
 	// Announce calls the callback once the other servers can see this server's client URLs. It may keep running until ctx ends.
 	Announce(ctx context.Context, ready func()) error
 }

@@ -129,7 +129,9 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 		g.Go(contain.Task(ctx, func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) }))
 		g.Go(contain.Task(ctx, func() error { return s.giveWay(gctx) }))
 	}
-	s.Group.Launch(gctx, api, spawn)
+	if !s.Group.Launch(gctx, api, spawn) {
+		return g.Wait()
+	}
 	g.Go(contain.Task(ctx, func() error { return s.standby.Run(gctx) }))
 	if s.backup != nil {
 		s.launchBackup(gctx, g)
