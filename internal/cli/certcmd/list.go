@@ -142,7 +142,7 @@ func (c *listCommand) Run(ctx context.Context, p *command.Program, _ []string) e
 	var b strings.Builder
 	if b.WriteString(table(clients, p.Machine.Now())); len(clients) == 0 {
 		b.Reset()
-		fmt.Fprintf(&b, "This cluster has not issued a client certificate yet. Issue one with: %s\n", c.command("cert", "issue", "NAME", "--out", "DIR"))
+		fmt.Fprintf(&b, "No client certificate is on record. Issue one with: %s\n", c.command("cert", "issue", "NAME", "--out", "DIR"))
 	}
 	var machines []machineJSON
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)

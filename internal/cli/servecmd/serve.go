@@ -83,7 +83,7 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 	if opts.UnsafeNoFsync && !opts.InMemory() {
 		logger.Warn("option has no effect: every write is durable before it is acknowledged, unless --sync relaxes it", "flag", "unsafe-no-fsync")
 	}
-	logger.Info("starting", "version", version(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
+	logger.Info("starting", "version", version(), "commit", commit(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
 	logSettings(logger, &opts)
 	spareProcessor(p.Environ)
 	defer memlimit.Follow(logger)()

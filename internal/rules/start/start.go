@@ -160,7 +160,7 @@ func (f *Facts) findCluster() Step {
 	rank, damaged := f.Peers.Rank(f.Name), f.State() == Damaged
 	switch {
 	case f.Force:
-		return exit(errors.New("--force-new-cluster needs a member with intact data, but this server is not a member, or its data is damaged: remove the flag"))
+		return exit(errors.New("--force-new-cluster needs a member with intact data, but this server has no data, was removed from its cluster, or has damaged data: remove the flag"))
 	case damaged && f.Remains == nil:
 		return do(Examine)
 	case rank < 0:
