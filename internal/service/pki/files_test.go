@@ -1,13 +1,17 @@
 package pki
 
 import (
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
+	"github.com/keelson-io/keelson/test/standin"
 )
 
 // The file has the new record once it is renamed. A second attempt must not take that for the success of the first (LS1).
@@ -34,5 +38,26 @@ func TestRecordCountsOnlyAfterItsSync(t *testing.T) {
 	failing.Store(false)
 	if err := w.writeRecord(r); err != nil {
 		t.Error(err)
+	}
+}
+
+// A setup that was killed may have created the directory without syncing its name.
+func TestRepeatedSetupSyncsTheDirectory(t *testing.T) {
+	root, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(root, "keelson", "pki")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	survives := standin.PowerCut(t)
+	if _, err := keepIdentity(dir, machine.Machine{}); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range []string{dir, filepath.Dir(dir)} {
+		if !survives(path) {
+			t.Errorf("%s would not survive a power cut", path)
+		}
 	}
 }
