@@ -50,6 +50,8 @@ type pair struct {
 	// Only keepWhole uses these fields.
 	nextPact string    // has its first record, and nobody holds it
 	outdated []oldPact // pacts that the next new one replaces
+	// changesAtNextPact is the number of changes of members that the record of nextPact names.
+	changesAtNextPact int
 	// A partner has caught up if it has reached goal, a recent commit index. goal is 0 while no partner catches up.
 	goal      uint64
 	goalSetAt time.Time
@@ -117,9 +119,8 @@ func (p *pair) keepWhole(ctx context.Context) error {
 		s, changed := p.log.Pair().State()
 		_, term, leading, moved := p.log.Leader()
 		pause := idleInterval
-		if s.Partner == 0 && p.nextPact != "" { // its record would not show the next pair to an old copy (P10)
-			p.endLater(oldPact{id: p.nextPact})
-			p.nextPact = ""
+		if s.Partner == 0 && p.nextPact != "" {
+			p.dropNextPact()
 		}
 		var unwelcome, unagreed error
 		switch {
@@ -263,6 +264,10 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if err != nil {
 		return err
 	}
+	if p.stageOf(p.store.Index()).Changes != p.changesAtNextPact { // a third member can come and go before keepWhole notices it
+		p.dropNextPact()
+		return errors.New("the members have changed while the pair was agreeing on its witness")
+	}
 	p.nextPact = ""
 	r.Ticket = released.Ticket
 	if r.Index, err = p.log.Pair().Bind(ctx, raft.Round{ID: r.Pact, Term: term, Partner: s.Partner}); err != nil {
@@ -275,6 +280,12 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	}
 	p.logger.Info("the pair is healthy: either member can take over if the other fails", "pact", r.Pact)
 	return nil
+}
+
+// dropNextPact gives up the unused pact. Its record is from an earlier pair, and would not show the next pair to an old copy (P10).
+func (p *pair) dropNextPact() {
+	p.endLater(oldPact{id: p.nextPact})
+	p.nextPact = ""
 }
 
 // withinTerm returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.

@@ -2,15 +2,22 @@ package cluster_test
 
 import (
 	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // resizeSite resizes a cluster, and waits until just the first servers are its members.
@@ -57,6 +64,45 @@ func wantHarmlessRestart(s *nt.Site, keys string, servers ...int) {
 	time.Sleep(time.Minute)
 	s.NeverLogged("begins again", servers...)
 	s.WantKeys(keys, servers...)
+}
+
+// A third member comes and goes while the witness delays its response to a pact's first record. That record would not stop a copy of
+// the three members, so the pair must use another pact.
+func TestPactNamesTheCurrentMembers(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		place := t.TempDir()
+		device := simdisk.New(place, 1)
+		t.Cleanup(device.Close)
+		s := nt.NewSite(t, 3, "--witness="+place).Found()
+		time.Sleep(time.Minute) // the founding has begun pacts too
+		var delayed atomic.Bool
+		respond := make(chan struct{})
+		device.OnOp(func(op disk.Op) error {
+			records, _ := filepath.Glob(filepath.Join(op.Path, "[123]"))
+			if op.Kind == disk.SyncDir && len(records) == 1 && delayed.CompareAndSwap(false, true) {
+				select {
+				case <-respond:
+				case <-t.Context().Done():
+				}
+			}
+			return nil
+		})
+		resizeSite(s, 2)
+		await.Until(t, "the first record of a pact", delayed.Load)
+		resizeSite(s, 3)
+		resizeSite(s, 2)
+		close(respond)
+		awaitWholePair(s)
+
+		const want = `"changes":6` // four members were added, and two removed
+		firsts, _ := filepath.Glob(filepath.Join(place, "*", "*", "*", "1"))
+		for _, path := range firsts {
+			if record, err := os.ReadFile(path); err == nil && strings.Contains(string(record), want) {
+				return
+			}
+		}
+		t.Errorf("none of %d pacts has a first record with %s", len(firsts), want)
+	})
 }
 
 func TestCopyFromBeforeALaterPair(t *testing.T) {

@@ -186,7 +186,9 @@ func (p *pair) beginPact(ctx context.Context) (err error) {
 		}
 	}
 	if err = p.proof.Renew(ctx); err == nil {
-		p.nextPact, err = p.witness().Begin(ctx)
+		w := p.witness()
+		p.changesAtNextPact = w.Stage.Changes
+		p.nextPact, err = w.Begin(ctx)
 	}
 	return err
 }
