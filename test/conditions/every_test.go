@@ -72,6 +72,7 @@ var scenes = map[condition.Name]scene{
 var elsewhere = map[string][]condition.Name{
 	"internal/cli/heal_test.go":           {condition.DamagedValue},
 	"internal/cli/certcmd/cert_test.go":   {condition.ClientExpiring, condition.RotationUnfinished},
+	"internal/cli/certcmd/backup_test.go": {condition.CAMissing},
 	"internal/cli/certcmd/member_test.go": {condition.EvictionUnfinished, condition.Evicted},
 	"test/hosted/back_test.go":            {condition.CatalogWentBack},
 	"test/hosted/conditions_test.go": {

@@ -109,7 +109,7 @@ func table(all []*certificate, now time.Time) string {
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "CLIENT\tSERIAL\tEXPIRES\tSTATE\tUSED")
 	for _, c := range all {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", printable.Name(c.Name), printable.Name(c.Serial), c.Expires.Format(time.DateOnly), c.state(now), c.use())
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", printable.Name(cmp.Or(c.Name, "-")), printable.Name(c.Serial), c.Expires.Format(time.DateOnly), c.state(now), c.use())
 	}
 	w.Flush()
 	return b.String()

@@ -94,10 +94,13 @@ func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *
 	}
 	now := p.Machine.Now()
 	behind := dependents(c.Record(), certificatesOf(c.Record(), c.Survey(ctx)), now)
+	steps := "1. Keep a new copy of " + c.Path(trust.SignerFile) + " on another machine.\n" +
+		"2. Give each client new files, and restart it: " + c.command("cert", "issue", "NAME", "--out", "DIR") + "\n"
 	text := "A new CA signs all new certificates. These machines have its key: " + machines + ". Old certificates keep working, but unused join tokens are no longer valid.\n\n" +
-		"1. Keep a new copy of " + c.Path(trust.SignerFile) + " on another machine.\n" +
-		"2. Give each client new files, and restart it: " + c.command("cert", "issue", "NAME", "--out", "DIR") + "\n" +
-		"3. Stop trusting the old CA: " + c.command("cert", "rotate-ca", "--finish") + "\n"
+		steps + "3. Stop trusting the old CA: " + c.command("cert", "rotate-ca", "--finish") + "\n"
+	if checked.Stranded() {
+		text = "A new CA signs all new certificates. These machines have its key: " + machines + ". The old CA was retired, so no old certificate works.\n\n" + steps
+	}
 	if len(behind) > 0 {
 		text += "\n" + table(behind, now)
 	}

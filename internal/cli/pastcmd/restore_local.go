@@ -330,6 +330,9 @@ func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result r
 	if err := r.reopen(ctx); err != nil {
 		return result, err
 	}
+	if err := r.heedRevocations(ctx); err != nil {
+		return result, err
+	}
 	request := r.request
 	if bar := in.p.Progress(); bar.Terminal() {
 		request.Progress = bar.Meter(display.Rows)
@@ -393,7 +396,7 @@ func (r *replacement) report(result restore.Result, saved rescued, old restore.A
 		b.WriteString(text + "\n")
 	}
 	if in.opts.PKIDir != "" {
-		b.WriteString("All join tokens are now invalid. Revocations and evictions that this machine had not heard of may be undone: check with 'keelson cert list'.\n")
+		b.WriteString("All join tokens are now invalid. Revocations and evictions stay in force if this machine or the backup has them: see 'keelson cert list'.\n")
 	}
 	switch {
 	case in.opts.Datastore != "":

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
@@ -42,6 +43,9 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 		if err := checkPlace(ctx, p); err != nil {
 			return err
 		}
+	}
+	if err := c.checkCA(ctx); err != nil {
+		return err
 	}
 	switch {
 	case c.opts.StandbyOf != "":
@@ -101,7 +105,7 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 	} else {
 		missing = append(missing, p.name+" holds no backup")
 	}
-	if c.empty || c.founder.CA == nil || !c.founder.CA.IsOwn() {
+	if c.empty || c.founder.CA == nil || !trust.IsOwnCA(c.founder.CA.Cert) {
 		return nil
 	}
 	return fmt.Errorf("--ca belongs to an earlier cluster, whose clients would find an empty store here: %s. "+

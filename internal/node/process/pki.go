@@ -42,6 +42,13 @@ func (a *assembly) openKeeper() (err error) {
 			o.Hosts = append(o.Hosts, host)
 		}
 	}
+	if place := backupPlaceOf(f, a.host); place.isSet() {
+		target, err := place.openTarget()
+		if err != nil {
+			return err
+		}
+		o.Backup, _ = target.(pki.Place) // an embedder's target may hold only snapshots
+	}
 	if a.keeper, err = pki.OpenKeeper(o); err != nil {
 		return fmt.Errorf("--pki-dir: %w", err)
 	}

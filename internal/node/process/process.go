@@ -96,6 +96,9 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
 	}
+	if p.keeper != nil {
+		p.keeper.AwaitBackup(ctx)
+	}
 	return p.bind(ctx)
 }
 

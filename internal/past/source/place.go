@@ -1,11 +1,13 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"path"
 	"strings"
 
 	"github.com/keelson-io/keelson/backup"
@@ -46,6 +48,18 @@ func OpenPlace(o Options) (Place, error) {
 		return nil, err
 	}
 	return &patientBucket{bucket, o.warn}, nil
+}
+
+// OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
+func OpenPlaceOf(o Options) (Place, error) {
+	folder, file := path.Split(o.Name)
+	if _, isSnapshot := backup.Parse(file); isSnapshot {
+		o.Name = cmp.Or(folder, ".")
+	}
+	if !IsBackup(o.Name) {
+		return nil, nil
+	}
+	return OpenPlace(o)
 }
 
 // Snapshots lists the snapshots of a place, the oldest first. A missing directory has none.

@@ -37,6 +37,14 @@ func (a Authority) merge(other Authority) Authority {
 	return a
 }
 
+func (a Authority) certificate() *x509.Certificate {
+	cert, err := x509.ParseCertificate(a.Cert)
+	if err != nil {
+		panic(err) // Decode and SignerOf have parsed it
+	}
+	return cert
+}
+
 // New returns the record of a cluster's first machine.
 func New(first Machine, ca *Signer) (*Record, error) {
 	r := (&Record{Version: version}).Clone()
@@ -51,6 +59,9 @@ func New(first Machine, ca *Signer) (*Record, error) {
 func (r *Record) TrustedCAs() []string {
 	return slices.DeleteFunc(r.newestFirst(), func(id string) bool { return r.CAs[id].Retired })
 }
+
+// Stranded reports whether a backup has retired all CAs of the record (EX3).
+func (r *Record) Stranded() bool { return len(r.TrustedCAs()) == 0 }
 
 // NewestCA returns the fingerprint of the CA that signs.
 func (r *Record) NewestCA() string { return r.newestFirst()[0] }

@@ -17,6 +17,7 @@ const maxClients = 2000
 
 // Client is a certificate that was issued to a client.
 type Client struct {
+	// Name is empty if only the backup has shown the certificate.
 	Name string `json:"name"`
 	// CA is the issuer's fingerprint.
 	CA string `json:"ca"`
@@ -53,6 +54,9 @@ func CheckClientName(name string) error {
 
 // Issue signs a client's certificate with the newest CA, and records it.
 func (r *Record) Issue(ca *Signer, l Leaf, now time.Time) (*x509.Certificate, error) {
+	if r.Stranded() {
+		return nil, errors.New("this machine has only a retired CA, so the servers would refuse the certificate: see keelson status")
+	}
 	issued := 0
 	for _, c := range r.Clients {
 		if c.CA == ca.ID() {
@@ -98,6 +102,11 @@ func (r *Record) AdmitClient(chains [][]*x509.Certificate) (ca string, _ error) 
 			default:
 				return id, nil
 			}
+		}
+	}
+	if r.Stranded() && len(chains) > 0 { // the commands with --local must still work
+		if m, known := r.Machines[KeyID(chains[0][0])]; known && m.State == Active {
+			return r.NewestCA(), nil
 		}
 	}
 	return "", ErrRetired

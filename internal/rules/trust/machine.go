@@ -242,12 +242,17 @@ func (r *Record) Evict(name string) error {
 		return fmt.Errorf("the cluster has no machine %q. Its machines are: %s", name, Names(r.List()))
 	case m.State == Active && len(r.Staying()) == 1:
 		return fmt.Errorf("%s is the only machine of the cluster: let another one join first", m.Name)
-	case m.PeerURL == "":
+	}
+	r.beginEviction(m)
+	return nil
+}
+
+func (r *Record) beginEviction(m Machine) {
+	if m.PeerURL == "" {
 		r.Advance(m.ID(), Evicted)
-	default:
+	} else {
 		r.Advance(m.ID(), Leaving)
 	}
-	return nil
 }
 
 // Advance raises the state of a recorded machine. Each step voids the invitations, because a leaving machine can still write to the log.

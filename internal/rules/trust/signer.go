@@ -56,8 +56,8 @@ type Signer struct {
 
 const ownPrefix = "keelson-ca-"
 
-// IsOwn reports whether NewSigner has made the CA, so that it belongs to a cluster.
-func (s *Signer) IsOwn() bool { return strings.HasPrefix(s.Cert.Subject.CommonName, ownPrefix) }
+// IsOwnCA reports whether NewSigner has made the CA, so that it belongs to a cluster.
+func IsOwnCA(ca *x509.Certificate) bool { return strings.HasPrefix(ca.Subject.CommonName, ownPrefix) }
 
 // NewSigner makes a CA.
 func NewSigner() (*Signer, error) {

@@ -178,6 +178,11 @@ var Kinds = []Kind{
 		Cure:    "[Issue a new certificate](../every-day/certificates.md#give-a-client-a-certificate). If the client no longer exists, revoke its certificate",
 	},
 	{
+		Name: CAMissing, Severity: Critical,
+		Meaning: "The backup shows a CA rotation that this machine has missed, for example because its disk was rolled back. The server refuses the clients of the newer CA",
+		Cure:    "[Bring the newer CA back](../every-day/certificates.md#after-a-rollback-or-a-restore)",
+	},
+	{
 		Name: RotationUnfinished, Severity: Advice, OfStore: true,
 		Meaning: "A CA rotation was started but not finished, so the old CA is still trusted",
 		Cure:    "[Finish the rotation](../every-day/certificates.md#rotate-the-ca)",

@@ -127,6 +127,7 @@ const (
 	CertificateUnusable Name = "certificate_unusable"
 	ClientExpiring      Name = "client_expiring"
 	RotationUnfinished  Name = "rotation_unfinished"
+	CAMissing           Name = "ca_missing"
 	EvictionUnfinished  Name = "eviction_unfinished"
 	Evicted             Name = "evicted"
 )

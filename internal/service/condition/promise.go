@@ -119,7 +119,7 @@ func (r *Reach) extend(other *Reach) *Reach {
 var brokenBy = map[Promise][]Name{
 	Serves: {
 		DiskFull, NoSpace, Corrupt, DamagedValue, AwaitsPartner, NoLeader, StoreFailed, DamagedEntry, ServerKeyMissing, RivalCluster,
-		Superseded, DamagedMember, WrongVolume, CatalogWentBack, SourceUnusable, Fenced,
+		Superseded, DamagedMember, WrongVolume, CatalogWentBack, SourceUnusable, Fenced, CAMissing,
 	},
 	Restart: {DiskFull, StorageFailing, CertificateUnusable, RestartUnsafe, KinePutBack, DamagedEntry, DamagedMember, WrongVolume},
 	Failover: {

@@ -2,8 +2,8 @@
 //
 //   - A Dir is the directory as it was read.
 //   - A Founder makes the directory of a cluster's first machine, and a Newcomer that of a later one.
-//   - A Keeper runs inside the server. It is the only writer of a finished directory. It merges the copies of the record, renews the
-//     certificates, judges connections, and answers the calls.
+//   - A Keeper runs inside the server. It is the directory's only writer meanwhile. It merges the copies of the record, keeps its
+//     public part in the backup, renews the certificates, judges connections, and answers the calls.
 //   - An Admin makes the calls of the commands, with the key of the machine on which they run.
 //
 // A call is one request and one response in JSON, on a TLS connection of its own (calls.go). It needs no store, so a server that waits

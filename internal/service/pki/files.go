@@ -73,6 +73,9 @@ func (w *writer) writeDerived(r *trust.Record) error {
 	for _, id := range r.TrustedCAs() {
 		authorities = append(authorities, r.CAs[id].Cert)
 	}
+	if r.Stranded() { // the server cannot start with an empty file. The gate refuses the clients
+		authorities = append(authorities, r.CAs[r.NewestCA()].Cert)
+	}
 	err := errors.Join(
 		w.write(trust.PeerFile, EncodeCertificates(w.cert)),
 		w.write(trust.MembersFile, EncodeCertificates(members...)),

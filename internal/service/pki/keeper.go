@@ -30,6 +30,8 @@ type KeeperOptions struct {
 	Hosts []string
 	// Witness is set if two machines make a pair.
 	Witness bool
+	// Backup is the destination of the server's backups, or nil.
+	Backup Place
 	// Settings returns what a newcomer takes over from this server.
 	Settings   func() ([]byte, error)
 	Machine    machine.Machine
@@ -59,6 +61,7 @@ type Keeper struct {
 	log     atomic.Pointer[Log] // nil unless Follow runs
 	changed chan struct{}       // wakes Follow
 
+	backup   backupState
 	refusals reminder.Limit
 	stop     func()
 }
@@ -80,6 +83,7 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 	k.files = writer{identity: d.identity, dir: o.Dir, hosts: o.Hosts, signed: func(file string, cert *x509.Certificate) {
 		o.Logger.Info("the server has renewed its certificate", "file", file, "expires", cert.NotAfter, "ca", cert.Issuer.CommonName)
 	}}
+	k.backup.changed, k.backup.heard = make(chan struct{}, 1), make(chan struct{})
 	k.known.Store(r)
 	k.roll.Store(new(d.record.Roll(d.keyID)))
 	// A full disk must not keep the server down. If the old files are unusable too, loading them fails.
@@ -95,6 +99,9 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 		}
 	})
 	running.Go(func() { k.keepExchanging(ctx) })
+	if o.Backup != nil {
+		running.Go(func() { k.keepBackup(ctx) })
+	}
 	k.stop = func() {
 		cancel()
 		running.Wait()
@@ -126,6 +133,7 @@ func (k *Keeper) learnFrom(other *trust.Record, logged *string) error {
 		k.known.Store(merged)
 		refused = k.callers.refusedBy(merged, k.o.Logger)
 		wait.Nudge(k.changed)
+		wait.Nudge(k.backup.changed)
 	}
 	if logged != nil {
 		k.logged = *logged
@@ -183,6 +191,7 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 		found = append(found, c)
 	}
 	r := k.known.Load()
+	found = append(found, k.checkBackup(r)...)
 	if r.Rotating() {
 		found = append(found, condition.Condition{
 			Name: condition.RotationUnfinished, Text: "a CA rotation has begun, and the old CA is still trusted",

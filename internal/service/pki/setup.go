@@ -20,6 +20,8 @@ type Founder struct {
 	CA *trust.Signer
 	// Existing is the record of the store in Postgres, if it has one.
 	Existing *trust.Record
+	// Excerpts are those in the backups that the server comes from, or continues.
+	Excerpts []*trust.Excerpt
 	Machine  machine.Machine
 }
 
@@ -50,6 +52,9 @@ func (f Founder) Found(ctx context.Context) error {
 	}
 	r, err := f.record(ctx, id)
 	if err != nil {
+		return err
+	}
+	if err := f.heed(r); err != nil {
 		return err
 	}
 	return (&writer{identity: id, dir: f.Dir}).writeAll(r)

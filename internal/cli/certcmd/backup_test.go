@@ -1,0 +1,182 @@
+package certcmd
+
+import (
+	"context"
+	"crypto/tls"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/nodetest"
+)
+
+func TestRevocationsTravelWithTheBackup(t *testing.T) {
+	key := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
+	bubble.Each(t, map[string]func(*testing.T){
+		"a continuous backup": func(t *testing.T) { rollBackRevocation(t, continuous) },
+		"encrypted snapshots, without the key": func(t *testing.T) {
+			rollBackRevocation(t, "backup-schedule: '@hourly'\nbackup-recipient: "+key.Recipient().String())
+		},
+		"a finished rotation":    rollBackRotation,
+		"an unfinished rotation": rollBackFirstStep,
+		"an eviction":            rollBackEviction,
+		"damage and removal":     damagedExcerpt,
+	})
+}
+
+const continuous = "backup-continuous: 1s\nbackup-keep-for: 5s\nrestore-if-empty: true"
+
+func siteWithBackup(t *testing.T, settings string) (_ *site, place string) {
+	place = t.TempDir()
+	return newSite(t, "backup-to: "+place+"\n"+settings), place
+}
+
+// image copies the --pki-dir. The result stops the server, puts the copy back, and removes the data.
+func (m *server) image() (rollBack func()) {
+	saved := m.t.TempDir()
+	kt.OK(m.t, os.CopyFS(saved, os.DirFS(m.path("pki"))))
+	return func() {
+		m.stop()
+		kt.OK(m.t, os.RemoveAll(m.path("data")))
+		kt.OK(m.t, os.RemoveAll(m.path("pki")))
+		kt.OK(m.t, os.CopyFS(m.path("pki"), os.DirFS(saved)))
+	}
+}
+
+func (m *server) refuses(who string, c *tls.Config) {
+	m.t.Helper()
+	c = c.Clone()
+	c.InsecureSkipVerify = true // only the server's refusal counts
+	if m.try(c) == nil {
+		m.t.Fatalf("%s accepts %s", m.Name, who)
+	}
+}
+
+func excerptFiles(t *testing.T, place string) []string {
+	return nodetest.Must[[]string](t)(filepath.Glob(place + "/revocations/v1/*"))
+}
+
+func onlyExcerpt(t *testing.T, place string) (path string) {
+	t.Helper()
+	files := excerptFiles(t, place)
+	if len(files) != 1 {
+		t.Fatalf("the backup has the excerpts %q, want one", files)
+	}
+	return files[0]
+}
+
+func rollBackRevocation(t *testing.T, settings string) {
+	s, place := siteWithBackup(t, settings)
+	a := s.machine("a").found()
+	alice, bob := a.issue("alice", t.TempDir()), a.issue("bob", t.TempDir())
+	kt.Equal(t, len(excerptFiles(t, place)), 0)
+	rollBack := a.image()
+	carol := a.issue("carol", t.TempDir())
+	a.must(CertRevoke, "alice")
+	for range 12 { // retention removes the backup of that time
+		kt.OK(t, a.try(bob))
+		time.Sleep(time.Second)
+	}
+	a.must(CertRevoke, "carol")
+	rollBack()
+
+	if text := string(nodetest.Must[[]byte](t)(os.ReadFile(onlyExcerpt(t, place)))); strings.Contains(text, "alice") || strings.Contains(text, "sealed") {
+		t.Errorf("the backup has a name or a key: %s", text)
+	}
+	a.start().awaitVoters("a")
+	a.refuses("alice", alice)
+	a.refuses("carol", carol)
+	kt.OK(t, a.try(bob))
+	kt.Equal(t, strings.Count(a.must(CertList), "revoked"), 2)
+}
+
+func rollBackRotation(t *testing.T) {
+	s, _ := siteWithBackup(t, continuous)
+	a := s.machine("a").found()
+	old := a.issue("app", t.TempDir())
+	rollBack := a.image()
+	for range 6 { // more than a server's chain covers
+		a.must(CertRotateCA)
+		a.must(CertRotateCA, "--finish", "--force")
+	}
+	needed := nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki"))).Cert.Subject.CommonName
+	rollBack()
+
+	for range 2 { // the second start has the retirement on its disk
+		a.stop()
+		a.start().awaitVoters("a")
+		a.refuses("a retired CA", old)
+		contains(t, a.condition("ca_missing"), needed, "all clients")
+	}
+	kt.Equal(t, len(a.record().CAs), 1)
+	admin := nodetest.Must[tls.Certificate](t)(tls.LoadX509KeyPair(a.path("pki", trust.AdminFile), a.path("pki", trust.KeyFile)))
+	kt.OK(t, a.try(&tls.Config{Certificates: []tls.Certificate{admin}, InsecureSkipVerify: true}))
+	_, err := a.run(CertIssue, "app", "--out", t.TempDir())
+	kt.Fails(t, err, "only a retired CA")
+
+	contains(t, a.must(CertRotateCA), "no old certificate works")
+	kt.OK(t, a.try(a.issue("app", t.TempDir())))
+	a.refuses("a retired CA", old)
+	kt.Equal(t, a.condition(condition.CAMissing), "")
+}
+
+func rollBackFirstStep(t *testing.T) {
+	s, _ := siteWithBackup(t, continuous)
+	a := s.machine("a").found()
+	old := a.issue("app", t.TempDir())
+	rollBack := a.image()
+	a.must(CertRotateCA)
+	kt.Equal(t, a.condition(condition.CAMissing), "")
+	rollBack()
+	a.start().awaitVoters("a")
+	kt.OK(t, a.try(old))
+	contains(t, a.condition(condition.CAMissing), "certificates of that CA")
+}
+
+func rollBackEviction(t *testing.T) {
+	s, _ := siteWithBackup(t, "backup-schedule: '@hourly'")
+	a, b := s.machine("a").found(), s.machine("b")
+	b.join(a)
+	await.Until(t, "a knows b", func() bool { return len(a.record().List()) == 2 })
+	before := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", trust.RecordFile)))
+	data := t.TempDir()
+	a.stop()
+	kt.OK(t, os.CopyFS(data, os.DirFS(a.path("data"))))
+	b.stop()
+	a.start().awaitVoters("a")
+	a.must(MemberEvict, "b", "--yes")
+	a.stop()
+	kt.OK(t, os.RemoveAll(a.path("data")))
+	kt.OK(t, os.CopyFS(a.path("data"), os.DirFS(data)))
+	kt.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), before, 0o600))
+	a.start().awaitVoters("a")
+	await.Until(t, "the eviction", func() bool { return trust.Names(a.record().List()) == "a" })
+}
+
+func damagedExcerpt(t *testing.T) {
+	s, place := siteWithBackup(t, "backup-schedule: '@hourly'")
+	a := s.machine("a").found()
+	a.issue("app", t.TempDir())
+	a.must(CertRevoke, "app")
+	a.stop()
+	own, other := onlyExcerpt(t, place), place+"/revocations/v1/other.json"
+	for _, file := range []string{own, other} {
+		kt.OK(t, os.WriteFile(file, []byte("{"), 0o600))
+	}
+	a.start().awaitVoters("a")
+	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), other+" is damaged") })
+	nodetest.Must[*trust.Excerpt](t)(trust.DecodeExcerpt(nodetest.Must[[]byte](t)(os.ReadFile(own))))
+	kt.OK(t, os.RemoveAll(place+"/revocations"))
+	await.Success(t, "a new copy", func(context.Context) error { _, err := os.Stat(own); return err })
+	await.Until(t, "the end of the warning", func() bool { return a.condition(condition.BackupFailing) == "" })
+}

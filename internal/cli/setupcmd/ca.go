@@ -1,0 +1,61 @@
+package setupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/server"
+)
+
+// This file checks the CA of --ca.
+
+// checkCA gives the founder the revocations in --backup-to and --from, and lets it judge the CA.
+func (c *initCommand) checkCA(ctx context.Context) error {
+	if c.founder.CA == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, placeTime)
+	defer cancel()
+	read := func(place source.Place) error {
+		found, err := pki.ReadExcerpts(ctx, place)
+		c.founder.Excerpts = append(c.founder.Excerpts, found...)
+		return err
+	}
+	if p := c.backupPlace(); p.inBucket() || p.name != "" && nearestExisting(p.name) == p.name {
+		if err := c.openAsService(p, read); err != nil {
+			return fmt.Errorf("the revoked certificates in %v cannot be read: %w", p, err)
+		}
+	}
+	switch err := c.openSourcePlace(read); {
+	case errors.Is(err, fs.ErrPermission): // the credentials may be good for only one snapshot
+		c.p.Warn("--from", "certificates that the earlier cluster had revoked may be valid again: "+err.Error())
+	case err != nil:
+		return fmt.Errorf("--from: the revoked certificates cannot be read: %w", err)
+	}
+	warnings, err := c.founder.CheckCA(ctx)
+	for _, text := range warnings {
+		c.p.Warn("--ca", text)
+	}
+	return err
+}
+
+// openSourcePlace calls fn with the backup destination that --from is, or lies in. It does nothing for any other source.
+func (c *initCommand) openSourcePlace(fn func(source.Place) error) error {
+	if c.source.from == "" {
+		return nil
+	}
+	from, err := migrate.ParseSource(c.source.from)
+	if err != nil || from.Kind != migrate.Backup && from.Kind != migrate.Snapshot {
+		return err
+	}
+	place, err := source.OpenPlaceOf(source.Options{Name: from.Where, S3: server.BackupS3(*c.sourceAccess(), c.p.Getenv), Machine: c.p.Machine})
+	if err != nil || place == nil {
+		return err
+	}
+	return fn(place)
+}

@@ -1,0 +1,119 @@
+package trust
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/test/testcert"
+)
+
+// published returns the cluster's excerpt as a reader gets it.
+func (c cluster) published() []*Excerpt {
+	return []*Excerpt{must(DecodeExcerpt(must(c.Excerpt().Sign(c.signer()))))}
+}
+
+func (c cluster) copy() cluster { return cluster{c.Clone(), c.seals} }
+
+func (c cluster) revokeNew(name string) (serial string) {
+	serial = Serial(must(c.Issue(c.signer(), Leaf{Name: name, Key: must(NewKey()).Public(), Expires: never}, today)))
+	c.Revoke(serial, c.Clients[serial])
+	return serial
+}
+
+func clusterWith(ca *Signer) cluster {
+	first, seal := newMachine("a", "a")
+	return cluster{must(New(first, ca)), map[string]*age.X25519Identity{first.ID(): seal}}
+}
+
+func TestExcerptOfEachKindOfKey(t *testing.T) {
+	_, edwards, err := ed25519.GenerateKey(rand.Reader)
+	ok(t, err)
+	for _, key := range []crypto.Signer{must(NewKey()), edwards, must(rsa.GenerateKey(rand.Reader, 1024))} {
+		ca := must(SignerOf([][]byte{testcert.Root("corp", testcert.Key(key)).Raw}, key))
+		old, next := clusterWith(ca), clusterWith(ca)
+		serial := old.revokeNew("alice")
+		if next.Heed(old.published()); !next.Clients[serial].Revoked || len(next.Machines) != 1 {
+			t.Errorf("with %T the record is %s", key, next.Encode())
+		}
+		changed := bytes.Replace(must(old.Excerpt().Sign(ca)), []byte(serial), []byte("1"), 1)
+		if _, err := DecodeExcerpt(changed); err == nil {
+			t.Errorf("with %T a changed excerpt is accepted", key)
+		}
+	}
+}
+
+// A copy of a cluster that has only the old CA's key must have no say about the new CA, or about the machines (EX2).
+func TestExcerptNeedsAuthority(t *testing.T) {
+	c := newCluster(t, "a", "b")
+	stale, foreign := c.copy(), newCluster(t, "a")
+	ok(t, c.Rotate(c.signer()))
+	ok(t, stale.Rotate(stale.signer()))
+	ok(t, stale.Evict("b"))
+	stale.Retire()
+	foreign.revokeNew("alice")
+	before := c.Encode()
+	if c.Heed(foreign.published()); c.Encode() != before {
+		t.Error("the excerpt of another cluster has changed the record")
+	}
+	newest := c.NewestCA()
+	c.Heed(stale.published())
+	if len(c.CAs) != 2 || c.NewestCA() != newest || c.Stranded() || len(c.Staying()) != 2 || c.MissingCA(stale.published()) != nil {
+		t.Errorf("the record is %s", c.Encode())
+	}
+}
+
+func TestExcerptKeepsTheList(t *testing.T) {
+	c := newCluster(t, "a", "b")
+	old := c.copy()
+	ok(t, c.add("c", "c"))
+	ok(t, c.Evict("a"))
+	first := c.published()
+	ok(t, c.Evict("b"))
+	if old.Heed(c.published()); len(old.Staying()) != 2 {
+		t.Errorf("only %s would stay", Names(old.Staying()))
+	}
+	if old.Heed(first); Names(old.List()) != "b, a" || Names(old.Leaving()) != "a" {
+		t.Errorf("the list is %s, and %s is leaving", Names(old.List()), Names(old.Leaving()))
+	}
+}
+
+// After the loss of all machines the new record lacks the old CAs and machines. The old excerpt must then stay.
+func TestExcerptCovers(t *testing.T) {
+	c := newCluster(t, "a", "b")
+	var earlier []*Excerpt
+	for i, step := range []func(){
+		func() { c.revokeNew("alice") }, func() { ok(t, c.Evict("b")); c.Advance(c.Leaving()[0].ID(), Evicted) },
+		func() { ok(t, c.Rotate(c.signer())) }, c.Retire, func() { c.revokeNew("bob") },
+	} {
+		step()
+		for j, e := range earlier {
+			if !c.Excerpt().Covers(e) || c.Excerpt().ID() == e.ID() {
+				t.Errorf("the excerpt %d does not replace %d", i, j)
+			}
+		}
+		earlier = append(earlier, c.published()...)
+	}
+	next := clusterWith(c.signer())
+	if next.Heed(earlier); next.Stranded() || next.Excerpt().Covers(c.Excerpt()) || earlier[0].Covers(earlier[1]) || earlier[3].Covers(earlier[4]) {
+		t.Error("an excerpt covers one that says more")
+	}
+}
+
+func FuzzDecodeExcerpt(f *testing.F) {
+	c := clusterWith(must(NewSigner()))
+	c.revokeNew("alice")
+	f.Add(must(c.Excerpt().Sign(c.signer())))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if e, err := DecodeExcerpt(text); err == nil {
+			r := c.Clone()
+			r.Heed([]*Excerpt{e})
+			must(Decode(r.Encode()))
+		}
+	})
+}
