@@ -67,8 +67,10 @@ func (d *Dir) PutObject(ctx context.Context, name string, data []byte) error {
 }
 
 func (d *Dir) put(ctx context.Context, name string, data []byte, p *watchdog) error {
-	if err := syncdir.Mkdir(d.path); err != nil {
-		return fmt.Errorf("the directory does not exist and cannot be created: %w", err)
+	if !hasEntries(d.file(path.Dir(name))) {
+		if err := syncdir.Mkdir(d.path); err != nil {
+			return fmt.Errorf("the directory does not exist and cannot be created: %w", err)
+		}
 	}
 	if err := roomBeside(Need{d.path, int64(len(data))}, d.objects.stores, volumeOf); err != nil {
 		return err
@@ -96,18 +98,29 @@ func (d *Dir) put(ctx context.Context, name string, data []byte, p *watchdog) er
 func (d *Dir) createPart(name string) (*os.File, error) {
 	d.objects.folders.Lock()
 	defer d.objects.folders.Unlock()
-	for i, c := range name {
-		if c == '/' {
-			if err := syncdir.Mkdir(d.file(name[:i])); err != nil {
-				return nil, err
-			}
+	folder := d.file(path.Dir(name))
+	if !hasEntries(folder) {
+		if err := syncdir.MkdirAll(folder); err != nil {
+			return nil, err
 		}
 	}
-	f, err := d.createTemp(d.file(path.Dir(name)), objectPrefix+"*"+partSuffix)
+	f, err := d.createTemp(folder, objectPrefix+"*"+partSuffix)
 	if err == nil {
 		_ = tryLock(f) // some file systems have no locks
 	}
 	return f, err
+}
+
+// hasEntries reports whether a folder exists and is not empty. A folder gets its first file only when its path is durable. So an upload
+// need not sync the path of such a folder again.
+func hasEntries(folder string) bool {
+	f, err := os.OpenFile(folder, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = f.Readdirnames(1)
+	return err == nil
 }
 
 // objectPrefix begins the name of an object's file while it is written.

@@ -40,6 +40,19 @@ func TestDirObjectIsDurableAndPrivate(t *testing.T) {
 	}
 }
 
+// A server was killed when it had made the folders of an object, and had not synced them.
+func TestDirSyncsTheFoldersOfAKilledUpload(t *testing.T) {
+	root, err := filepath.EvalSymlinks(t.TempDir())
+	check(t, errors.Join(err, os.MkdirAll(root+"/place/a/b", 0o700)))
+	survives := standin.PowerCut(t)
+	check(t, NewWriteDir(root+"/place").put(t.Context(), "a/b/1", []byte("x"), newWatchdog(objectStall)))
+	for _, name := range []string{"/place", "/place/a", "/place/a/b"} {
+		if !survives(root + name) {
+			t.Errorf("%s is not durable", name)
+		}
+	}
+}
+
 // TestDirThatIsNoPlace checks that a place which cannot be read never looks empty.
 func TestDirThatIsNoPlace(t *testing.T) {
 	root := t.TempDir()

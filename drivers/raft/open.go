@@ -31,7 +31,9 @@ func HasRaftLog(dir string) (bool, error) { return datadir.HasRaftLog(dir) }
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	_ = os.Remove(o.Dir) // remove an empty directory; wal.Create reports a directory that is not empty
-	syncdir.Parents(filepath.Dir(o.Dir))
+	if err := syncdir.Path(filepath.Dir(o.Dir)); err != nil {
+		return fmt.Errorf("sync the path of the Raft log: %w", err)
+	}
 	return wal.Create(o.wal(), id, snap)
 }
 

@@ -5,47 +5,60 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
-// Mkdir creates a private directory, and syncs it into its parent. It does nothing if the path exists.
+// The functions of this file leave the whole path durable, whoever has created it. An existing directory proves nothing: its creator
+// may have been killed before the sync, or may be a program that never syncs.
+
+// Mkdir creates a private directory unless the path exists, and makes the path durable.
 func Mkdir(dir string) error {
-	err := owner.Mkdir(dir, 0o700)
-	if errors.Is(err, fs.ErrExist) {
-		return nil
-	}
-	if err != nil {
+	if err := create(dir); err != nil {
 		return err
 	}
-	if err = syncName(dir); err != nil {
-		_ = os.Remove(dir) // otherwise the next call would take the directory for durable
-	}
-	return err
+	return Path(dir)
 }
 
-// MkdirAll is like os.MkdirAll with mode 0700, but syncs each directory that it creates into its parent.
-func MkdirAll(dir string) error { return mkdirAll(dir, Mkdir) }
+// MkdirAll is like os.MkdirAll with mode 0700, but makes the path durable.
+func MkdirAll(dir string) error {
+	if err := createAll(dir, create); err != nil {
+		return err
+	}
+	return Path(dir)
+}
 
 // MkdirAllLike is like MkdirAll, but root gives each new directory the owner of the directory model.
 func MkdirAllLike(dir, model string) error {
-	return mkdirAll(dir, func(dir string) error {
-		if err := Mkdir(dir); err != nil {
+	err := createAll(dir, func(dir string) error {
+		if err := create(dir); err != nil {
 			return err
 		}
 		return owner.GiveEmptyLike(dir, model)
 	})
+	if err != nil {
+		return err
+	}
+	return Path(dir)
 }
 
-func mkdirAll(dir string, mkdir func(string) error) error {
+func create(dir string) error {
+	if err := owner.Mkdir(dir, 0o700); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+func createAll(dir string, create func(string) error) error {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) && dir != "" {
 		// Split, unlike Dir, leaves ".." to the kernel, which follows symbolic links first.
 		if parent, _ := filepath.Split(trimSlashes(dir)); parent != "" {
-			if err := mkdirAll(parent, mkdir); err != nil {
+			if err := createAll(parent, create); err != nil {
 				return err
 			}
 		}
-		if err := mkdir(dir); err != nil {
+		if err := create(dir); err != nil {
 			return err
 		}
 	}
@@ -59,24 +72,45 @@ func trimSlashes(path string) string {
 	return path
 }
 
-// Parents syncs all directories above dir. Call it before a new store is put into dir: another program may have just created the path.
-// Parents ignores errors, because those directories may be unreadable or on a read-only file system.
-func Parents(dir string) {
-	dir, err := filepath.Abs(dir)
-	if err == nil {
-		dir, err = filepath.EvalSymlinks(dir)
+// Path makes the name of an existing directory durable, and the names above it, up to the root of its file system.
+func Path(dir string) error {
+	dir, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return err
 	}
-	for ; err == nil && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		_ = syncName(dir)
+	here, err := os.Stat(dir)
+	if err != nil {
+		return err
+	}
+	for {
+		parent := filepath.Join(dir, "..")
+		above, err := os.Stat(parent)
+		switch {
+		case errors.Is(err, fs.ErrPermission): // a relative path has led to a directory that this user cannot pass
+			return nil
+		case err != nil:
+			return err
+		case os.SameFile(here, above), device(here) != device(above):
+			return nil
+		}
+		if err := syncName(dir, parent); err != nil {
+			return err
+		}
+		dir, here = parent, above
 	}
 }
 
+func device(info fs.FileInfo) uint64 { return uint64(info.Sys().(*syscall.Stat_t).Dev) }
+
 // syncName makes the name of a directory durable. If the parent may not be read, syncName syncs the directory itself. That is enough
-// for a new directory on ext4, xfs and btrfs.
-func syncName(dir string) error {
-	err := Sync(dir + string(filepath.Separator) + "..")
+// for a new directory on ext4, xfs and btrfs. A directory that may not be read either, or is read-only, is not this program's.
+func syncName(dir, parent string) error {
+	err := Sync(parent)
 	if errors.Is(err, fs.ErrPermission) {
-		return Sync(dir)
+		err = Sync(dir)
+	}
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+		return nil
 	}
 	return err
 }

@@ -35,3 +35,34 @@ func TestMkdirAll(t *testing.T) {
 		}
 	}
 }
+
+// A process that was killed, or another program, may have made the path without syncing it.
+func TestExistingDirectoryIsSynced(t *testing.T) {
+	for name, mkdir := range map[string]func(string) error{
+		"Mkdir":        Mkdir,
+		"MkdirAll":     MkdirAll,
+		"MkdirAllLike": func(dir string) error { return MkdirAllLike(dir, ".") },
+	} {
+		for _, dir := range []string{"a/b", "a/b/new", "link"} {
+			t.Run(name+" "+dir, func(t *testing.T) {
+				root, err := filepath.EvalSymlinks(t.TempDir())
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Chdir(root)
+				if err := errors.Join(os.MkdirAll("a/b", 0o700), os.Symlink("a/b", "link")); err != nil {
+					t.Fatal(err)
+				}
+				survives := standin.PowerCut(t)
+				if err := mkdir(dir); err != nil {
+					t.Fatal(err)
+				}
+				for _, path := range []string{root, root + "/a", root + "/a/b"} {
+					if !survives(path) {
+						t.Errorf("%s would not survive a power cut", path)
+					}
+				}
+			})
+		}
+	}
+}

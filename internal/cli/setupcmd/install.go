@@ -123,7 +123,7 @@ func replace(path string, content []byte, setAccess func(*os.File) error) error 
 // makeDir creates a private directory for the service, unless the path exists. The directory never has its name without its owner.
 func (s *setup) makeDir(path string) error {
 	if nearestExisting(path) == path {
-		return nil
+		return syncdir.Path(path)
 	}
 	parent := filepath.Dir(path)
 	if err := makeParents(parent); err != nil {
@@ -139,13 +139,13 @@ func (s *setup) makeDir(path string) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("create %s for %v: %w", path, s.service, err), os.Remove(temp))
 	}
-	return syncdir.Sync(parent)
+	return syncdir.Path(path)
 }
 
 // makeParents creates directories that the service can pass, whatever the umask is.
 func makeParents(dir string) error {
 	if nearestExisting(dir) == dir {
-		return nil
+		return syncdir.Path(dir)
 	}
 	if err := makeParents(filepath.Dir(dir)); err != nil {
 		return err

@@ -126,7 +126,7 @@ func writeAndProve(ctx context.Context, open opener, f *etcdfile.File, o Options
 
 func (m member) createRaftLog(end drivers.End) error {
 	dir := datastore.Dirs(m.opts).RaftDir()
-	if err := makeAll(filepath.Dir(dir)); err != nil {
+	if err := syncdir.MkdirAll(filepath.Dir(dir)); err != nil {
 		return err
 	}
 	var voters []uint64

@@ -42,19 +42,11 @@ func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 		if err != nil {
 			return nil, fmt.Errorf("restore to %s: %w", dir, err)
 		}
-		if err := makeAll(dir); err != nil {
+		if err := syncdir.MkdirAll(dir); err != nil {
 			return nil, errors.Join(err, os.Remove(held.Name()), held.Close())
 		}
 		return func() { held.Close() }, nil
 	}
-}
-
-// makeAll durably creates dir and its missing parents.
-func makeAll(dir string) error {
-	if err := syncdir.MkdirAll(dir); err != nil {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(dir)) // a killed restore may have made dir
 }
 
 // empty removes the contents of a locked directory.

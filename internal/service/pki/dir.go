@@ -98,7 +98,6 @@ func keepIdentity(dir string, m machine.Machine) (*identity, error) {
 		err = syncdir.MkdirAll(dir)
 	}
 	if err == nil {
-		syncdir.Parents(dir) // an interrupted setup may have created the path without syncing it
 		err = datadir.WriteFile(filepath.Join(dir, trust.SealFile), []byte(id.seal.String()+"\n"))
 	}
 	if err == nil {

@@ -29,9 +29,6 @@ func DatabasePath(dataDir string) (string, error) {
 		_ = os.Remove(dir) // removes the directory only if it is empty
 		return "", err
 	}
-	if _, err := os.Stat(path); err != nil {
-		syncdir.Parents(dir)
-	}
 	return path, nil
 }
 
