@@ -1,7 +1,6 @@
 package ship
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -19,8 +18,6 @@ const (
 	valuesAtOnce, bytesAtOnce = 1024, 1 << 20
 	// maxPause limits the pause of a paced base after one read.
 	maxPause = 100 * time.Millisecond
-	// partTries is how often a part is uploaded before the whole base is given up.
-	partTries = 3
 )
 
 // baseWriter uploads the live state of one moment.
@@ -42,11 +39,14 @@ func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
 	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.wall.UnixMilli(), 1)
 	err := w.write(ctx, m.index)
 	if err == nil {
+		s.checked.Store(w.part.Name(), true)
 		return nil
 	}
-	// Remove the last part first, so that the base never seems complete. The keeper removes what is left, after a later base.
-	for part := w.part; part.Number >= 0 && s.opts.Place.RemoveObject(ctx, part.Name()) == nil; {
-		part.Number, part.Final = part.Number-1, false
+	// Once the last part was sent, another server may rely on the base (rule SH14). The keeper removes an unfinished one after a later base.
+	if !w.part.Final || errors.Is(err, errDiffers) {
+		for part := w.part; part.Number >= 0 && s.opts.Place.RemoveObject(ctx, part.Name()) == nil; {
+			part.Number, part.Final = part.Number-1, false
+		}
 	}
 	return fmt.Errorf("take a base: %w", err)
 }
@@ -140,31 +140,12 @@ func (w *baseWriter) pack() error {
 }
 
 // flush uploads the part, and begins the next one.
-func (w *baseWriter) flush(ctx context.Context) (err error) {
+func (w *baseWriter) flush(ctx context.Context) error {
 	data := archive.Encode(&w.part, w.pieces)
 	w.pieces, w.size = nil, 0
-	for range partTries {
-		if err = w.putAndCompare(ctx, &w.part, data); err == nil || ctx.Err() != nil {
-			break
-		}
-	}
+	err := w.putAndCompare(ctx, &w.part, data)
 	if err == nil && !w.part.Final {
 		w.part.Number++
-	}
-	return err
-}
-
-// errDiffers means that an object was read back with other bytes.
-var errDiffers = errors.New("differs from what was sent")
-
-// putAndCompare uploads an object that will replace others, and reads it back (rule SH5).
-func (s *Shipper) putAndCompare(ctx context.Context, o *archive.Object, data []byte) error {
-	if err := s.put(ctx, o, data); err != nil {
-		return err
-	}
-	stored, err := s.opts.Place.ReadObject(ctx, o.Name(), 0, o.Size+1)
-	if err == nil && !bytes.Equal(stored, data) {
-		err = fmt.Errorf("the stored object %s %w", o.Name(), errDiffers)
 	}
 	return err
 }

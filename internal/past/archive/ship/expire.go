@@ -84,7 +84,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 	k.clock.observe(k.wall(), store, k.opts.KeepFor)
 	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
 	buried := store.Buried(own)
-	for _, t := range slices.Concat(buried, k.buriedForOthers(store, retentions)) {
+	for _, t := range slices.Concat(buried, k.buriedForOthers(ctx, store, retentions)) {
 		if t != own {
 			delete(retentions, cmp.Or(t.Trunk, t))
 		}
@@ -95,9 +95,9 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 		gone := false
 		if keepFor, ok := retentions[t]; ok {
 			wanted := k.window(store, keepFor)
-			if t != own && k.replaced(store, i, wanted) && olderThan(t, wanted.cutoff) {
+			if t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted) {
 				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
-			} else if b := oldestWanted(t, wanted); b != nil {
+			} else if b := oldestWanted(t, wanted); b != nil && r.mayReplace(ctx, t, b) {
 				r.removeBefore(ctx, t, b.To.Position)
 			}
 		}
@@ -108,7 +108,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 
 // buriedForOthers returns what the servers of other timelines keep as buried. A restore has settled those timelines, but it may have been a
 // drill, and this server may be its copy. So they stay until the restore has replaced the other server for a whole retention.
-func (k *keeper) buriedForOthers(store *archive.Store, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
+func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
 	restored := int64(0) // the number of the last restore
 	for _, t := range store.Timelines {
 		if t.Reason == archive.Restored {
@@ -117,7 +117,7 @@ func (k *keeper) buriedForOthers(store *archive.Store, retentions map[*archive.T
 	}
 	for i, other := range store.Timelines {
 		if other.ID.Number >= restored || other.Head() == nil || other.Noted(archive.Accepted) ||
-			k.replaced(store, i, k.window(store, max(retentions[other], k.opts.KeepFor))) {
+			k.replaced(ctx, store, i, k.window(store, max(retentions[other], k.opts.KeepFor))) {
 			continue
 		}
 		all = append(all, slices.DeleteFunc(store.Buried(other), func(t *archive.Timeline) bool { return t.ID.Number >= other.ID.Number })...)
@@ -126,10 +126,14 @@ func (k *keeper) buriedForOthers(store *archive.Store, retentions map[*archive.T
 }
 
 // replaced reports whether a newer timeline than the i-th has had its rank for the whole window, and has been usable for Options.KeepFor.
-func (k *keeper) replaced(store *archive.Store, i int, wanted window) bool {
+func (k *keeper) replaced(ctx context.Context, store *archive.Store, i int, wanted window) bool {
 	cutoff := k.window(store, k.opts.KeepFor).cutoff
 	return slices.ContainsFunc(store.Timelines[:i], func(t *archive.Timeline) bool {
-		return t.Head() != nil && t.Spans[0].First.Time.UnixMilli() <= cutoff && !slices.ContainsFunc(t.Claims, wanted.has)
+		if t.Head() == nil || t.Spans[0].First.Time.UnixMilli() > cutoff || slices.ContainsFunc(t.Claims, wanted.has) {
+			return false
+		}
+		good, _ := k.founded(ctx, t.Head()) // the next round asks again
+		return good
 	})
 }
 
@@ -170,11 +174,21 @@ type remover struct {
 
 func (r *remover) done() bool { return r.err != nil || r.locked >= maxLocked }
 
+// mayReplace reports whether a timeline has objects before a base, and the base is intact (rule SH15).
+func (r *remover) mayReplace(ctx context.Context, t *archive.Timeline, b *archive.Base) (good bool) {
+	earlier := t.Bases[0].To.Position < b.To.Position || len(t.Logs) > 0 && t.Logs[0].From.Position < b.To.Position
+	if earlier && !r.done() {
+		good, r.err = r.intact(ctx, b)
+	}
+	return good
+}
+
 // remove reports whether the object is gone.
 func (r *remover) remove(ctx context.Context, o *archive.Object) bool {
 	if r.done() {
 		return false
 	}
+	r.checked.Delete(o.Name())
 	err := r.opts.Place.RemoveObject(ctx, o.Name())
 	if errors.Is(err, backup.ErrLocked) {
 		r.locked++

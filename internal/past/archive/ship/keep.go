@@ -265,10 +265,15 @@ func baseAge(keepFor time.Duration) time.Duration {
 	return min(maxBaseAge, keepFor/2)
 }
 
-// rebase takes a base if one is due.
+// rebase takes a base if one is due, or if the newest one is bad.
 func (k *keeper) rebase(ctx context.Context, t *archive.Timeline) error {
-	if !k.baseDue(t.Head()) || time.Now().Before(k.nextBase) {
+	if time.Now().Before(k.nextBase) {
 		return nil
+	}
+	if !k.baseDue(t.Head()) {
+		if good, err := k.endsIntact(ctx, t.Head()); good || err != nil {
+			return err
+		}
 	}
 	return k.takeBase(ctx)
 }

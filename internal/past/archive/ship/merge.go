@@ -74,7 +74,7 @@ func (k *keeper) join(ctx context.Context, run []*archive.Object, level int64) (
 		// A bad copy would hide its sources from readers.
 		return nil, errors.Join(fmt.Errorf("merge: %w", err), k.opts.Place.RemoveObject(ctx, o.Name()))
 	case err != nil:
-		// The object must stay: another server may have read it back, and removed its sources (rule SH5).
+		// The object must stay: another server may have read it back, and removed its sources (rule SH14).
 		return nil, fmt.Errorf("merge: %w", err)
 	}
 	k.proved[o.Name()] = false

@@ -199,7 +199,13 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		switch err := s.continues(ctx, t.Head().End, ix); {
 		case err == nil && t.IsForked():
 		case err == nil:
-			return t, "", nil
+			switch good, err := s.founded(ctx, t.Head()); {
+			case err != nil:
+				return nil, "", err
+			case good:
+				return t, "", nil
+			}
+			continue // a bad base is like none
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):

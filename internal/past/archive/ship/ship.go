@@ -103,6 +103,9 @@ type Shipper struct {
 	flushes, rebases, standbys chan errand
 	surveys                    chan *Survey
 
+	// checked says whether a base is intact, by the name of its last part. See readback.go.
+	checked sync.Map
+
 	// led is when this server was last known to be in charge.
 	led atomic.Pointer[time.Time]
 
