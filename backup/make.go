@@ -54,6 +54,9 @@ type Maker struct {
 	Altered []string
 	// Progress, if set, is called after each read and each removal.
 	Progress func()
+
+	// discarding, if set, is called before Make tries to remove its new backup.
+	discarding func(name string)
 }
 
 // Sweep removes incomplete backups. Call it before checking free space, because an incomplete backup may be as large as a full one.
@@ -91,6 +94,9 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
 		return nil
+	}
+	if m.discarding != nil {
+		m.discarding(b.Name())
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTime)
 	defer cancel()

@@ -355,6 +355,7 @@ func (r *Runner) make(ctx context.Context) error {
 	start := time.Now()
 	r.update(func(s *Stats) { s.Running = true })
 	var made *Made
+	var discarded atomic.Pointer[string] // the call may be abandoned while it runs
 	var altered []string
 	for name, good := range r.verified {
 		if !good {
@@ -364,6 +365,7 @@ func (r *Runner) make(ctx context.Context) error {
 	err := r.callAsLeader(ctx, func(ctx context.Context) error {
 		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
 		m.Interval = longestInterval(r.o.Schedule, r.now())
+		m.discarding = func(name string) { discarded.Store(&name) }
 		sweepErr := m.Sweep(ctx)
 		if r.o.Ready != nil {
 			if err := r.o.Ready(ctx); err != nil {
@@ -392,6 +394,9 @@ func (r *Runner) make(ctx context.Context) error {
 			s.succeed(made.Backup, r.now(), took)
 		}
 	})
+	if name := discarded.Load(); name != nil {
+		r.verified[*name] = false // a removal may take effect late, and listings show the backup until then
+	}
 	if err != nil {
 		return err
 	}

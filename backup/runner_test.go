@@ -535,3 +535,27 @@ func TestFailedListingEndsBeforeTheNextBackup(t *testing.T) {
 		})
 	}
 }
+
+// The read-back of a backup fails. Its removal times out, and takes effect later. The schedule must not count on that backup meanwhile.
+func TestLateRemovalTakesNoCountedBackup(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		var away atomic.Bool
+		away.Store(true)
+		fails := func(context.Context) error {
+			if away.Load() {
+				return errors.New("timed out")
+			}
+			return nil
+		}
+		b := run(t, &fake{open: fails, remove: fails}, nil)
+		defer b.stop()
+		synctest.Wait()
+		discarded := b.target.has()
+		away.Store(false)
+		after(time.Minute)
+		check(t, b.target.Remove(t.Context(), discarded[0]))
+		if len(b.target.has()) == 0 {
+			t.Error("no backup is left")
+		}
+	})
+}
