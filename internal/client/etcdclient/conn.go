@@ -23,10 +23,17 @@ type Conn struct {
 
 // New returns a connection to a gRPC target. It does not connect until the first RPC. A nil config disables TLS.
 func New(target string, config *tls.Config, opts ...grpc.DialOption) (*Conn, error) {
-	creds := insecure.NewCredentials()
-	if config != nil {
-		creds = credentials.NewTLS(config)
+	return newConn(target, credentialsOf(config), opts)
+}
+
+func credentialsOf(config *tls.Config) credentials.TransportCredentials {
+	if config == nil {
+		return insecure.NewCredentials()
 	}
+	return credentials.NewTLS(config)
+}
+
+func newConn(target string, creds credentials.TransportCredentials, opts []grpc.DialOption) (*Conn, error) {
 	c := new(Conn)
 	cc, err := grpc.NewClient(target, append(opts, grpc.WithTransportCredentials(creds), grpc.WithPerRPCCredentials(&c.token),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...)

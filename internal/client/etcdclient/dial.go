@@ -124,7 +124,10 @@ func (d *Dialer) logIn(ctx context.Context, conn *Conn) error {
 }
 
 // Open returns a connection that is made at its first call. Make that call within Greet.
-func (d *Dialer) Open(endpoint string) (*Conn, error) {
+func (d *Dialer) Open(endpoint string) (*Conn, error) { return d.OpenWithLimit(endpoint, nil) }
+
+// OpenWithLimit is like Open. Each time that the connection is made, it notes the server's limit of streams, unless limit is nil.
+func (d *Dialer) OpenWithLimit(endpoint string, limit *StreamLimit) (*Conn, error) {
 	target, secure, err := d.Target(endpoint)
 	if err != nil {
 		return nil, err
@@ -150,7 +153,11 @@ func (d *Dialer) Open(endpoint string) (*Conn, error) {
 	if d.KeepaliveTime > 0 {
 		opts = append(opts, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: d.KeepaliveTime, Timeout: d.KeepaliveTimeout}))
 	}
-	return New(target, config, opts...)
+	creds := credentialsOf(config)
+	if limit != nil {
+		creds = listeningCredentials{creds, limit}
+	}
+	return newConn(target, creds, opts)
 }
 
 // Greet gives the first calls to an endpoint the time of DialTimeout. If they get no answer, the error says why.

@@ -72,7 +72,7 @@ func (f *feed) watch(ctx context.Context, l *link) error {
 	defer stop()
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	create := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: f.from}
-	stream, err := open(ctx, l, pb.Watch_Watch_FullMethodName, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	stream, err := open(ctx, l.conn, pb.Watch_Watch_FullMethodName, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
 	for err == nil {
 		r := new(pb.WatchResponse)
 		switch err = stream.RecvMsg(r); {

@@ -185,9 +185,14 @@ func (s *server) do(request any) {
 // forward joins each connection at a URL to an address. Before it passes a piece of an answer on, it calls sent with the number of bytes
 // that the connection has passed on, and the piece's length. cutOlder closes all connections but the newest.
 func forward(t *testing.T, url, address string, sent func(before, n int)) (cutOlder func()) {
+	dial := bubble.Dialer(t)
+	return forwardTo(t, url, func() (net.Conn, error) { return dial(context.Background(), address) }, sent)
+}
+
+func forwardTo(t *testing.T, url string, dial func() (net.Conn, error), sent func(before, n int)) (cutOlder func()) {
 	var mu sync.Mutex
 	var accepted []net.Conn
-	l, dial := bubble.Listen(t, strings.TrimPrefix(url, "http://")), bubble.Dialer(t)
+	l := bubble.Listen(t, strings.TrimPrefix(url, "http://"))
 	pass := func(to, from net.Conn, sent func(before, n int)) {
 		defer to.Close()
 		for piece, before := make([]byte, 32<<10), 0; ; {
@@ -201,7 +206,7 @@ func forward(t *testing.T, url, address string, sent func(before, n int)) (cutOl
 	}
 	go func() {
 		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
-			out, err := dial(context.Background(), address)
+			out, err := dial()
 			if err != nil {
 				in.Close()
 				continue

@@ -77,18 +77,18 @@ func (s *source) dialMember(ctx context.Context, l *link, m *pb.Member) member {
 		if _, secure, err := s.dialer.Target(url); err != nil || needsTLS && !secure {
 			continue
 		}
-		conn, err := s.dialer.Open(url)
+		e, err := s.open(url)
 		if err != nil {
 			continue
 		}
-		found := member{endpoint: endpoint{url, conn}}
+		found := member{endpoint: e}
 		if found.about, failed = s.greet(ctx, found.endpoint, l.about.cluster); failed == nil && found.about.member != m.ID {
 			failed = fmt.Errorf("another member responds at %s", url)
 		}
 		if failed == nil {
 			return found
 		}
-		conn.Close()
+		e.conn.Close()
 	}
 	return member{err: failed}
 }

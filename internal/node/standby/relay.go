@@ -64,8 +64,26 @@ var errNoFlag = errors.New("the store is a standby, but this server has no --sta
 // errAgain means that a call has had no effect that matters, and that its way must be chosen again.
 var errAgain = status.Error(codes.Unavailable, "keelson: the standby has changed its way to the source")
 
-// route calls send with an endpoint of the source, until the result is final (ST3 and ST4). It returns false if this store is the owner.
-func (s *Standby) route(ctx context.Context, send func(*link) error) (passed bool, err error) {
+// way is how one call of a client reaches the source.
+type way struct {
+	conn  *pooled
+	about Description
+	// inUse is that of the link.
+	inUse context.Context
+}
+
+func (s *source) way(ctx context.Context, cluster uint64) (way, error) {
+	l, err := s.connected(cluster)
+	if err != nil {
+		return way{}, err
+	}
+	conn, err := l.clients.take(ctx, cluster)
+	return way{conn, l.about, l.inUse}, err
+}
+
+// route calls send with a way to the source, until the result is final (ST3 and ST4). It returns false if this store is the owner.
+// send must see to it that the way's connection is released.
+func (s *Standby) route(ctx context.Context, send func(way) error) (passed bool, err error) {
 	// A held call that hears nothing looks at the log again, and so fails if the standby has lost its quorum.
 	const retryAfter, lookAgain = 25 * time.Millisecond, time.Second
 	began := time.Now()
@@ -83,10 +101,10 @@ func (s *Standby) route(ctx context.Context, send func(*link) error) (passed boo
 		if s.source == nil {
 			return true, unavailable(errNoFlag)
 		}
-		l, err := s.source.connected(record.Source)
+		w, err := s.source.way(ctx, record.Source)
 		if err != nil {
 			err = unavailable(err)
-		} else if err = send(l); !errors.Is(err, errAgain) && !isFenced(err) {
+		} else if err = send(w); !errors.Is(err, errAgain) && !isFenced(err) {
 			return true, err
 		}
 		if isFenced(err) && record.Phase == mvcc.Cutting && time.Since(began) < longestPause {
@@ -122,19 +140,20 @@ func (s *Standby) Unary(ctx context.Context, method string, req any) (_ any, pas
 	if resp == nil {
 		return nil, false, nil
 	}
-	passed, err = s.route(ctx, func(l *link) error {
+	passed, err = s.route(ctx, func(w way) error {
+		defer w.conn.release()
 		if !repeatable(req) {
 			done := s.passed.begin()
-			err := l.conn.Invoke(outgoing(ctx), method, req, resp)
+			err := w.conn.Invoke(outgoing(ctx), method, req, resp)
 			done(resp, err)
 			return err
 		}
 		// The source may never answer: it holds the renewal of an expired lease until the fence is lifted.
-		whileUsed, stop := until(outgoing(ctx), l.inUse)
+		whileUsed, stop := until(outgoing(ctx), w.inUse)
 		defer stop()
 		call, stop := s.untilOwned(whileUsed)
 		defer stop()
-		err := invoke(call, l, method, req, resp)
+		err := invoke(call, w.conn, method, req, resp)
 		if err != nil && call.Err() != nil && ctx.Err() == nil {
 			return errAgain
 		}
@@ -147,11 +166,11 @@ func (s *Standby) Unary(ctx context.Context, method string, req any) (_ any, pas
 }
 
 // invoke makes a unary call, or one renewal on a stream of its own.
-func invoke(ctx context.Context, l *link, method string, req, resp any) error {
+func invoke(ctx context.Context, conn grpc.ClientConnInterface, method string, req, resp any) error {
 	if method != pb.Lease_LeaseKeepAlive_FullMethodName {
-		return l.conn.Invoke(ctx, method, req, resp)
+		return conn.Invoke(ctx, method, req, resp)
 	}
-	stream, err := open(ctx, l, method, req)
+	stream, err := open(ctx, conn, method, req)
 	if err != nil {
 		return err
 	}
@@ -163,8 +182,8 @@ func invoke(ctx context.Context, l *link, method string, req, resp any) error {
 }
 
 // open starts a stream that has one request.
-func open(ctx context.Context, l *link, method string, req any) (grpc.ClientStream, error) {
-	stream, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+func open(ctx context.Context, conn grpc.ClientConnInterface, method string, req any) (grpc.ClientStream, error) {
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
 	if err != nil {
 		return nil, err
 	}
@@ -176,12 +195,12 @@ func open(ctx context.Context, l *link, method string, req any) (grpc.ClientStre
 
 // Stream implements etcdv3.Relay.
 func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.ResponseHeader)) (passed bool, err error) {
-	var pass func(*link) error
+	var pass func(way) error
 	switch method {
 	case pb.Watch_Watch_FullMethodName:
-		pass = func(l *link) error { return s.passWatch(ss, l, relabel) }
+		pass = func(w way) error { return s.passWatch(ss, w, relabel) }
 	case pb.KV_RangeStream_FullMethodName:
-		pass = func(l *link) error { return passRangeStream(ss, l, relabel) }
+		pass = func(w way) error { return passRangeStream(ss, w, relabel) }
 	case historypb.History_Changes_FullMethodName:
 		if s.Serves() != nil || s.record().Diverged != "" {
 			return false, nil // the history helps to decide about a source that is lost or has changed
@@ -196,32 +215,33 @@ func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.R
 		return false, nil
 	}
 	// A stream that has begun is never repeated, whatever its error is.
-	var l *link
-	if passed, err = s.route(ss.Context(), func(chosen *link) error { l = chosen; return nil }); !passed || err != nil {
+	var w way
+	if passed, err = s.route(ss.Context(), func(chosen way) error { w = chosen; return nil }); !passed || err != nil {
 		return passed, err
 	}
+	defer w.conn.release()
 	if pass != nil {
-		return true, pass(l)
+		return true, pass(w)
 	}
 	// The copy answers the other calls, but only once it is as new as the source.
 	ctx, cancel := context.WithTimeout(ss.Context(), catchUpTime)
 	defer cancel()
 	if why := s.record().Diverged; why != "" {
 		err = divergence(why)
-	} else if _, err = s.catchUp(ctx, l.conn); err == nil {
+	} else if _, err = s.catchUp(ctx, w.conn.Conn); err == nil {
 		return false, nil
 	}
 	return true, status.Errorf(codes.FailedPrecondition, "keelson: the standby's copy is not up to date: %v", plain(err))
 }
 
-func passRangeStream(ss grpc.ServerStream, l *link, relabel func(*pb.ResponseHeader)) error {
+func passRangeStream(ss grpc.ServerStream, w way, relabel func(*pb.ResponseHeader)) error {
 	req := new(pb.RangeRequest)
 	if err := ss.RecvMsg(req); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(outgoing(ss.Context()))
 	defer cancel()
-	stream, err := open(ctx, l, pb.KV_RangeStream_FullMethodName, req)
+	stream, err := open(ctx, w.conn, pb.KV_RangeStream_FullMethodName, req)
 	for err == nil {
 		resp := new(pb.RangeStreamResponse)
 		if err = stream.RecvMsg(resp); errors.Is(err, io.EOF) {

@@ -29,12 +29,12 @@ const allWatches = -1
 //
 // A client knows only the revision of a watch's last event. If that is compacted, the client could not resume, and would list again.
 // So the stream's last response is the progress of all its watches (ST7).
-func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.ResponseHeader)) error {
+func (s *Standby) passWatch(client grpc.ServerStream, w way, relabel func(*pb.ResponseHeader)) error {
 	s.passed.streams.Add(1)
 	defer s.passed.streams.Add(-1)
-	ctx, stop := until(outgoing(client.Context()), l.inUse)
+	ctx, stop := until(outgoing(client.Context()), w.inUse)
 	defer stop()
-	source, err := pb.NewWatchClient(l.conn).Watch(ctx)
+	source, err := pb.NewWatchClient(w.conn).Watch(ctx)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.
 	}()
 	defer context.AfterFunc(s.owned, func() {
 		defer stop()
-		if l.about.earlyProgress || watches.Load() <= 0 { // a stream without watches gets no progress
+		if w.about.earlyProgress || watches.Load() <= 0 { // a stream without watches gets no progress
 			return
 		}
 		time.AfterFunc(lastProgress, stop)

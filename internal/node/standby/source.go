@@ -48,8 +48,16 @@ type source struct {
 }
 
 type endpoint struct {
-	url  string
-	conn *etcdclient.Conn
+	url string
+	// conn has only the standby's own calls (ST10).
+	conn    *etcdclient.Conn
+	clients *pool
+}
+
+func (s *source) open(url string) (endpoint, error) {
+	clients := &pool{dialer: s.dialer, url: url}
+	conn, err := s.dialer.OpenWithLimit(url, &clients.limit)
+	return endpoint{url, conn, clients}, err
 }
 
 // link is an endpoint that has been described.
@@ -77,13 +85,13 @@ func newSource(o etcdclient.Options, logger *slog.Logger) *source {
 		return s
 	}
 	for _, url := range o.EndpointList() {
-		conn, err := s.dialer.Open(url)
+		e, err := s.open(url)
 		if err != nil {
 			s.close()
 			s.endpoints, s.unusable = nil, fmt.Errorf("%s: %w", url, err)
 			break
 		}
-		s.endpoints = append(s.endpoints, endpoint{url, conn})
+		s.endpoints = append(s.endpoints, e)
 	}
 	return s
 }
@@ -91,6 +99,20 @@ func newSource(o etcdclient.Options, logger *slog.Logger) *source {
 func (s *source) close() {
 	for _, e := range s.endpoints {
 		_ = e.conn.Close() // it fails only if it is closed
+	}
+	s.drain()
+}
+
+func (s *source) closeIdle(d time.Duration) {
+	for _, e := range s.endpoints {
+		e.clients.closeIdle(d)
+	}
+}
+
+// drain closes the connections of the clients' calls, each after its last call.
+func (s *source) drain() {
+	for _, e := range s.endpoints {
+		e.clients.drain()
 	}
 }
 
@@ -160,6 +182,7 @@ var probeKey = []byte("keelson-standby-probe")
 // watchSource keeps source.current and the samples up to date.
 func (s *Standby) watchSource(ctx context.Context) {
 	const minPause = 20 * time.Millisecond // calls that wait for a connection ask for checks
+	defer s.source.drain()
 	var described time.Time
 	for ctx.Err() == nil {
 		l, _ := s.source.state()
@@ -175,7 +198,9 @@ func (s *Standby) watchSource(ctx context.Context) {
 			}
 			described = time.Now()
 		}
+		s.source.closeIdle(memory)
 		if err != nil {
+			s.source.closeIdle(0) // the cause may have broken those connections too
 			if l, err = s.source.replace(ctx, l, cluster); err == nil {
 				described, err = time.Now(), s.poll(ctx, l, cluster)
 			}
