@@ -107,34 +107,73 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 	}
 }
 
+// renewalsAtOnce limits the renewals of one stream that are not answered yet. At the limit the server reads no more requests.
+const renewalsAtOnce = 256
+
+// renewal is the outcome of one request of a stream. Its fields are set before done is closed.
+type renewal struct {
+	done chan struct{}
+	resp any
+	err  error
+}
+
+// keepAlive answers in the order of the requests, but does not renew one lease after the other. Each renewal may wait for a distant
+// leader, a majority, a database or the source of a standby, and a client renews all its leases on one stream.
 func (s *leaseServer) keepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	begun := make(chan *renewal, s.opts.Machine.Size(renewalsAtOnce)-1) // the loop below holds one more
+	var ended error
+	go func() {
+		defer close(begun)
+		ended = contain.Call(ctx, func() error { return s.beginRenewals(ctx, stream, begun) })
+	}()
+	for r := range begun {
+		<-r.done
+		if r.err != nil {
+			return r.err
+		}
+		if err := stream.SendMsg(r.resp); err != nil {
+			return err
+		}
+	}
+	return ended
+}
+
+func (s *leaseServer) beginRenewals(ctx context.Context, stream pb.Lease_LeaseKeepAliveServer, begun chan<- *renewal) error {
 	for {
-		r, err := stream.Recv()
+		req, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if resp, passed, err := s.relay(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, r); passed {
-			if err == nil {
-				err = stream.SendMsg(resp)
-			}
-			if err != nil {
+		r := &renewal{done: make(chan struct{})}
+		select {
+		case begun <- r:
+		case <-ctx.Done():
+			return grpcError(ctx.Err())
+		}
+		go func() {
+			defer close(r.done)
+			r.err = contain.Call(ctx, func() (err error) {
+				r.resp, err = s.answerRenewal(ctx, req)
 				return err
-			}
-			continue
-		}
-		// Build the header first. If the renewal then succeeds, the lease was certainly alive at the header's revision.
-		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
-		if err := s.mayRenew(stream.Context(), r.ID); err != nil {
-			return grpcError(err)
-		}
-		if resp.TTL, err = s.renew(stream.Context(), r.ID); err != nil {
-			return err
-		}
-		if err := stream.Send(resp); err != nil {
-			return err
-		}
+			})
+		}()
 	}
+}
+
+func (s *leaseServer) answerRenewal(ctx context.Context, r *pb.LeaseKeepAliveRequest) (_ any, err error) {
+	if resp, passed, err := s.relay(ctx, pb.Lease_LeaseKeepAlive_FullMethodName, r); passed {
+		return resp, err
+	}
+	// Build the header first. If the renewal then succeeds, the lease was certainly alive at the header's revision.
+	resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
+	if err := s.mayRenew(ctx, r.ID); err != nil {
+		return nil, grpcError(err)
+	}
+	resp.TTL, err = s.renew(ctx, r.ID)
+	return resp, err
 }
