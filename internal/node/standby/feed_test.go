@@ -16,7 +16,7 @@ func spoolingFeed(t *testing.T, dir string) *feed {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &feed{spool: spool{to: file}, received: make(chan *pb.WatchResponse, 1)}
+	f := newFeed(file, 1, 1)
 	t.Cleanup(f.spool.close)
 	return f
 }
