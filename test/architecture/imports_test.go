@@ -125,7 +125,7 @@ var allowed = map[string]string{
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
 	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
-		internal/client/etcdclient internal/node/standby internal/past/audit internal/past/heal
+		internal/client/etcdclient internal/node/standby internal/protocol/standbypb internal/past/audit internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
 		server/history/historypb sqllog sqllog/mvcc`,

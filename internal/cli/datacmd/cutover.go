@@ -25,7 +25,10 @@ source, and forwards its clients' requests there. A cutover makes the standby th
 requests itself from then on. Point all clients at the standby first. Give this command the endpoints and certificates of the
 standby, not of the source.
 
-The command refuses while clients still use the source directly. To detect such clients, it checks the source for watch streams,
+The command refuses while a server of the standby has a problem such as a nearly full disk or a failing backup. It also refuses
+while the standby has stricter limits than the source, such as a lower --max-txn-ops, and names the flags to change.
+
+It refuses too while clients still use the source directly. To detect such clients, it checks the source for watch streams,
 and for writes in the last 15 seconds, that did not come from the standby. It then compares all keys, which may take minutes,
 shows its plan, and asks for confirmation. The standby then blocks writes on the source by raising the CORRUPT alarm there,
 catches up, and takes over the leases. The clients' writes pause briefly during these steps. If the steps take longer than

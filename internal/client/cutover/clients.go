@@ -50,10 +50,11 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 		wait.Sleep(ctx, shortestWindow-window) // if ctx ends, the next call fails
 		window = shortestWindow
 	}
-	seen, err := r.look(ctx, inCharge, window)
+	seen, err := r.look(ctx, inCharge, &standbypb.SurveyRequest{WindowMs: window.Milliseconds(), Settings: true})
+	sourceSettings := seen.GetSettings()
 	for i := 1; err == nil && seen.clients.Streams > 0 && i < looks && wait.Sleep(ctx, lookInterval); i++ {
 		before := seen.clients
-		if seen, err = r.look(ctx, inCharge, window); err == nil {
+		if seen, err = r.look(ctx, inCharge, &standbypb.SurveyRequest{WindowMs: window.Milliseconds()}); err == nil {
 			seen.clients.Streams = min(seen.clients.Streams, before.Streams)
 			if before.Writes > seen.clients.Writes { // they have only left the window
 				seen.clients.Writes, seen.clients.Key = before.Writes, before.Key
@@ -63,6 +64,7 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 	if err != nil {
 		return err
 	}
+	seen.clients.WindowSeconds = window.Seconds()
 	result := r.result
 	result.Product, result.Version, result.Members, result.Leases = seen.Product, seen.Version, int(seen.Members), seen.Leases
 	result.Clients, result.Absent, result.Uncounted = &seen.clients, r.servers.absent(), nil
@@ -87,7 +89,10 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 			result.Outcome = Refused
 		}
 	}
-	return nil
+	if len(seen.Obstacles) > 0 {
+		return nil // there may be no copy yet, and so no backup
+	}
+	return r.judgeStandby(ctx, sourceSettings)
 }
 
 // window returns the time for which all servers know what they have passed on, and the server that limits it.
@@ -102,10 +107,10 @@ func (ss *servers) window() (window time.Duration, youngest *server) {
 }
 
 // look asks the source first. The servers' lists then have each write of theirs that the source has shown.
-func (r *run) look(ctx context.Context, inCharge *server, window time.Duration) (sighting, error) {
+func (r *run) look(ctx context.Context, inCharge *server, request *standbypb.SurveyRequest) (sighting, error) {
 	bounded, cancel := context.WithTimeout(ctx, r.servers.timeout)
 	defer cancel()
-	survey, err := inCharge.Survey(bounded, &standbypb.SurveyRequest{WindowMs: window.Milliseconds()})
+	survey, err := inCharge.Survey(bounded, request)
 	if err != nil {
 		return sighting{}, err
 	}
@@ -116,7 +121,6 @@ func (r *run) look(ctx context.Context, inCharge *server, window time.Duration) 
 		}
 	})
 	seen := compare(survey, passed)
-	seen.clients.WindowSeconds = window.Seconds()
 	return seen, nil
 }
 

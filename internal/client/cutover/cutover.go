@@ -3,6 +3,7 @@ package cutover
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -103,6 +104,15 @@ func (r *run) check(ctx context.Context) error {
 		}
 		return r.survey(ctx, s)
 	})
+}
+
+// judgeStandby refuses a standby that would not take over well (CO5), or would treat clients worse than the source's members (CO6).
+func (r *run) judgeStandby(ctx context.Context, source []*standbypb.Settings) error {
+	unfit, err := r.servers.unfit(ctx)
+	worse, uncompared := compareSettings(source, r.servers.all)
+	r.result.refuse(slices.Concat(unfit, worse)...)
+	r.result.Uncompared = uncompared
+	return err
 }
 
 // withServerInCharge calls step, unless the standby is the owner already. It tries again if another server has taken charge.

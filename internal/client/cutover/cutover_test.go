@@ -17,6 +17,8 @@ import (
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	spb "github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/health"
 	"github.com/keelson-io/keelson/test/bubble"
 )
 
@@ -35,6 +37,7 @@ type fake struct {
 	writes               []int64
 	streams              []int64
 	obstacles, uncounted []string
+	settings             []*spb.Settings
 	proof                func(context.Context) error // called without the lock
 	cutover              func() error
 
@@ -53,6 +56,12 @@ type fakeServer struct {
 	reaches       bool // the source, in spite of fake.trouble
 	started       time.Time
 	passed        *spb.PassedResponse
+	own           *spb.Settings
+	// The next fields go into the overview. backup is the state of that promise, and a server that hangs gives no evidence.
+	conditions []condition.Condition
+	disk       *usagepb.Disk
+	backup     condition.State
+	hangs      bool
 }
 
 var errDown = status.Error(codes.Unavailable, "it is down")
@@ -60,9 +69,9 @@ var errDown = status.Error(codes.Unavailable, "it is down")
 func address(id int) string { return fmt.Sprintf("127.0.0.1:%d", 1000+id) }
 
 func newFake(t *testing.T) *fake {
-	f := &fake{phase: spb.Phase_PHASE_FOLLOWING, inCharge: 1, streams: []int64{0}}
+	f := &fake{phase: spb.Phase_PHASE_FOLLOWING, inCharge: 1, streams: []int64{0}, settings: []*spb.Settings{usual(), usual()}}
 	for id := range f.servers {
-		s := &fakeServer{fake: f, id: id, started: time.Now().Add(-time.Hour), passed: new(spb.PassedResponse)}
+		s := &fakeServer{fake: f, id: id, started: time.Now().Add(-time.Hour), passed: new(spb.PassedResponse), own: usual(), backup: condition.Kept}
 		f.servers[id] = s
 		server := grpc.NewServer(grpc.UnaryInterceptor(s.intercept))
 		spb.RegisterStandbyServer(server, s)
@@ -97,8 +106,15 @@ func (s *fakeServer) intercept(ctx context.Context, req any, _ *grpc.UnaryServer
 	return handle(ctx, req)
 }
 
-func (s *fakeServer) Overview(context.Context, *usagepb.OverviewRequest) (*usagepb.OverviewResponse, error) {
+func (s *fakeServer) Overview(_ context.Context, r *usagepb.OverviewRequest) (*usagepb.OverviewResponse, error) {
 	resp := &usagepb.OverviewResponse{Responder: &usagepb.Responder{MemberId: uint64(s.id + 1), Name: fmt.Sprint("s", s.id)}}
+	resp.HasConditions, resp.Conditions, resp.Disk = true, health.Messages(s.conditions), s.disk
+	if r.ProveMs > 0 && s.hangs {
+		return nil, status.Error(codes.DeadlineExceeded, "it hangs")
+	}
+	if r.ProveMs > 0 {
+		resp.Promises = []*usagepb.Promise{{Name: string(condition.Restore), State: string(s.backup), Text: "the share hangs"}}
+	}
 	for id, other := range s.servers {
 		resp.Servers = append(resp.Servers, &usagepb.Server{
 			MemberId: uint64(id + 1), Name: fmt.Sprint("s", id), ClientUrls: []string{"http://" + address(id)}, Learner: other.learner,
@@ -113,7 +129,7 @@ func (s *fakeServer) State(context.Context, *spb.StateRequest) (*spb.StateRespon
 	}
 	resp := &spb.StateResponse{
 		Phase: s.phase, InCharge: s.id == s.inCharge, Source: "http://old:2379", Revision: 40, Keys: 7, SourceTrouble: s.trouble,
-		SourceRevision: 42, SourceAgeMs: 180_000, UptimeMs: time.Since(s.started).Milliseconds(),
+		SourceRevision: 42, SourceAgeMs: 180_000, UptimeMs: time.Since(s.started).Milliseconds(), Settings: s.own,
 	}
 	if s.flagless {
 		resp.Source = ""
@@ -130,6 +146,9 @@ func (s *fakeServer) Survey(_ context.Context, req *spb.SurveyRequest) (*spb.Sur
 	}
 	resp := &spb.SurveyResponse{
 		Product: "etcd", Version: "3.6.1", Members: 3, LookupMs: s.lookupMs, Obstacles: s.obstacles, Uncounted: s.uncounted, Streams: s.streams[min(len(s.windows), len(s.streams)-1)],
+	}
+	if req.Settings {
+		resp.Settings = s.settings
 	}
 	for _, revision := range s.writes {
 		resp.Writes = append(resp.Writes, &spb.Write{Revision: revision, Key: fmt.Appendf(nil, "/k%d", revision)})

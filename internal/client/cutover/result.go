@@ -60,8 +60,10 @@ type Result struct {
 	ClientsIgnored bool `json:"clients_ignored,omitempty"`
 	// Uncounted says where a direct client would have gone unnoticed.
 	Uncounted []string `json:"not_counted,omitempty"`
-	Proof     *Proof   `json:"proof,omitempty"`
-	Leases    int64    `json:"leases,omitempty"`
+	// Uncompared says which settings of the source may differ from the standby's without a refusal.
+	Uncompared []string `json:"settings_not_compared,omitempty"`
+	Proof      *Proof   `json:"proof,omitempty"`
+	Leases     int64    `json:"leases,omitempty"`
 
 	// Revision and PauseSeconds describe the cutover. They are 0 if its response was lost.
 	Revision     int64   `json:"revision,omitempty"`
@@ -140,6 +142,7 @@ func (r *Result) Plan() []string {
 		l.add("No client was seen to use the source directly.")
 	}
 	l.list("Not checked for direct clients:", r.Uncounted)
+	l.list("Settings that could not be compared:", r.Uncompared)
 	l.add("The source will refuse all writes from now on. If writes have to wait longer than %v, the cutover is undone.", duration(r.MaxPauseSeconds))
 	return l
 }

@@ -36,8 +36,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		Limits: store.Limits{
 			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
 			MaxTxnOps: int(min(f.MaxTxnOps, math.MaxInt)), MaxRequestBytes: int(min(f.MaxRequestBytes, math.MaxInt)),
-			MaxConcurrentStreams: f.MaxConcurrentStreams,
-			MaxLearners:          f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
+			MaxConcurrentStreams: f.MaxConcurrentStreams, KeepaliveMinTime: f.GRPCKeepAliveMinTime,
+			MaxLearners: f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
 			CannotGrow: f.InMemory() || f.Relaxed() || len(f.ListenPeerURLs) == 0 && hasFiles(f),
 		},
 		History: store.History{

@@ -89,10 +89,7 @@ func (s sender) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return pb.NewMaintenanceClient(s.conn).Status(ctx, &pb.StatusRequest{})
 }
 
-const (
-	quotaMetric      = "etcd_server_quota_backend_bytes"
-	etcdDefaultQuota = 2 << 30
-)
+const etcdDefaultQuota = 2 << 30
 
 // growthLimit returns how many bytes the source may have in use during a download, or 0 for any number. While etcd sends a snapshot, it
 // cannot reuse many of the pages that it frees. So writes make it grow in spite of compactions. A download may cost it half of its free quota.
@@ -104,12 +101,10 @@ func (s *Standby) growthLimit(ctx context.Context, from sender) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	quota := st.DbSizeQuota
-	if quota == 0 { // etcd 3.5 has it only in its metrics
-		if quota, err = s.source.metric(ctx, from.link.url, quotaMetric); err != nil {
-			s.opts.Logger.Warn("the source does not tell its quota, so the standby assumes etcd's default of 2 GiB", "error", err)
-			quota = etcdDefaultQuota
-		}
+	quota, err := s.source.quotaOf(ctx, from.link.url, productEtcd, st)
+	if err != nil {
+		s.opts.Logger.Warn("the source does not tell its quota, so the standby assumes etcd's default of 2 GiB", "error", err)
+		quota = etcdDefaultQuota
 	}
 	if quota <= st.DbSizeInUse {
 		return 0, nil // the source has no quota, or is full already

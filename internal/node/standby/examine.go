@@ -30,6 +30,8 @@ type Description struct {
 	noFence bool
 	// earlyProgress is set for a version of etcd that may report a watch's progress ahead of its events.
 	earlyProgress bool
+	// settings is nil unless the member is a Keelson that tells them.
+	settings *standbypb.Settings
 }
 
 const (
@@ -103,9 +105,10 @@ func describe(ctx context.Context, conn *etcdclient.Conn) (Description, error) {
 		return d, errRelaxed
 	case isStandby(state):
 		return d, errChain
+	default:
+		d.Product, d.settings = productKeelson, state.Settings
+		return d, nil
 	}
-	d.Product = productKeelson
-	return d, nil
 }
 
 func isStandby(state *standbypb.StateResponse) bool {

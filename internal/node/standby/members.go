@@ -1,18 +1,11 @@
 package standby
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -91,50 +84,4 @@ func (s *source) dialMember(ctx context.Context, l *link, m *pb.Member) member {
 		e.conn.Close()
 	}
 	return member{err: failed}
-}
-
-const (
-	streamsMetric   = "etcd_debugging_mvcc_watch_stream_total"
-	maxMetricsBytes = 64 << 20
-)
-
-// metric reads a member's metric that has no labels.
-func (s *source) metric(ctx context.Context, url, name string) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	target, secure, err := s.dialer.Target(url)
-	if err != nil {
-		return 0, err
-	}
-	network, address, host := "tcp", strings.TrimPrefix(target, "passthrough:///"), ""
-	if path, ok := strings.CutPrefix(target, "unix:"); ok {
-		network, address, host = "unix", path, "localhost"
-	}
-	scheme := "http://"
-	if secure {
-		scheme = "https://"
-	}
-	transport := &http.Transport{
-		TLSClientConfig: s.dialer.Config().Clone(), DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return s.dialer.Machine.Net().Dial(ctx, new(net.Dialer), network, address)
-		},
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+cmp.Or(host, address)+"/metrics", nil)
-	if err != nil {
-		return 0, err
-	}
-	resp, err := transport.RoundTrip(req)
-	if err != nil {
-		return 0, err
-	}
-	defer resp.Body.Close()
-	lines := bufio.NewScanner(io.LimitReader(resp.Body, maxMetricsBytes))
-	for lines.Scan() {
-		if value, ok := bytes.CutPrefix(lines.Bytes(), []byte(name+" ")); ok {
-			n, err := strconv.ParseFloat(string(value), 64)
-			return int64(n), err
-		}
-	}
-	return 0, cmp.Or(lines.Err(), errors.New("its client URL serves no metrics"))
 }

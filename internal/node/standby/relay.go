@@ -182,8 +182,8 @@ func invoke(ctx context.Context, conn grpc.ClientConnInterface, method string, r
 }
 
 // open starts a stream that has one request.
-func open(ctx context.Context, conn grpc.ClientConnInterface, method string, req any, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method, opts...)
+func open(ctx context.Context, conn grpc.ClientConnInterface, method string, req any) (grpc.ClientStream, error) {
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
 	if err != nil {
 		return nil, err
 	}

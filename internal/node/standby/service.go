@@ -35,7 +35,7 @@ func (s service) State(ctx context.Context, _ *standbypb.StateRequest) (_ *stand
 	record := ix.Standby()
 	resp := &standbypb.StateResponse{
 		Phase: standbypb.Phase(record.Phase), InCharge: s.opts.InCharge(), Revision: wholeRevision(ix), Diverged: record.Diverged,
-		UptimeMs: time.Since(s.started).Milliseconds(), Relaxed: s.opts.Relaxed, Id: record.ID,
+		UptimeMs: time.Since(s.started).Milliseconds(), Relaxed: s.opts.Relaxed, Id: record.ID, Settings: s.opts.Settings,
 	}
 	switch {
 	case active && record.Phase == 0:
@@ -96,7 +96,7 @@ func (s service) Survey(ctx context.Context, r *standbypb.SurveyRequest) (*stand
 		}
 		return resp, nil
 	}
-	return s.survey(ctx, ix, time.Duration(min(r.WindowMs, maxWindow.Milliseconds()))*time.Millisecond)
+	return s.survey(ctx, ix, r)
 }
 
 func (s service) Prove(ctx context.Context, _ *standbypb.ProveRequest) (*standbypb.ProveResponse, error) {

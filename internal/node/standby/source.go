@@ -67,6 +67,8 @@ type link struct {
 	// inUse ends when the server changes to another endpoint.
 	inUse context.Context
 	leave context.CancelFunc
+	// progressEvery is at least the time between the endpoint's progress notifications. It is 0 until the copy's watch has had one.
+	progressEvery atomic.Int64
 }
 
 // sample is the source's revision at a time.

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -34,7 +35,9 @@ type Options struct {
 	Timeout time.Duration
 	// Relaxed is set if this store may lose acknowledged writes. Another standby then refuses it as a source.
 	Relaxed bool
-	Logger  *slog.Logger
+	// Settings are this server's. A cutover compares them with those of the source.
+	Settings *standbypb.Settings
+	Logger   *slog.Logger
 }
 
 // Standby is one server's part of a standby. Every store has one, because another server may make the store a standby.

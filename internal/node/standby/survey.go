@@ -20,6 +20,7 @@ import (
 
 // site is the source just before a cutover.
 type site struct {
+	link    *link
 	members []member
 	release func()
 	// obstacles are sentences for the operator. If there is none, all voters are usable, and the first member is one of them.
@@ -38,6 +39,7 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 	x := &site{release: func() {}}
 	record := ix.Standby()
 	l, trouble := s.source.state()
+	x.link = l
 	switch {
 	case record.Diverged != "":
 		x.object("The copy has stopped, because %s. %s.", record.Diverged, divergedRemedy)
@@ -135,8 +137,8 @@ const leasesTimed = 1000
 // maxWindow is below memory, because the servers are asked after the survey.
 const maxWindow = 30 * time.Second
 
-func (s *Standby) survey(ctx context.Context, ix *mvcc.Index, window time.Duration) (*standbypb.SurveyResponse, error) {
-	window = min(window, maxWindow)
+func (s *Standby) survey(ctx context.Context, ix *mvcc.Index, r *standbypb.SurveyRequest) (*standbypb.SurveyResponse, error) {
+	window := time.Duration(min(r.WindowMs, maxWindow.Milliseconds())) * time.Millisecond
 	start := s.source.first(func(x sample) bool { return time.Since(x.at) <= window })
 	x := s.inspect(ctx, ix)
 	defer x.release()
@@ -146,6 +148,12 @@ func (s *Standby) survey(ctx context.Context, ix *mvcc.Index, window time.Durati
 	}
 	if len(x.obstacles) > 0 {
 		return resp, nil
+	}
+	if r.Settings {
+		var err error
+		if resp.Settings, err = s.source.settingsOf(ctx, x.link, x.members); err != nil {
+			return nil, err
+		}
 	}
 	ids, err := listLeases(ctx, x.members[0].conn)
 	if err != nil {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -101,14 +103,19 @@ type watcher struct {
 func (w *watcher) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 	defer cancel()
-	create := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: w.feed.from, Fragment: w.form.fragments}
-	request := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}
-	stream, err := open(ctx, w.link.conn, pb.Watch_Watch_FullMethodName, request, grpc.MaxCallRecvMsgSize(w.form.maxBytes))
+	began, notifications := time.Now(), int64(0)
+	w.link.progressEvery.Store(0) // the source may have restarted with another interval
+	stream, err := w.open(ctx)
 	var unfinished []*mvccpb.Event // the last revision of a fragment, which may go on in the next one
 	for err == nil {
 		r := new(pb.WatchResponse)
 		switch err = stream.RecvMsg(r); {
 		case err != nil:
+		case r.WatchId == idleWatch:
+			if !r.Created && !r.Canceled && len(r.Events) == 0 {
+				notifications++
+				w.link.progressEvery.Store(int64(time.Since(began)) / notifications)
+			}
 		case r.CompactRevision > 0:
 			return errBehind
 		case r.Canceled:
@@ -128,6 +135,26 @@ func (w *watcher) run(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// idleWatch is the ID of a second watch on the stream, which only shows how often the source reports progress.
+const idleWatch = 1
+
+func (w *watcher) open(ctx context.Context) (grpc.ClientStream, error) {
+	stream, err := pb.NewWatchClient(w.link.conn).Watch(ctx, grpc.MaxCallRecvMsgSize(w.form.maxBytes))
+	if err != nil {
+		return nil, err
+	}
+	for _, create := range []*pb.WatchCreateRequest{
+		{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: w.feed.from, Fragment: w.form.fragments},
+		{Key: probeKey, WatchId: idleWatch, ProgressNotify: true},
+	} {
+		err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+		if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, RecvMsg has the cause
+			return nil, err
+		}
+	}
+	return stream, stream.CloseSend()
 }
 
 func cutLastRevision(events []*mvccpb.Event) (before, last []*mvccpb.Event) {

@@ -112,6 +112,8 @@ type Limits struct {
 	MaxConcurrentStreams       uint32
 	MaxLearners                int
 	StrictReconfigCheck        bool
+	// KeepaliveMinTime repeats the policy for pings in Options.GRPC, so that a cutover can compare it.
+	KeepaliveMinTime time.Duration
 	// CannotGrow is set if no member can be added.
 	CannotGrow bool
 }

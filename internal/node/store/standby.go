@@ -1,12 +1,15 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"math"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/node/standby"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -14,13 +17,24 @@ import (
 func (s *Store) newStandby() *standby.Standby {
 	return standby.New(standby.Options{
 		Source: s.opts.StandbyOf, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: s.opts.Relaxed != nil, Logger: s.logger,
-		Swap: s.swapStandby,
-		Dir:  func() string { return s.Snapshots.Dir() },
+		Swap: s.swapStandby, Settings: s.settingsForClients(),
+		Dir: func() string { return s.Snapshots.Dir() },
 		Room: func(ctx context.Context) (size, quota int64, err error) {
 			size, err = s.Size(ctx)
 			return size, max(s.Limits.QuotaBytes, 0), err
 		},
 	})
+}
+
+func (s *Store) settingsForClients() *standbypb.Settings {
+	limits, history := s.Limits, s.opts.History
+	return &standbypb.Settings{
+		MaxRequestBytes: new(int64(limits.MaxRequestBytes)), MaxTxnOps: new(int64(limits.MaxTxnOps)), QuotaBytes: new(limits.QuotaBytes),
+		MaxConcurrentStreams: new(int64(cmp.Or(limits.MaxConcurrentStreams, math.MaxUint32))), // as in gRPC
+		KeepaliveMinTimeMs:   new(max(standby.PingLimit(limits.KeepaliveMinTime).Milliseconds(), 1)),
+		ProgressIntervalMs:   new(s.opts.ProgressInterval.Milliseconds()),
+		CompactionPeriodMs:   new(history.Period.Milliseconds()), CompactionRevisions: new(history.Revisions),
+	}
 }
 
 type standbySwap struct{ Old, New mvcc.Standby }

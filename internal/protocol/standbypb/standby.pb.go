@@ -135,7 +135,9 @@ type StateResponse struct {
 	// relaxed is set on a server with --sync=relaxed, which cannot be a source.
 	Relaxed bool `protobuf:"varint,11,opt,name=relaxed,proto3" json:"relaxed,omitempty"`
 	// id is the standby's random ID. An owner knows itself by it, if the source's address now leads to it.
-	Id            uint32 `protobuf:"varint,12,opt,name=id,proto3" json:"id,omitempty"`
+	Id uint32 `protobuf:"varint,12,opt,name=id,proto3" json:"id,omitempty"`
+	// settings are this server's. Releases up to 65f42a83 have none.
+	Settings      *Settings `protobuf:"bytes,13,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,19 +256,131 @@ func (x *StateResponse) GetId() uint32 {
 	return 0
 }
 
+func (x *StateResponse) GetSettings() *Settings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// Settings has the settings of a server on which its clients depend. A field is unset if its value is unknown.
+type Settings struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	MaxRequestBytes *int64                 `protobuf:"varint,1,opt,name=max_request_bytes,json=maxRequestBytes,proto3,oneof" json:"max_request_bytes,omitempty"`
+	MaxTxnOps       *int64                 `protobuf:"varint,2,opt,name=max_txn_ops,json=maxTxnOps,proto3,oneof" json:"max_txn_ops,omitempty"`
+	// quota_bytes is 0 or less if there is no quota.
+	QuotaBytes           *int64 `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`
+	MaxConcurrentStreams *int64 `protobuf:"varint,4,opt,name=max_concurrent_streams,json=maxConcurrentStreams,proto3,oneof" json:"max_concurrent_streams,omitempty"`
+	KeepaliveMinTimeMs   *int64 `protobuf:"varint,5,opt,name=keepalive_min_time_ms,json=keepaliveMinTimeMs,proto3,oneof" json:"keepalive_min_time_ms,omitempty"`
+	ProgressIntervalMs   *int64 `protobuf:"varint,6,opt,name=progress_interval_ms,json=progressIntervalMs,proto3,oneof" json:"progress_interval_ms,omitempty"`
+	// The automatic compaction keeps a time or a number of revisions. Both fields are 0 if it is off.
+	CompactionPeriodMs  *int64 `protobuf:"varint,7,opt,name=compaction_period_ms,json=compactionPeriodMs,proto3,oneof" json:"compaction_period_ms,omitempty"`
+	CompactionRevisions *int64 `protobuf:"varint,8,opt,name=compaction_revisions,json=compactionRevisions,proto3,oneof" json:"compaction_revisions,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *Settings) Reset() {
+	*x = Settings{}
+	mi := &file_standby_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Settings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Settings) ProtoMessage() {}
+
+func (x *Settings) ProtoReflect() protoreflect.Message {
+	mi := &file_standby_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Settings.ProtoReflect.Descriptor instead.
+func (*Settings) Descriptor() ([]byte, []int) {
+	return file_standby_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Settings) GetMaxRequestBytes() int64 {
+	if x != nil && x.MaxRequestBytes != nil {
+		return *x.MaxRequestBytes
+	}
+	return 0
+}
+
+func (x *Settings) GetMaxTxnOps() int64 {
+	if x != nil && x.MaxTxnOps != nil {
+		return *x.MaxTxnOps
+	}
+	return 0
+}
+
+func (x *Settings) GetQuotaBytes() int64 {
+	if x != nil && x.QuotaBytes != nil {
+		return *x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Settings) GetMaxConcurrentStreams() int64 {
+	if x != nil && x.MaxConcurrentStreams != nil {
+		return *x.MaxConcurrentStreams
+	}
+	return 0
+}
+
+func (x *Settings) GetKeepaliveMinTimeMs() int64 {
+	if x != nil && x.KeepaliveMinTimeMs != nil {
+		return *x.KeepaliveMinTimeMs
+	}
+	return 0
+}
+
+func (x *Settings) GetProgressIntervalMs() int64 {
+	if x != nil && x.ProgressIntervalMs != nil {
+		return *x.ProgressIntervalMs
+	}
+	return 0
+}
+
+func (x *Settings) GetCompactionPeriodMs() int64 {
+	if x != nil && x.CompactionPeriodMs != nil {
+		return *x.CompactionPeriodMs
+	}
+	return 0
+}
+
+func (x *Settings) GetCompactionRevisions() int64 {
+	if x != nil && x.CompactionRevisions != nil {
+		return *x.CompactionRevisions
+	}
+	return 0
+}
+
 type SurveyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// window_ms is how far back the writes are listed, up to 30 seconds.
 	WindowMs int64 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
 	// accept_loss asks only for the obstacles of a cutover with accept_loss.
-	AcceptLoss    bool `protobuf:"varint,2,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	AcceptLoss bool `protobuf:"varint,2,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	// settings asks for the settings of the source.
+	Settings      bool `protobuf:"varint,3,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SurveyRequest) Reset() {
 	*x = SurveyRequest{}
-	mi := &file_standby_proto_msgTypes[2]
+	mi := &file_standby_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -278,7 +392,7 @@ func (x *SurveyRequest) String() string {
 func (*SurveyRequest) ProtoMessage() {}
 
 func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[2]
+	mi := &file_standby_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -291,7 +405,7 @@ func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
 func (*SurveyRequest) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{2}
+	return file_standby_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SurveyRequest) GetWindowMs() int64 {
@@ -304,6 +418,13 @@ func (x *SurveyRequest) GetWindowMs() int64 {
 func (x *SurveyRequest) GetAcceptLoss() bool {
 	if x != nil {
 		return x.AcceptLoss
+	}
+	return false
+}
+
+func (x *SurveyRequest) GetSettings() bool {
+	if x != nil {
+		return x.Settings
 	}
 	return false
 }
@@ -324,14 +445,16 @@ type SurveyResponse struct {
 	// uncounted names the members that do not show that number, and says why.
 	Uncounted []string `protobuf:"bytes,8,rep,name=uncounted,proto3" json:"uncounted,omitempty"`
 	// lookup_ms estimates how long the pause needs to look up all leases. It is 0 if they are few.
-	LookupMs      int64 `protobuf:"varint,9,opt,name=lookup_ms,json=lookupMs,proto3" json:"lookup_ms,omitempty"`
+	LookupMs int64 `protobuf:"varint,9,opt,name=lookup_ms,json=lookupMs,proto3" json:"lookup_ms,omitempty"`
+	// settings has an element for each voter of the source, unless there is an obstacle.
+	Settings      []*Settings `protobuf:"bytes,10,rep,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SurveyResponse) Reset() {
 	*x = SurveyResponse{}
-	mi := &file_standby_proto_msgTypes[3]
+	mi := &file_standby_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -343,7 +466,7 @@ func (x *SurveyResponse) String() string {
 func (*SurveyResponse) ProtoMessage() {}
 
 func (x *SurveyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[3]
+	mi := &file_standby_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -356,7 +479,7 @@ func (x *SurveyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyResponse.ProtoReflect.Descriptor instead.
 func (*SurveyResponse) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{3}
+	return file_standby_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SurveyResponse) GetObstacles() []string {
@@ -422,6 +545,13 @@ func (x *SurveyResponse) GetLookupMs() int64 {
 	return 0
 }
 
+func (x *SurveyResponse) GetSettings() []*Settings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
 type Write struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -433,7 +563,7 @@ type Write struct {
 
 func (x *Write) Reset() {
 	*x = Write{}
-	mi := &file_standby_proto_msgTypes[4]
+	mi := &file_standby_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -445,7 +575,7 @@ func (x *Write) String() string {
 func (*Write) ProtoMessage() {}
 
 func (x *Write) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[4]
+	mi := &file_standby_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -458,7 +588,7 @@ func (x *Write) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Write.ProtoReflect.Descriptor instead.
 func (*Write) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{4}
+	return file_standby_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Write) GetRevision() int64 {
@@ -483,7 +613,7 @@ type PassedRequest struct {
 
 func (x *PassedRequest) Reset() {
 	*x = PassedRequest{}
-	mi := &file_standby_proto_msgTypes[5]
+	mi := &file_standby_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +625,7 @@ func (x *PassedRequest) String() string {
 func (*PassedRequest) ProtoMessage() {}
 
 func (x *PassedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[5]
+	mi := &file_standby_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +638,7 @@ func (x *PassedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassedRequest.ProtoReflect.Descriptor instead.
 func (*PassedRequest) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{5}
+	return file_standby_proto_rawDescGZIP(), []int{6}
 }
 
 type PassedResponse struct {
@@ -525,7 +655,7 @@ type PassedResponse struct {
 
 func (x *PassedResponse) Reset() {
 	*x = PassedResponse{}
-	mi := &file_standby_proto_msgTypes[6]
+	mi := &file_standby_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +667,7 @@ func (x *PassedResponse) String() string {
 func (*PassedResponse) ProtoMessage() {}
 
 func (x *PassedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[6]
+	mi := &file_standby_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +680,7 @@ func (x *PassedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassedResponse.ProtoReflect.Descriptor instead.
 func (*PassedResponse) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{6}
+	return file_standby_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PassedResponse) GetRevisions() []int64 {
@@ -582,7 +712,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_standby_proto_msgTypes[7]
+	mi := &file_standby_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +724,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[7]
+	mi := &file_standby_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +737,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{7}
+	return file_standby_proto_rawDescGZIP(), []int{8}
 }
 
 type ProveResponse struct {
@@ -621,7 +751,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_standby_proto_msgTypes[8]
+	mi := &file_standby_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +763,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[8]
+	mi := &file_standby_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +776,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{8}
+	return file_standby_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProveResponse) GetRevision() int64 {
@@ -682,7 +812,7 @@ type CutoverRequest struct {
 
 func (x *CutoverRequest) Reset() {
 	*x = CutoverRequest{}
-	mi := &file_standby_proto_msgTypes[9]
+	mi := &file_standby_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +824,7 @@ func (x *CutoverRequest) String() string {
 func (*CutoverRequest) ProtoMessage() {}
 
 func (x *CutoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[9]
+	mi := &file_standby_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +837,7 @@ func (x *CutoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutoverRequest.ProtoReflect.Descriptor instead.
 func (*CutoverRequest) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{9}
+	return file_standby_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CutoverRequest) GetMaxPauseMs() int64 {
@@ -737,7 +867,7 @@ type CutoverResponse struct {
 
 func (x *CutoverResponse) Reset() {
 	*x = CutoverResponse{}
-	mi := &file_standby_proto_msgTypes[10]
+	mi := &file_standby_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +879,7 @@ func (x *CutoverResponse) String() string {
 func (*CutoverResponse) ProtoMessage() {}
 
 func (x *CutoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_standby_proto_msgTypes[10]
+	mi := &file_standby_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +892,7 @@ func (x *CutoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutoverResponse.ProtoReflect.Descriptor instead.
 func (*CutoverResponse) Descriptor() ([]byte, []int) {
-	return file_standby_proto_rawDescGZIP(), []int{10}
+	return file_standby_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CutoverResponse) GetRevision() int64 {
@@ -792,7 +922,7 @@ const file_standby_proto_rawDesc = "" +
 	"\n" +
 	"\rstandby.proto\x12\n" +
 	"keelson.v1\"\x0e\n" +
-	"\fStateRequest\"\xf4\x02\n" +
+	"\fStateRequest\"\xa6\x03\n" +
 	"\rStateResponse\x12'\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x11.keelson.v1.PhaseR\x05phase\x12\x1b\n" +
 	"\tin_charge\x18\x02 \x01(\bR\binCharge\x12\x16\n" +
@@ -806,11 +936,31 @@ const file_standby_proto_rawDesc = "" +
 	"\tuptime_ms\x18\n" +
 	" \x01(\x03R\buptimeMs\x12\x18\n" +
 	"\arelaxed\x18\v \x01(\bR\arelaxed\x12\x0e\n" +
-	"\x02id\x18\f \x01(\rR\x02id\"M\n" +
+	"\x02id\x18\f \x01(\rR\x02id\x120\n" +
+	"\bsettings\x18\r \x01(\v2\x14.keelson.v1.SettingsR\bsettings\"\xd5\x04\n" +
+	"\bSettings\x12/\n" +
+	"\x11max_request_bytes\x18\x01 \x01(\x03H\x00R\x0fmaxRequestBytes\x88\x01\x01\x12#\n" +
+	"\vmax_txn_ops\x18\x02 \x01(\x03H\x01R\tmaxTxnOps\x88\x01\x01\x12$\n" +
+	"\vquota_bytes\x18\x03 \x01(\x03H\x02R\n" +
+	"quotaBytes\x88\x01\x01\x129\n" +
+	"\x16max_concurrent_streams\x18\x04 \x01(\x03H\x03R\x14maxConcurrentStreams\x88\x01\x01\x126\n" +
+	"\x15keepalive_min_time_ms\x18\x05 \x01(\x03H\x04R\x12keepaliveMinTimeMs\x88\x01\x01\x125\n" +
+	"\x14progress_interval_ms\x18\x06 \x01(\x03H\x05R\x12progressIntervalMs\x88\x01\x01\x125\n" +
+	"\x14compaction_period_ms\x18\a \x01(\x03H\x06R\x12compactionPeriodMs\x88\x01\x01\x126\n" +
+	"\x14compaction_revisions\x18\b \x01(\x03H\aR\x13compactionRevisions\x88\x01\x01B\x14\n" +
+	"\x12_max_request_bytesB\x0e\n" +
+	"\f_max_txn_opsB\x0e\n" +
+	"\f_quota_bytesB\x19\n" +
+	"\x17_max_concurrent_streamsB\x18\n" +
+	"\x16_keepalive_min_time_msB\x17\n" +
+	"\x15_progress_interval_msB\x17\n" +
+	"\x15_compaction_period_msB\x17\n" +
+	"\x15_compaction_revisions\"i\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\x12\x1f\n" +
 	"\vaccept_loss\x18\x02 \x01(\bR\n" +
-	"acceptLoss\"\x94\x02\n" +
+	"acceptLoss\x12\x1a\n" +
+	"\bsettings\x18\x03 \x01(\bR\bsettings\"\xc6\x02\n" +
 	"\x0eSurveyResponse\x12\x1c\n" +
 	"\tobstacles\x18\x01 \x03(\tR\tobstacles\x12\x18\n" +
 	"\aproduct\x18\x02 \x01(\tR\aproduct\x12\x18\n" +
@@ -820,7 +970,9 @@ const file_standby_proto_rawDesc = "" +
 	"\x06writes\x18\x06 \x03(\v2\x11.keelson.v1.WriteR\x06writes\x12\x18\n" +
 	"\astreams\x18\a \x01(\x03R\astreams\x12\x1c\n" +
 	"\tuncounted\x18\b \x03(\tR\tuncounted\x12\x1b\n" +
-	"\tlookup_ms\x18\t \x01(\x03R\blookupMs\"5\n" +
+	"\tlookup_ms\x18\t \x01(\x03R\blookupMs\x120\n" +
+	"\bsettings\x18\n" +
+	" \x03(\v2\x14.keelson.v1.SettingsR\bsettings\"5\n" +
 	"\x05Write\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\"\x0f\n" +
@@ -870,39 +1022,42 @@ func file_standby_proto_rawDescGZIP() []byte {
 }
 
 var file_standby_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_standby_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_standby_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_standby_proto_goTypes = []any{
 	(Phase)(0),              // 0: keelson.v1.Phase
 	(*StateRequest)(nil),    // 1: keelson.v1.StateRequest
 	(*StateResponse)(nil),   // 2: keelson.v1.StateResponse
-	(*SurveyRequest)(nil),   // 3: keelson.v1.SurveyRequest
-	(*SurveyResponse)(nil),  // 4: keelson.v1.SurveyResponse
-	(*Write)(nil),           // 5: keelson.v1.Write
-	(*PassedRequest)(nil),   // 6: keelson.v1.PassedRequest
-	(*PassedResponse)(nil),  // 7: keelson.v1.PassedResponse
-	(*ProveRequest)(nil),    // 8: keelson.v1.ProveRequest
-	(*ProveResponse)(nil),   // 9: keelson.v1.ProveResponse
-	(*CutoverRequest)(nil),  // 10: keelson.v1.CutoverRequest
-	(*CutoverResponse)(nil), // 11: keelson.v1.CutoverResponse
+	(*Settings)(nil),        // 3: keelson.v1.Settings
+	(*SurveyRequest)(nil),   // 4: keelson.v1.SurveyRequest
+	(*SurveyResponse)(nil),  // 5: keelson.v1.SurveyResponse
+	(*Write)(nil),           // 6: keelson.v1.Write
+	(*PassedRequest)(nil),   // 7: keelson.v1.PassedRequest
+	(*PassedResponse)(nil),  // 8: keelson.v1.PassedResponse
+	(*ProveRequest)(nil),    // 9: keelson.v1.ProveRequest
+	(*ProveResponse)(nil),   // 10: keelson.v1.ProveResponse
+	(*CutoverRequest)(nil),  // 11: keelson.v1.CutoverRequest
+	(*CutoverResponse)(nil), // 12: keelson.v1.CutoverResponse
 }
 var file_standby_proto_depIdxs = []int32{
 	0,  // 0: keelson.v1.StateResponse.phase:type_name -> keelson.v1.Phase
-	5,  // 1: keelson.v1.SurveyResponse.writes:type_name -> keelson.v1.Write
-	1,  // 2: keelson.v1.Standby.State:input_type -> keelson.v1.StateRequest
-	3,  // 3: keelson.v1.Standby.Survey:input_type -> keelson.v1.SurveyRequest
-	6,  // 4: keelson.v1.Standby.Passed:input_type -> keelson.v1.PassedRequest
-	8,  // 5: keelson.v1.Standby.Prove:input_type -> keelson.v1.ProveRequest
-	10, // 6: keelson.v1.Standby.Cutover:input_type -> keelson.v1.CutoverRequest
-	2,  // 7: keelson.v1.Standby.State:output_type -> keelson.v1.StateResponse
-	4,  // 8: keelson.v1.Standby.Survey:output_type -> keelson.v1.SurveyResponse
-	7,  // 9: keelson.v1.Standby.Passed:output_type -> keelson.v1.PassedResponse
-	9,  // 10: keelson.v1.Standby.Prove:output_type -> keelson.v1.ProveResponse
-	11, // 11: keelson.v1.Standby.Cutover:output_type -> keelson.v1.CutoverResponse
-	7,  // [7:12] is the sub-list for method output_type
-	2,  // [2:7] is the sub-list for method input_type
-	2,  // [2:2] is the sub-list for extension type_name
-	2,  // [2:2] is the sub-list for extension extendee
-	0,  // [0:2] is the sub-list for field type_name
+	3,  // 1: keelson.v1.StateResponse.settings:type_name -> keelson.v1.Settings
+	6,  // 2: keelson.v1.SurveyResponse.writes:type_name -> keelson.v1.Write
+	3,  // 3: keelson.v1.SurveyResponse.settings:type_name -> keelson.v1.Settings
+	1,  // 4: keelson.v1.Standby.State:input_type -> keelson.v1.StateRequest
+	4,  // 5: keelson.v1.Standby.Survey:input_type -> keelson.v1.SurveyRequest
+	7,  // 6: keelson.v1.Standby.Passed:input_type -> keelson.v1.PassedRequest
+	9,  // 7: keelson.v1.Standby.Prove:input_type -> keelson.v1.ProveRequest
+	11, // 8: keelson.v1.Standby.Cutover:input_type -> keelson.v1.CutoverRequest
+	2,  // 9: keelson.v1.Standby.State:output_type -> keelson.v1.StateResponse
+	5,  // 10: keelson.v1.Standby.Survey:output_type -> keelson.v1.SurveyResponse
+	8,  // 11: keelson.v1.Standby.Passed:output_type -> keelson.v1.PassedResponse
+	10, // 12: keelson.v1.Standby.Prove:output_type -> keelson.v1.ProveResponse
+	12, // 13: keelson.v1.Standby.Cutover:output_type -> keelson.v1.CutoverResponse
+	9,  // [9:14] is the sub-list for method output_type
+	4,  // [4:9] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_standby_proto_init() }
@@ -910,13 +1065,14 @@ func file_standby_proto_init() {
 	if File_standby_proto != nil {
 		return
 	}
+	file_standby_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_standby_proto_rawDesc), len(file_standby_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

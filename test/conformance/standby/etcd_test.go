@@ -31,6 +31,8 @@ var cases = []struct {
 	{"cutover under load", testCutoverUnderLoad},
 	{"slow download", testSlowDownload},
 	{"member down", testMemberDown},
+	{"settings", testSettings},
+	{"large backlog", testLargeBacklog},
 	{"copy", testCopy},
 	{"follow", testFollow},
 	{"behind a compaction", testBehindCompaction},
