@@ -1,9 +1,12 @@
 package standby
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -44,7 +47,7 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 		return nil, otherCluster(h.ClusterId, l.about.cluster)
 	}
 	from := sender{link: l, conn: conn, member: h.MemberId}
-	limit, err := s.growthLimit(ctx, from)
+	room, err := s.roomOf(ctx, from)
 	if err != nil {
 		return nil, err
 	}
@@ -57,16 +60,7 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 			to.file.Close()
 		}
 	}()
-	g, ctx := errgroup.WithContext(ctx)
-	downloading, downloaded := context.WithCancel(ctx)
-	defer downloaded()
-	g.Go(contain.Task(ctx, func() error { return guardQuota(downloading, from, limit) }))
-	g.Go(contain.Task(ctx, func() error {
-		_, err := etcdclient.Download(ctx, conn, to, func(done, total int64) { s.copying.Store(&progress{done, total}) })
-		downloaded()
-		return err
-	}))
-	if err := g.Wait(); err != nil {
+	if err := s.receive(ctx, from, to, room); err != nil {
 		return nil, err
 	}
 	return etcdfile.FromFile(to.file, etcdfile.Options{NeedHash: true})
@@ -91,36 +85,89 @@ func (s sender) status(ctx context.Context) (*pb.StatusResponse, error) {
 
 const etcdDefaultQuota = 2 << 30
 
-// growthLimit returns how many bytes the source may have in use during a download, or 0 for any number. While etcd sends a snapshot, it
-// cannot reuse many of the pages that it frees. So writes make it grow in spite of compactions. A download may cost it half of its free quota.
-func (s *Standby) growthLimit(ctx context.Context, from sender) (int64, error) {
+// room is the space of an etcd at the start of a download. While etcd sends a snapshot, it cannot reuse many of the pages that it frees.
+// So writes make it grow in spite of compactions. free is 0 if the download needs no guard.
+type room struct{ size, inUse, free int64 }
+
+func (s *Standby) roomOf(ctx context.Context, from sender) (room, error) {
 	if from.link.about.Product != productEtcd {
-		return 0, nil
+		return room{}, nil
 	}
 	st, err := from.status(ctx)
 	if err != nil {
-		return 0, err
+		return room{}, err
 	}
 	quota, err := s.source.quotaOf(ctx, from.link.url, productEtcd, st)
 	if err != nil {
 		s.opts.Logger.Warn("the source does not tell its quota, so the standby assumes etcd's default of 2 GiB", "error", err)
 		quota = etcdDefaultQuota
 	}
-	if quota <= st.DbSizeInUse {
-		return 0, nil // the source has no quota, or is full already
+	return room{size: st.DbSize, inUse: st.DbSizeInUse, free: max(quota-st.DbSizeInUse, 0)}, nil // it may have no quota, or be full already
+}
+
+const (
+	// The first download gets downloadTime, and a second for each assumedSpeed bytes.
+	downloadTime, assumedSpeed = 30 * time.Second, 20 << 20
+	// maxExtension is the factor by which the time of the next download may grow.
+	maxExtension = 4
+)
+
+// receive writes a snapshot to a file, and keeps it from filling the source's quota.
+//
+// The standby ends a download that has cost half of the free quota. But it cannot if the network or this process stalls. So the call
+// has a deadline, which the source keeps by itself. A download that was only slow gives the next one more time, as far as the growth allows.
+func (s *Standby) receive(ctx context.Context, from sender, to io.Writer, r room) error {
+	var arrived time.Time
+	download := func(ctx context.Context) error {
+		_, err := etcdclient.Download(ctx, from.conn, to, func(done, total int64) {
+			arrived = time.Now()
+			s.copying.Store(&progress{done, total})
+		})
+		return err
 	}
-	return st.DbSizeInUse + (quota-st.DbSizeInUse)/2, nil
+	if r.free == 0 {
+		return download(ctx)
+	}
+	allowed := cmp.Or(s.nextDownload, downloadTime+time.Duration(r.size/assumedSpeed)*time.Second)
+	began := time.Now()
+	bounded, cancel := context.WithTimeout(ctx, allowed)
+	defer cancel()
+	var grown int64
+	var guard errgroup.Group
+	guard.Go(contain.Task(ctx, func() (err error) {
+		defer cancel()
+		grown, err = guardQuota(bounded, from, r)
+		return err
+	}))
+	err := download(bounded)
+	cancel()
+	switch tooMuch := guard.Wait(); {
+	case err == nil:
+		s.nextDownload = 0
+		return nil
+	case tooMuch != nil:
+		return tooMuch
+	case time.Since(began) < allowed:
+		return err
+	case arrived.Before(began.Add(allowed / 2)):
+		return fmt.Errorf("the download has stalled, and was ended after %v. Check the network to the source", allowed)
+	}
+	s.nextDownload = time.Duration(float64(allowed) * min(maxExtension, float64(r.free)/float64(max(grown, 1)))).Round(time.Second)
+	return fmt.Errorf("the download took longer than %v, which protects the source's quota. The next one may take %v", allowed, s.nextDownload)
 }
 
 var errSourceGrows = errors.New("the source has used up half of its free quota during the download, and etcd cannot reuse all space meanwhile. " +
 	"Raise its --quota-backend-bytes, or use a faster network")
 
-// guardQuota returns errSourceGrows if the source passes the result of growthLimit before ctx ends.
-func guardQuota(ctx context.Context, from sender, limit int64) error {
-	for limit > 0 && wait.Sleep(ctx, pollEvery) {
-		if st, err := from.status(ctx); err == nil && st.DbSizeInUse > limit {
-			return errSourceGrows
+// guardQuota returns by how many bytes the source has grown when ctx ends. It returns errSourceGrows as soon as that is too much.
+func guardQuota(ctx context.Context, from sender, r room) (grown int64, _ error) {
+	for wait.Sleep(ctx, pollEvery) {
+		if st, err := from.status(ctx); err == nil {
+			grown = max(grown, st.DbSizeInUse-r.inUse)
+		}
+		if grown > r.free/2 {
+			return grown, errSourceGrows
 		}
 	}
-	return nil
+	return grown, nil
 }

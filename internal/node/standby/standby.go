@@ -58,6 +58,8 @@ type Standby struct {
 	failure atomic.Pointer[failure]
 	// copying is set while this server copies a snapshot.
 	copying atomic.Pointer[progress]
+	// nextDownload is the time that the next download may take, or 0 for the usual time. Only copyWhileInCharge uses it.
+	nextDownload time.Duration
 	// cutting is locked while this server makes an attempt.
 	cutting wait.Mutex
 	proved  atomic.Pointer[time.Time]
