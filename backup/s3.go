@@ -29,7 +29,8 @@ type S3Options struct {
 	Bucket string
 	// Prefix is an optional folder in the bucket.
 	Prefix string
-	// Endpoint is the S3 server's URL. The defaults are, in order: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL and Amazon's URL.
+	// Endpoint is the S3 server's URL. The defaults are, in order: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, the profile's
+	// services section, the profile's endpoint_url and Amazon's URL.
 	Endpoint string
 	// Addressing says where a URL has the bucket's name: "virtual" for the host, or "path". With "auto" or "", the endpoint decides.
 	Addressing string
@@ -44,6 +45,7 @@ type S3Options struct {
 	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
 	CredentialsFile string
 	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every request.
+	// The defaults are, in order: AWS_CA_BUNDLE and the profile's ca_bundle.
 	CAFile string
 	// SSE asks the S3 server to encrypt each upload: "AES256" or "aws:kms". If it is empty, the bucket's default applies.
 	// SSEKMSKeyID optionally names the key for "aws:kms".
@@ -93,6 +95,7 @@ func OpenS3(o S3Options) (*S3, error) {
 		o.Prefix += "/"
 	}
 	o.Region = cmp.Or(o.Region, o.Getenv("AWS_REGION"), o.Getenv("AWS_DEFAULT_REGION"))
+	o.Endpoint, o.CAFile = o.Service()
 	s := &S3{o: o, running: make(calls, maxCalls), failedPuts: map[string]bool{}}
 	err := s.chooseEndpoint()
 	if err != nil {

@@ -106,5 +106,7 @@ func (s *S3) forgetAfter(err error) {
 		return // the usual answers to CreateObject
 	}
 	s.cached.Store(nil)
-	s.keys.doubted.Store(true)
+	if refusal.StatusCode != http.StatusNotFound { // the bucket has accepted the credentials to say so
+		s.keys.doubted.Store(true)
+	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/simtime"
 )
 
@@ -168,4 +169,69 @@ func TestCredentialProcess(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", command, got, want)
 		}
 	}
+}
+
+// The source is slower than a request waits for it. All sources share the keyring, so one that runs in simulated time stands for them.
+func TestSlowSourceDeliversNewKeys(t *testing.T) {
+	const takes = renewalTime + time.Second
+	for name, refused := range map[string]bool{"after a refusal": true, "before the old ones expire": false} {
+		t.Run(name, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
+				var issued, accepted, used atomic.Value
+				issued.Store("OLD")
+				accepted.Store("")
+				s := fakeBucket(t, S3Options{}, answers(func(r *http.Request) (int, string) {
+					used.Store(regexp.MustCompile(`Credential=(\w*)`).FindStringSubmatch(r.Header.Get("Authorization"))[1])
+					if only := accepted.Load(); only != "" && only != used.Load() {
+						return 403, "<Error><Code>InvalidAccessKeyId</Code></Error>"
+					}
+					return 200, ""
+				}))
+				s.keys.find = func() (source, error) {
+					return source{get: func(cc *credentials.CredContext) (credentials.Value, error) {
+						if !wait.Sleep(cc.Context, takes) {
+							return credentials.Value{}, cc.Context.Err()
+						}
+						return credentials.Value{AccessKeyID: issued.Load().(string), SecretAccessKey: "s", Expiration: time.Now().Add(time.Hour)}, nil
+					}}, nil
+				}
+				put := func() error { return s.PutObject(t.Context(), "c/1", nil) }
+				check(t, put())
+				issued.Store("NEW")
+				if refused {
+					accepted.Store("NEW")
+					if put() == nil {
+						t.Fatal("the bucket has accepted the old keys")
+					}
+				} else {
+					time.Sleep(50 * time.Minute)
+					check(t, put())
+					time.Sleep(takes)
+				}
+				if err := put(); err != nil || used.Load() != "NEW" {
+					t.Errorf("got the key %s and error %v", used.Load(), err)
+				}
+				time.Sleep(time.Minute) // a renewal may still run
+			})
+		})
+	}
+}
+
+// A bucket that forbids one kind of request refuses often. A source that hangs must then hold up only one request.
+func TestHangingSourceIsAwaitedOnce(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		answers := make(chan credentials.Value, 1)
+		defer close(answers)
+		answers <- credentials.Value{AccessKeyID: "KEY", SecretAccessKey: "secret"}
+		k := &keyring{running: make(calls, maxCalls), find: func() (source, error) {
+			return source{get: func(*credentials.CredContext) (credentials.Value, error) { return <-answers, nil }}, nil
+		}}
+		for i := range 4 {
+			began := time.Now()
+			if v, err := k.Retrieve(); v.AccessKeyID != "KEY" || err != nil || i > 1 && time.Since(began) > renewalTime {
+				t.Errorf("request %d: got the key %q and error %v after %v", i, v.AccessKeyID, err, time.Since(began))
+			}
+			k.doubted.Store(true)
+		}
+	})
 }

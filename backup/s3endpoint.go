@@ -48,7 +48,6 @@ func parseEndpoint(text string) (*url.URL, error) {
 // chooseEndpoint sets s.endpoint and s.lookup from the options.
 func (s *S3) chooseEndpoint() (err error) {
 	o := &s.o
-	o.Endpoint = cmp.Or(o.Endpoint, o.Getenv("AWS_ENDPOINT_URL_S3"), o.Getenv("AWS_ENDPOINT_URL"))
 	if s.endpoint, err = parseEndpoint(cmp.Or(o.Endpoint, amazon)); err != nil {
 		return err
 	}

@@ -18,10 +18,10 @@ var (
 	word        = regexp.MustCompile(`(` + quoted.String() + `|\S)+`)
 )
 
-// settings has the values of a profile, by their names in lower case.
+// settings has the values of a profile, by their names in lower case. A nested value has the name PARENT.NAME.
 type settings map[string]string
 
-// parseProfiles returns the profiles of a file by their names.
+// parseProfiles returns the profiles of a file by their names. Another section has its kind in its name, as in "services own".
 func parseProfiles(text string) (map[string]settings, error) {
 	if strings.Contains(text, "\x00") { // UTF-16
 		return nil, errFormat
@@ -29,11 +29,16 @@ func parseProfiles(text string) (map[string]settings, error) {
 	all, current := map[string]settings{}, settings{}
 	// A setting without a value, such as "s3 =", owns the lines below it that are indented further.
 	const noParent = -1
-	parentIndent := noParent
+	parent, parentIndent := "", noParent
 	for raw := range strings.FieldsFuncSeq(strings.TrimPrefix(text, "\ufeff"), func(r rune) bool { return r == '\n' || r == '\r' }) {
 		line := strings.TrimSpace(raw)
 		indent := strings.Index(raw, line)
-		if line == "" || beginsComment(line[0]) || parentIndent != noParent && indent > parentIndent {
+		if line == "" || beginsComment(line[0]) {
+			continue
+		}
+		if parentIndent != noParent && indent > parentIndent {
+			name, value, _ := strings.Cut(line, "=")
+			current[parent+"."+strings.ToLower(strings.TrimSpace(name))] = unquote(withoutComment(strings.TrimSpace(value)))
 			continue
 		}
 		parentIndent = noParent
@@ -53,7 +58,7 @@ func parseProfiles(text string) (map[string]settings, error) {
 		value := withoutComment(strings.TrimSpace(line[end+1:]))
 		switch {
 		case value == "":
-			parentIndent = indent
+			parent, parentIndent = name, indent
 		case name == "credential_process": // its quotes group words
 			current[name] = value
 		default:

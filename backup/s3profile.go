@@ -30,8 +30,10 @@ type profile struct {
 }
 
 func (s *S3) profileIn(files ...string) profile {
-	return profile{files, cmp.Or(s.o.Getenv("AWS_PROFILE"), "default")}
+	return profile{files, profileName(s.o.Getenv)}
 }
+
+func profileName(getenv func(string) string) string { return cmp.Or(getenv("AWS_PROFILE"), "default") }
 
 func (p profile) String() string {
 	return fmt.Sprintf("the credentials file %s, profile %s", strings.Join(p.files, " and "), p.name)

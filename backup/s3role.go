@@ -105,11 +105,11 @@ func (s *S3) tokenService(profileRegion string) (endpoint, region string) {
 	region = cmp.Or(s.givenRegion(), profileRegion, "us-east-1")
 	switch domain := amazonDomain(s.endpoint); {
 	case domain == "":
-		endpoint = cmp.Or(s.o.Getenv("AWS_ENDPOINT_URL"), s.endpoint.String())
+		endpoint = s.endpoint.String()
 	case strings.HasPrefix(region, "cn-"):
 		endpoint = "https://sts." + region + ".amazonaws.com.cn"
 	default:
 		endpoint = "https://sts." + region + "." + domain
 	}
-	return cmp.Or(s.o.Getenv("AWS_ENDPOINT_URL_STS"), endpoint), region
+	return cmp.Or(s.configuredSTS(), endpoint), region
 }

@@ -301,7 +301,7 @@ func (f *flags) backups(o *Options) {
 		"To set the time zone, begin with CRON_TZ=Zone/Name. A backup that was missed while no server was running is made at startup. "+
 		"In a cluster only the leader makes backups.")
 	f.text(&o.BackupTo, backupTo, "The destination of backups: a directory, or s3://BUCKET/PREFIX in any S3 service.")
-	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of the S3 service. Amazon's if empty.")
+	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of the S3 service. If empty: AWS_ENDPOINT_URL, the AWS profile's endpoint_url, or Amazon's.")
 	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
 	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "The S3 addressing style: virtual (bucket in the host name) or path. "+
 		"If empty or auto: virtual for Amazon, Google and Alibaba, and path elsewhere.")

@@ -115,7 +115,7 @@ var allowed = map[string]string{
 	"server/restore":                    "drivers etcdfile internal/past/restore server/config sqllog/mvcc",
 	"server/snapshot":                   "etcdfile sqllog/mvcc",
 
-	"internal/service/sharedsettings": "server/config",
+	"internal/service/sharedsettings": "backup server/config",
 
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -67,19 +68,26 @@ func (s *Place) useBucket(url string, o *config.Options, getenv func(string) str
 		return bucket
 	}
 	to := &s.Server
-	its, callers := cmp.Or(o.BackupS3Endpoint, endpointIn(getenv)), cmp.Or(to.BackupS3Endpoint, endpointIn(s.flags.Program.Getenv))
+	its, caFile := server.BackupS3(*o, getenv).Service()
+	callers := s.callersEndpoint()
 	if bucketOf(url) != bucketOf(BackupPlace(o)) || callers != "" && callers != its {
 		return false
 	}
 	to.BackupS3Endpoint = its
 	to.BackupS3Region = cmp.Or(to.BackupS3Region, o.BackupS3Region, getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"))
 	to.BackupS3Addressing = cmp.Or(to.BackupS3Addressing, o.BackupS3Addressing)
-	to.BackupS3CAFile = cmp.Or(to.BackupS3CAFile, o.BackupS3CAFile)
+	to.BackupS3CAFile = cmp.Or(to.BackupS3CAFile, caFile)
 	if !s.hasOwnCredentials() {
 		to.BackupS3CredentialsFile = o.BackupS3CredentialsFile
 		s.borrowed.getenv = getenv
 	}
 	return true
+}
+
+// callersEndpoint returns the S3 service that the caller has chosen, or "".
+func (s *Place) callersEndpoint() string {
+	endpoint, _ := server.BackupS3(s.Server, s.flags.Program.Getenv).Service()
+	return endpoint
 }
 
 // ConnectTo connects to one server on this machine, as --local does. It prints nothing, and ignores the caller's variables.

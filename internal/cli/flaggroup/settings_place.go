@@ -33,6 +33,7 @@ type borrowed struct {
 // bucketVariables are the server's variables that a command may take over. None names a file or a program.
 var bucketVariables = []string{
 	"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_STS", "AWS_EC2_METADATA_DISABLED",
+	"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
 }
 
 // placeOf returns a server's --backup-to, or "".
@@ -138,19 +139,22 @@ func isPlaceOf(server *local.Server, name string) bool {
 	return place != "" && restore.Absolute(name) == place
 }
 
-func endpointIn(getenv func(string) string) string {
-	return cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"))
-}
-
+// endpointOf returns a running server's S3 service. An older server does not show the one that its variables name.
 func endpointOf(server *local.Server) string {
-	return cmp.Or(server.Settings.Backup.Endpoint, endpointIn(server.Getenv))
+	endpoint, _ := backup.S3Options{Endpoint: server.Settings.Backup.Endpoint, Getenv: func(name string) string {
+		if !strings.Contains(name, "ENDPOINT_URL") {
+			return "" // the server must not choose a file that the caller reads
+		}
+		return server.Getenv(name)
+	}}.Service()
+	return endpoint
 }
 
 // inServersBucket reports whether a URL names the server's bucket, and the caller has chosen no other S3 service.
 func (s *Place) inServersBucket(url string) bool {
 	server := s.borrowed.server
 	bucket, _, _ := strings.Cut(strings.TrimPrefix(url, backup.Scheme), "/")
-	endpoint := cmp.Or(s.Server.BackupS3Endpoint, endpointIn(s.flags.Program.Getenv))
+	endpoint := s.callersEndpoint()
 	return bucket == server.Settings.Backup.Bucket && (endpoint == "" || endpoint == endpointOf(server))
 }
 

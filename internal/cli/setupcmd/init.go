@@ -292,12 +292,12 @@ func (c *initCommand) describeBucket(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	endpoint, region := sharedsettings.BucketService(&o, c.p.Getenv)
-	if strings.Contains(endpoint, "@") {
+	sharedsettings.PinBucketService(&o, c.p.Getenv)
+	if strings.Contains(o.BackupS3Endpoint, "@") {
 		return command.UsageError("the bucket's endpoint takes no credentials: give them as --backup-s3-credentials-file")
 	}
-	c.file.setIfAny("backup-s3-endpoint", endpoint)
-	c.file.setIfAny("backup-s3-region", region)
+	c.file.setIfAny("backup-s3-endpoint", o.BackupS3Endpoint)
+	c.file.setIfAny("backup-s3-region", o.BackupS3Region)
 	c.file.setIfAny("backup-s3-addressing", o.BackupS3Addressing)
 	c.file.setIfAny("backup-s3-sse", o.BackupS3SSE)
 	c.file.setIfAny("backup-s3-sse-kms-key-id", o.BackupS3SSEKMSKeyID)

@@ -122,14 +122,18 @@ func shownSettingsOf(o *config.Options) *nameplate.Settings {
 }
 
 func shownBackupOf(o *config.Options) nameplate.Backup {
+	endpoint, caFile := o.BackupS3Endpoint, o.BackupS3CAFile
+	if o.BackupS3Bucket != "" { // a command cannot read the server's profile
+		endpoint, caFile = backup.S3Options{Endpoint: endpoint, CAFile: caFile, CredentialsFile: o.BackupS3CredentialsFile}.Service()
+	}
 	// A server refuses a secret in these flags, but its nameplate may be up before that.
-	if strings.Contains(o.BackupS3Endpoint, "@") || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
+	if strings.Contains(endpoint, "@") || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
 		return nameplate.Backup{}
 	}
 	return nameplate.Backup{
 		Dir: absoluteIfSet(o.BackupDir), Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Store: o.BackupStore,
-		Endpoint: o.BackupS3Endpoint, Region: o.BackupS3Region, Addressing: o.BackupS3Addressing,
-		CredentialsFile: absoluteIfSet(o.BackupS3CredentialsFile), CAFile: absoluteIfSet(o.BackupS3CAFile),
+		Endpoint: endpoint, Region: o.BackupS3Region, Addressing: o.BackupS3Addressing,
+		CredentialsFile: absoluteIfSet(o.BackupS3CredentialsFile), CAFile: absoluteIfSet(caFile),
 		SSE: o.BackupS3SSE, SSEKMSKeyID: o.BackupS3SSEKMSKeyID,
 		IdentityFile: absoluteIfSet(o.BackupIdentityFile), Recipients: o.BackupRecipients, Unencrypted: o.BackupUnencrypted,
 	}

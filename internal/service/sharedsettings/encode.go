@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -72,7 +73,7 @@ func makePortable(o *config.Options, getenv func(string) string) (paths map[stri
 	for _, place := range []*string{&o.BackupTo, &o.Witness} {
 		switch {
 		case strings.HasPrefix(*place, "s3://"):
-			o.BackupS3Endpoint, o.BackupS3Region = BucketService(o, getenv)
+			PinBucketService(o, getenv)
 		case *place != "":
 			if *place, err = filepath.Abs(*place); err != nil {
 				return nil, err
@@ -97,10 +98,13 @@ func makePortable(o *config.Options, getenv func(string) string) (paths map[stri
 	return paths, nil
 }
 
-// BucketService returns the endpoint and the region that the options or the variables of AWS name. Either may be empty.
-func BucketService(o *config.Options, getenv func(string) string) (endpoint, region string) {
-	return cmp.Or(o.BackupS3Endpoint, getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL")),
-		cmp.Or(o.BackupS3Region, getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"))
+// PinBucketService fills in the endpoint, the CA file and the region that the variables and files of AWS name. Another user or machine
+// would not find them there.
+func PinBucketService(o *config.Options, getenv func(string) string) {
+	o.BackupS3Endpoint, o.BackupS3CAFile = backup.S3Options{
+		Endpoint: o.BackupS3Endpoint, CAFile: o.BackupS3CAFile, CredentialsFile: o.BackupS3CredentialsFile, Getenv: getenv,
+	}.Service()
+	o.BackupS3Region = cmp.Or(o.BackupS3Region, getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"))
 }
 
 func isPlainTokenOption(option string) bool {

@@ -164,3 +164,12 @@ func FuzzDecode(f *testing.F) {
 		}
 	})
 }
+
+// init and a member pass on what the caller's profile names. The service and a newcomer have another home directory.
+func TestProfileIsPinned(t *testing.T) {
+	o, profile := load(t, "--backup-to=s3://bucket/prod", "--backup-continuous=5s"), write(t, "[default]\nendpoint_url = https://s3.test\nca_bundle = /ca\n")
+	paths, err := makePortable(&o, func(name string) string { return map[string]string{"AWS_CONFIG_FILE": profile}[name] })
+	if err != nil || o.BackupS3Endpoint != "https://s3.test" || paths[BucketCA] != "/ca" {
+		t.Errorf("got the endpoint %q, the files %v and %v", o.BackupS3Endpoint, paths, err)
+	}
+}
