@@ -316,7 +316,7 @@ func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 	place, red := folderBucket{f.saver.Place}, f.Listing().Stores["red"]
 	f.purge("red")
 	f.wantSaved()
-	if got := foldersOf(t.Context(), place, red); len(got) != 1 || !got[red.ID] {
+	if got := foldersOf(t.Context(), place, red); len(got) != 1 || got[red.ID] != fatePurged {
 		t.Errorf("got %v, want %s", got, red.ID)
 	}
 	if all, err := (&catalogbackup.Backup{Place: place}).List(t.Context()); len(all) != 2 {

@@ -5,16 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/node/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
@@ -118,6 +114,7 @@ func (r *backupRestore) carryOut(ctx context.Context, run func(context.Context, 
 		return err
 	}
 	r.record(request, result)
+	r.warnIfPurged(ctx)
 	r.adviseIfEmpty(ctx)
 	return nil
 }
@@ -136,37 +133,6 @@ func (h *Host) list(ctx context.Context, folder string) (*archive.Catalog, error
 		return nil, cmp.Or(err, errNoPlace)
 	}
 	return archive.List(ctx, place)
-}
-
-// otherFolders returns a sentence about the backups of earlier stores with the same name, or "".
-func (r *backupRestore) otherFolders(ctx context.Context) string {
-	place, err := r.hosting.Backups("")
-	if err != nil {
-		return ""
-	}
-	folders := foldersOf(ctx, place, r.entry)
-	delete(folders, r.entry.ID)
-	delete(folders, r.request.Folder)
-	if len(folders) == 0 {
-		return ""
-	}
-	return "Earlier stores of this name have backups. Give one as --backup-folder: " + strings.Join(slices.Sorted(maps.Keys(folders)), ", ")
-}
-
-// foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
-func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map[string]bool {
-	history, _ := (&catalogbackup.Backup{Place: place}).History(ctx, e.Name)
-	folders := map[string]bool{}
-	for id := range history.Stores {
-		folders[id] = true
-	}
-	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
-	_ = place.ListObjects(ctx, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
-		if folder, _, ok := strings.Cut(name, "/"); ok {
-			folders[folder] = true
-		}
-	})
-	return folders
 }
 
 func withRemedy(err error) error { return source.Advisor{Reader: source.HostRestore}.Explain(err) }

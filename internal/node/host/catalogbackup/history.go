@@ -81,6 +81,12 @@ func (h History) Stores(yield func(id string, present bool) bool) {
 	}
 }
 
+// Purged reports whether a record says that the store with this ID was purged. A purge is not recorded if the next store with the name is
+// saved first.
+func (h History) Purged(id string) bool {
+	return slices.ContainsFunc(h, func(r record) bool { return r.id == id && r.stamp == purged })
+}
+
 // Newest returns the name of the newest object. The history must not be empty.
 func (h History) Newest() string { return h[0].String() }
 
