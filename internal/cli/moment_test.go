@@ -4,10 +4,12 @@ import (
 	"strings"
 	"testing"
 	_ "time/tzdata"
+
+	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
 func TestMomentIsEchoed(t *testing.T) {
-	endpoint := (&rewindServer{}).serve(t)
+	endpoint := (&rewindServer{keys: []*historypb.Rewound{changedKey("/a/1", 0)}}).serve(t)
 	got := run(t, nil, "rewind", "--prefix=/a/", "--to=2020-02-03 05:06 +01:00", endpoint)
 	if got.code != 0 || !strings.HasPrefix(got.stderr, "--to is 2020-02-03T04:06:00.000Z") {
 		t.Errorf("got %+v, want the time on stderr", got)

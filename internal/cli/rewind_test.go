@@ -207,6 +207,7 @@ func TestRewindToDeletion(t *testing.T) {
 	run(t, environ, "put", "/a/b", "1")
 	run(t, environ, "put", "/a/c", "1")
 	run(t, environ, "del", "/a/b")
+	run(t, environ, "put", "/pods/other/a", "1")
 	for args, want := range map[string]string{
 		"--to 4 --prefix /a":                  "Revision 4 deleted /a/b. To bring that back too, use --to 3.\n",
 		"--to 3 --prefix /a":                  "",

@@ -46,7 +46,10 @@ transactions are needed. A transaction is refused if another client has changed 
 Earlier transactions are not rolled back. In that case, rewind to the same revision again. Do a dry run first, because the new
 plan also undoes what other clients have changed in the meantime.
 
-The exit code is 1 if anything was refused or failed.`,
+Kubernetes deletes an object again if it was already terminating at that moment, and a namespace with all its contents. The command
+then names the last revision before the deletion began. It refuses --apply if no other key would be brought back.
+
+The exit code is 1 if anything was refused or failed, or if no key matches.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"undo"},
 	NewRunner: func() command.Runner { return new(rewindCommand) },
@@ -76,7 +79,7 @@ func (c *rewindCommand) Define(f *command.Flags) {
 	})
 	f.Own("--only-deleted", "only create the keys that are missing. Change and delete nothing", &o.OnlyDeleted)
 	f.Apply(&o.ToApply)
-	f.Own("--force", "also overwrite keys that another client has changed since the command listed them", &o.Force)
+	f.Own("--force", "also overwrite keys that another client has changed since the command listed them. Write terminating objects even if there are no others", &o.Force)
 	f.Own("--other-store", "write the keys even if the source seems to be a backup of a different store", &o.OtherStore)
 	f.Own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server's limit is lower", usualMaxOps), &o.MaxOps)
 	f.Own("--list", fmt.Sprintf("print a line for each key. Otherwise a rewind of more than %d keys prints a summary", maxListed), &c.list)
@@ -176,7 +179,7 @@ func (c *rewindCommand) Run(ctx context.Context, p *command.Program, args []stri
 	if plan.ToApply {
 		err = plan.Apply(ctx)
 	}
-	out.summary(&plan.Summary)
+	out.summary(plan)
 	if revision := plan.Summary.Revision; plan.JustDeleted != "" && !plan.ToApply {
 		p.Note(fmt.Sprintf("Revision %d deleted %s. To bring that back too, use --to %d.", revision, printable.Name(plan.JustDeleted), revision-1))
 	}

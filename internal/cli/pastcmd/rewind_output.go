@@ -61,6 +61,8 @@ type rewindJSON struct {
 	Now   int64  `json:"now"`
 	Time  string `json:"time,omitempty"`
 	Bytes int    `json:"bytes"`
+	// Terminating is set if the written value has a deletionTimestamp.
+	Terminating bool `json:"terminating,omitempty"`
 }
 
 func (o *rewindOutput) Step(s *rewind.Step) {
@@ -69,6 +71,9 @@ func (o *rewindOutput) Step(s *rewind.Step) {
 	if s.Then != 0 {
 		j.Time = display.Time(s.UnixMs)
 		line += fmt.Sprintf("  (%s of revision %d, %s)", units.Count(j.Bytes, "byte"), j.Then, j.Time)
+	}
+	if j.Terminating = s.Terminating; s.Terminating {
+		line += "  terminating"
 	}
 	switch s.Action {
 	case rewind.AsItWas, rewind.NewerKept:
@@ -112,7 +117,8 @@ func (o *rewindOutput) Appeared(s *rewind.Step, now int64) {
 	o.print(j, line)
 }
 
-func (o *rewindOutput) summary(s *rewind.Summary) {
+func (o *rewindOutput) summary(plan *rewind.Plan) {
+	s := &plan.Summary
 	line := fmt.Sprintf("%d created again, %d changed back, %d deleted, %d left alone, %d as they were", s.Created, s.Changed, s.Deleted, s.LeftAlone, s.Same)
 	if s.Kept > 0 {
 		line += fmt.Sprintf(", %d newer kept", s.Kept)
@@ -120,9 +126,17 @@ func (o *rewindOutput) summary(s *rewind.Summary) {
 	switch {
 	case s.Keys == 0 && !s.Applied:
 		line += "; there is nothing to do"
+	case s.Applied && s.Terminating > 0:
+		line += fmt.Sprintf("; wrote %s in %s, but Kubernetes will delete %s again: %s",
+			units.Count(s.Keys, "key"), units.Count(s.Transactions, "transaction"), units.Count(s.Terminating, "key"), plan.Advice)
+	case plan.Futile:
+		line += "; Kubernetes would delete all that this brings back: " + plan.Advice
 	case s.Applied:
 		line += fmt.Sprintf("; done for %s in %s", units.Count(s.Keys, "key"), units.Count(s.Transactions, "transaction"))
 	default:
+		if s.Terminating > 0 {
+			line = fmt.Sprintf("Kubernetes would delete %s again: %s\n%s", units.Count(s.Terminating, "key"), plan.Advice, line)
+		}
 		line += fmt.Sprintf("; this takes %s. Nothing has been changed yet: %s --apply does it.", units.Count(s.Transactions, "transaction"), s.Flags())
 	}
 	o.print(s, line)

@@ -131,9 +131,10 @@ func (o Object) LeaseHolder() string {
 func (o Object) OfKubernetes() bool { return o.Form == Opaque || o.Form == Dense || o.Kind() != "" }
 
 // Deleting reports whether the object is on its way out. It then has a deletionTimestamp, or is a pod that is marked for eviction.
-func (o Object) Deleting() bool { return o.hasDeletionTimestamp() || o.evicted() }
+func (o Object) Deleting() bool { return o.HasDeletionTimestamp() || o.evicted() }
 
-func (o Object) hasDeletionTimestamp() bool {
+// HasDeletionTimestamp reports whether the deletion of the object has begun. Kubernetes never takes that back.
+func (o Object) HasDeletionTimestamp() bool {
 	const name = "deletionTimestamp"
 	switch o.Form {
 	case Protobuf:

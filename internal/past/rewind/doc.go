@@ -11,5 +11,9 @@
 //
 // RW3. A key whose lease has ended is not brought back.
 //
+// RW4. A plan counts the keys that Kubernetes would delete again. Without Options.Force, Apply refuses a plan that brings back nothing else.
+//
+// RW5. There is no plan for a selection that matches no key, because it is probably misspelled.
+//
 // A Plan is for one goroutine.
 package rewind

@@ -22,7 +22,7 @@ type Options struct {
 	From *source.Source
 	// ToApply must be set if Plan.Apply will be called. The plan then keeps the values, and refuses what it would else only warn of.
 	ToApply bool
-	// Force also writes the keys that somebody has changed since the plan was made.
+	// Force also writes the keys that somebody has changed since the plan was made. It also allows a futile plan.
 	Force bool
 	// OnlyDeleted forbids every write to a key that exists.
 	OnlyDeleted bool
@@ -64,18 +64,23 @@ type Plan struct {
 	// JustDeleted is a selected key that the target revision itself deleted. The rewind does not restore it, which may surprise.
 	// It may be empty with ToApply.
 	JustDeleted string
+	// Advice says why Kubernetes would delete Summary.Terminating keys again, and what to do. Futile is set if no other key is brought back.
+	Advice string
+	Futile bool
 
 	conn   grpc.ClientConnInterface
 	leases map[int64]bool // by lease ID: whether the lease exists
 	listed bool           // true if leases holds all of the server's leases
 	steps  []*Step        // the changes to write
 	spool  spool
+	// matched is set if the selection has a key, whether or not it has changed.
+	matched bool
 }
 
 // NewPlan makes a plan, which the caller must close. The connection must accept large messages.
 func NewPlan(ctx context.Context, conn grpc.ClientConnInterface, o Options) (*Plan, error) {
 	p := &Plan{Options: o, conn: conn, spool: spool{room: spoolMemory}}
-	if err := p.findSteps(ctx); err != nil {
+	if err := p.fill(ctx); err != nil {
 		p.Close()
 		return nil, err
 	}
@@ -85,6 +90,40 @@ func NewPlan(ctx context.Context, conn grpc.ClientConnInterface, o Options) (*Pl
 		p.Summary.Transactions++
 	}
 	return p, nil
+}
+
+// fill finds the steps, and refuses a plan that would mislead (RW4, RW5).
+func (p *Plan) fill(ctx context.Context) error {
+	if err := p.findSteps(ctx); err != nil {
+		return err
+	}
+	if !p.matched {
+		return p.noKeyError()
+	}
+	if err := p.findTerminating(ctx); err != nil {
+		return err
+	}
+	if p.Futile && p.ToApply && !p.Force {
+		return fmt.Errorf("all that this rewind brings back would be deleted again by Kubernetes: %s Nothing was changed. --force writes the keys anyway", p.Advice)
+	}
+	return nil
+}
+
+func (p *Plan) noKeyError() error {
+	what := fmt.Sprintf("under the prefix %q", p.Keys.Prefix)
+	switch {
+	case p.Keys.Namespace != "":
+		what = fmt.Sprintf("of the namespace %q %s", p.Keys.Namespace, what)
+	case p.Keys.Exact:
+		what = fmt.Sprintf("%q", p.Keys.Prefix)
+	}
+	if len(p.Keys.Except) > 0 {
+		what += " that is not excluded"
+	}
+	if p.From == nil {
+		return fmt.Errorf("the server and its history have no key %s. Check the spelling. For keys that were deleted long ago, add --from", what)
+	}
+	return fmt.Errorf("the server has no key %s, and the %s has none at revision %d. Check the spelling and the moment", what, p.From.Noun, p.Summary.Revision)
 }
 
 func (p *Plan) findSteps(ctx context.Context) error {

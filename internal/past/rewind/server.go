@@ -31,7 +31,7 @@ func (p *Plan) planFromHistory(ctx context.Context) error {
 		case errors.Is(err, io.EOF) && first:
 			return errors.New("the server sent no response")
 		case errors.Is(err, io.EOF):
-			return nil
+			return p.findAnyKey(ctx)
 		case err != nil:
 			return err
 		case first:
@@ -49,6 +49,7 @@ func (p *Plan) planFromHistory(ctx context.Context) error {
 			if err := p.findLease(ctx, s.Lease); err != nil {
 				return err
 			}
+			s.inspect(k.Then.GetValue())
 			p.add(s)
 			if p.ToApply {
 				s.value = k.Then.GetValue()
@@ -57,6 +58,17 @@ func (p *Plan) planFromHistory(ctx context.Context) error {
 		read += int64(len(resp.Keys))
 		p.Observer.Progress("reading the history", read, 0)
 	}
+}
+
+// findAnyKey sets p.matched if the history has a selected key. The history has the last change of each key that exists.
+func (p *Plan) findAnyKey(ctx context.Context) error {
+	if p.matched {
+		return nil
+	}
+	return p.query(ctx, history.Query{Keys: p.Keys, Limit: 1, NewestFirst: true, Detail: history.KeysOnly, Item: func(history.Item) error {
+		p.matched = true
+		return nil
+	}})
 }
 
 // request builds the request for the keys' earlier state. With --namespace, the request asks only for keys that contain the

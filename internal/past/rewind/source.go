@@ -71,6 +71,7 @@ func (p *comparison) run(ctx context.Context) error {
 		}
 	}
 	p.Observer.Begin(target)
+	p.matched = len(p.keys) > 0
 	for _, k := range p.keys {
 		if !p.untouched(k) {
 			p.add(k.Step)
@@ -130,7 +131,7 @@ func (p *comparison) checkLeases(ctx context.Context) error {
 func (p *comparison) readPast(ctx context.Context) error {
 	written := func(k *pastKey) bool {
 		action := p.actionFor(k.Step)
-		return p.ToApply && (action == CreatedAgain || action == ChangedBack)
+		return action == CreatedAgain || action == ChangedBack
 	}
 	var keys []*pastKey
 	for _, k := range p.keys {
@@ -147,7 +148,8 @@ func (p *comparison) readPast(ctx context.Context) error {
 		p.Observer.Progress("reading the "+p.From.Noun, int64(i), int64(len(keys)))
 		k := keys[i]
 		k.same = k.digest != nil && *k.digest == sha256.Sum256(value)
-		if !written(k) {
+		k.inspect(value)
+		if !p.ToApply || !written(k) {
 			return nil
 		}
 		return p.spool.keep(k.Step, value)

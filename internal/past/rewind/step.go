@@ -32,6 +32,8 @@ type Step struct {
 	// These fields describe the earlier version. Its time is 0 if it is unknown.
 	UnixMs, Lease int64
 	Size          int
+	// Terminating is set if the earlier version is an object with a deletionTimestamp. It is known only for a key that is written.
+	Terminating bool
 
 	value []byte
 	// If spooled is set, the value is at this offset of the spool's file instead.
@@ -41,11 +43,15 @@ type Step struct {
 	same bool
 	// leaseEnded is set if the lease is known to have ended, whether or not a lease has its ID now.
 	leaseEnded bool
+	// opaque is set if the earlier version is an object that cannot be read.
+	opaque bool
 }
 
 // add chooses the action for a key, and adds it to the plan. p.leases must know the key's lease.
 func (p *Plan) add(s *Step) {
 	s.Action = p.actionFor(s)
+	s.Terminating = s.Terminating && (s.Action == CreatedAgain || s.Action == ChangedBack)
+	p.matched = true
 	p.Summary.Add(s.Action)
 	p.Observer.Step(s)
 	if s.Action == CreatedAgain || s.Action == ChangedBack || s.Action == Deleted {

@@ -39,6 +39,9 @@ type Summary struct {
 	Transactions int   `json:"transactions"`
 	Applied      bool  `json:"applied"`
 	Header       int64 `json:"now,omitempty"` // the revision after the last transaction
+	// Terminating counts the written keys that Kubernetes would delete again. LastGood is the revision that Plan.Advice names, if any.
+	Terminating int   `json:"terminating,omitempty"`
+	LastGood    int64 `json:"last_good_revision,omitempty"`
 }
 
 // Flags returns the flags that name the rewind's moment exactly.
