@@ -98,6 +98,9 @@ func (n *node) detectLoss(entries []*raftpb.Entry) {
 		c.lost = false
 		n.writeCommitNote()
 		_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
+		if tell := n.log.opts.LostCommitted; tell != nil {
+			tell()
+		}
 	}
 }
 

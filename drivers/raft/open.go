@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.
@@ -173,7 +174,8 @@ func (l *Log) Adopt(ctx context.Context, id Identity, dir string) error {
 	snap := marker(firstEntry, conf, end, 0)
 	if entry, hash := decodeMark(mark); entry.index > 0 {
 		// The database was used with an earlier Raft log. Begin the new Raft log after the last Raft entry that the database has.
-		snap = marker(entryID{entry.index, entry.term + 1}, conf, end, hash)
+		// The earlier log may have had later terms without a write, and clients remember those.
+		snap = marker(entryID{entry.index, entry.term + headroom.Terms}, conf, end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
 		return fmt.Errorf("make the Raft log: %w", err)
@@ -258,6 +260,9 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 		return nil, err
 	}
 	n, err := newNode(l, w, network)
+	if err == nil {
+		err = n.enterTerm(l.opts.FirstTerm)
+	}
 	if err == nil && onlyVoter(l.known.conf, n.id) {
 		// No other member can lead, so skip the election timeout.
 		err = n.rn.Campaign()

@@ -34,6 +34,10 @@ type Options struct {
 	MayFollowStranger func() bool
 	// Diverged is called when a member proves to have entries that this leader never had. It must not block. Optional.
 	Diverged func(member uint64)
+	// LostCommitted is called when Raft has found committed entries missing, and has noted that (R12). It must not wait for Raft. Optional.
+	LostCommitted func()
+	// FirstTerm is the lowest term in which this member runs. Bootstrap stores it in the new Raft log. Optional.
+	FirstTerm uint64
 	// NewCopyJudge is called before each copy that this member fetches. It must not block. Optional.
 	NewCopyJudge func() CopyJudge
 	// Old Raft entries are removed after every SnapshotCount new entries. CatchUpEntries old entries are kept for slow members; a member
@@ -104,7 +108,7 @@ func (o Options) electionTicks() int { return max(int(o.ElectionTimeout/o.Heartb
 
 func (o Options) wal() wal.Options {
 	return wal.Options{
-		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: int64(o.Machine.Size(segmentBytes)), Small: o.Small,
+		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: int64(o.Machine.Size(segmentBytes)), Small: o.Small, FirstTerm: o.FirstTerm,
 		CacheBytes: int64(o.Machine.Size(wal.DefaultCacheBytes)),
 		ReadOnly:   o.Database.ReadOnly, Synced: o.Synced, Written: o.Written, Logger: o.Logger,
 	}

@@ -102,7 +102,10 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	if snap != nil {
 		head.snap = cloneSnapshot(snap)
 	}
-	head.hard = withCommit(nil, snap)
+	if o.FirstTerm > 0 {
+		head.hard = &raftpb.HardState{Term: new(o.FirstTerm)}
+	}
+	head.hard = withCommit(head.hard, snap)
 	im, err := newImage(1, 1, head, nil)
 	if err != nil {
 		return err

@@ -36,6 +36,8 @@ type Options struct {
 	Progress uint64
 	// AcceptMixed makes Open ignore the stop notes, so that it never returns ErrMixed.
 	AcceptMixed bool
+	// FirstTerm is the term of a new log's hard state, if it is above the snapshot's.
+	FirstTerm uint64
 	// Fits checks that the caller's state can be continued from the log's snapshot, which may be nil. Open calls Fits before it changes
 	// or deletes a segment, and fails with its error. Optional.
 	Fits func(*raftpb.Snapshot) error
