@@ -43,6 +43,11 @@ type call struct {
 // After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
 // drivers.ErrNotLeader the request certainly has no effect. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
 func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
+	if s.opts.BeforeRevision != nil && changesKeys(request) {
+		if err := s.opts.BeforeRevision(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if grant, ok := request.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
 		grant.ID = s.newLeaseID(grant.TTL)
 	}
@@ -53,6 +58,14 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 		}
 	}
 	return resp, err
+}
+
+func changesKeys(request any) bool {
+	switch request.(type) {
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.LeaseRevokeRequest, *mvcc.Expire:
+		return true
+	}
+	return false
 }
 
 func (s *Store) submit(ctx context.Context, request any, size int) (any, error) {

@@ -41,6 +41,9 @@ type Options struct {
 	Observers []Observer
 	// Corrupt reports whether the alarms in an index forbid this server to change data. Default: any CORRUPT alarm does.
 	Corrupt func(*mvcc.Index) bool
+	// BeforeRevision is called by Do before each request that may change a key. It may block, and may itself call Do for other requests.
+	// Its error refuses the request. Optional.
+	BeforeRevision func(context.Context) error
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed the entry. See retain.go. Default: 0.
 	Retain time.Duration
 	// CertificateInPuts makes puts record the name from WithCertificate, as deletes always do. Keelson versions without authentication

@@ -22,6 +22,8 @@
 //	     Hub.Restrict has not seen yet.
 //	WA6  A watcher that needs a damaged value gets no event of that revision or a later one, and is cancelled.
 //	     Other watchers go on.
+//	WA7  A raise of the revision that also compacts cancels every watcher that needs an earlier revision, even a synced one.
+//	     Its client may hold state that the store has lost.
 //
 // # Concurrency
 //

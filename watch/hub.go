@@ -205,6 +205,10 @@ func (r *recent) since(rev int64) []*Event {
 // Publish queues the events of one commit. The events must be in order, and must form whole revisions up to ix.Rev. Publish never waits
 // for a client.
 func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
+	if ix.Raised() > h.rev.Load() { // WA7
+		h.Reloaded(ix)
+		return
+	}
 	slab := make([]Event, len(changes))
 	events := make([]*Event, len(changes))
 	for i, c := range changes {

@@ -15,14 +15,31 @@ type marker struct{ rev, pos int64 }
 
 // Bump is an internal request that raises the revision by a positive amount, and compacts at the new revision. Clients must then list
 // again. Only root may send it.
-type Bump struct{ By int64 }
+type Bump struct {
+	By int64
+	// Above, if set, is a revision that another history has reached. The raise then counts from there if that is higher, and the request
+	// does nothing if an earlier raise has passed it.
+	Above int64
+}
+
+// Raised returns the revision to which the store was last raised, or 0.
+func (ix *Index) Raised() int64 {
+	if len(ix.markers) == 0 {
+		return 0
+	}
+	return ix.markers[len(ix.markers)-1].rev
+}
 
 func (ev *evaluator) bump(r *Bump) error {
 	b := ev.b
-	if r.By <= 0 || r.By > math.MaxInt64/4*3-b.ix.Rev { // leave revisions for later writes
-		return fmt.Errorf("revision %d cannot be raised by %d", b.ix.Rev, r.By)
+	if r.Above > 0 && r.Above < b.ix.Raised() {
+		return nil
 	}
-	rev := b.ix.Rev + r.By
+	from := max(b.ix.Rev, r.Above)
+	if r.By <= 0 || r.By > math.MaxInt64/4*3-from { // leave revisions for later writes
+		return fmt.Errorf("revision %d cannot be raised by %d", from, r.By)
+	}
+	rev := from + r.By
 	b.beforeOwnRevision(rev)
 	b.applyMarker(rev, b.emit(KindMarker, appendInts(nil, rev), nil))
 	b.applyCompaction(rev, b.emit(KindCompaction, appendInts(nil, rev), nil))
