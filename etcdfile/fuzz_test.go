@@ -61,7 +61,7 @@ func FuzzWALRecords(f *testing.F) {
 		if errors.Join(proto.Unmarshal(metadata, m), proto.Unmarshal(snapshot, s), proto.Unmarshal(entry, e)) != nil || m.GetNodeID() == 0 {
 			return
 		}
-		if want := (WAL{m.GetNodeID(), m.GetClusterID(), max(s.GetIndex(), e.GetIndex())}); err != nil || got != want {
+		if want := (WAL{Member: m.GetNodeID(), Cluster: m.GetClusterID(), Last: max(s.GetIndex(), e.GetIndex())}); err != nil || got != want {
 			t.Errorf("got %+v and error %v, want %+v", got, err, want)
 		}
 	})

@@ -25,6 +25,7 @@ type WAL struct {
 	Member  uint64 // id of the member that wrote the log
 	Cluster uint64
 	Last    uint64 // the index of the last entry, or of the last snapshot if that is greater
+	Term    uint64 // the highest Raft term that the member has entered
 }
 
 // ErrWAL means that a file of a write-ahead log is missing, empty or altered.
@@ -199,6 +200,12 @@ func (r *walReader) record(b []byte) error {
 		}
 		r.entry = e[3] // the index may decrease: an entry can replace an uncommitted one
 		return r.visit(entry{kind: e[1], index: e[3], data: request})
+	case walState: // field numbers of raftpb.HardState: 1 term, 2 vote, 3 commit
+		s, _, ok := numbersAndBytes(data, 4)
+		if !ok {
+			return fmt.Errorf("%w: a state record is invalid", ErrWAL)
+		}
+		r.wal.Term = max(r.wal.Term, s[1])
 	case walSnapshot: // field numbers of walpb.Snapshot: 1 index, 2 term
 		s, _, ok := numbersAndBytes(data, 3)
 		if !ok {

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 )
@@ -337,6 +338,7 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 	}
 	opts := t.member(t.To)
 	t.restored, err = write(ctx, f, &opts, restore.Options{
+		Term:     f.Meta().Term + headroom.Terms, // the target may have the source's cluster ID
 		Progress: func(rows int64) { t.Progress("writing", rows, c.Rows) },
 		Proved:   func(rows int64) { t.Progress("reading the copy back", rows, c.Rows) },
 	}, t.Logger)

@@ -123,10 +123,14 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 			return err
 		}
 	}
+	term := uint64(max(store.Index().Raised(), 1))
+	if l, ok := log.(*raft.Log); ok {
+		term = max(term, l.StoredTerm())
+	}
 	maker := snapshot.New(snapshot.Options{
 		Store: store, Dir: m.dir, Logger: m.Logger,
-		// The format requires a Raft term and index. Any values will do, because a restore starts a new Raft log.
-		Raft: func() (term, index uint64) { return 1, uint64(max(store.Index().End.Position, 1)) },
+		// The format requires a Raft index. Any value will do, because a restore starts a new Raft log.
+		Raft: func() (_, index uint64) { return term, uint64(max(store.Index().End.Position, 1)) },
 	})
 	return maker.Write(ctx, path)
 }

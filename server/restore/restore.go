@@ -25,6 +25,8 @@ type Options struct {
 	Bump int64
 	// Members are the initial members of the new cluster. If nil, the first server started on the store creates the cluster.
 	Members *mvcc.Bootstrap
+	// Term is a Raft term that clients may have seen under the new cluster's ID. The members that Dir writes begin above it. Optional.
+	Term uint64
 	// Progress is called periodically with the number of rows written. Optional.
 	Progress func(rows int64)
 	// Proved is called periodically with the number of rows verified. Optional.
@@ -32,7 +34,7 @@ type Options struct {
 }
 
 func (o Options) internal() restore.Options {
-	return restore.Options{Bump: o.Bump, Members: o.Members, Progress: o.Progress, Proved: o.Proved}
+	return restore.Options{Bump: o.Bump, Members: o.Members, Term: o.Term, Progress: o.Progress, Proved: o.Proved}
 }
 
 // Summary summarizes a restored log.

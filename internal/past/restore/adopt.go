@@ -189,7 +189,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 		return nil, err
 	}
 	a.logger.Warn("the data directory holds etcd's data; converting it", "revision", f.Meta().Revision, "kept-at", a.path(datadir.AdoptedFrom))
-	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
+	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Term: wal.Term, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
 	if err != nil {
 		return nil, err
 	}

@@ -50,8 +50,8 @@ func toDir(ctx context.Context, opts *config.Options, lock func(*config.Options)
 }
 
 func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (summary Summary, err error) {
-	m := member{opts: opts, id: id, logger: logger}
-	if len(o.Members.Members) > 1 {
+	m := member{opts: opts, id: id, term: o.Term, logger: logger}
+	if len(o.Members.Members) > 1 || o.Term > 1 {
 		m.voters = o.Members.Members
 	}
 	err = m.write(ctx, func(open opener) (end drivers.End, err error) {
@@ -66,6 +66,7 @@ type member struct {
 	opts   *config.Options
 	id     raft.Identity
 	voters []*pb.Member // nil if the server creates the Raft log at its first start
+	term   uint64       // see Options.Term; it needs a Raft log
 	logger *slog.Logger
 }
 
@@ -133,5 +134,5 @@ func (m member) createRaftLog(end drivers.End) error {
 	for _, v := range m.voters {
 		voters = append(voters, v.ID)
 	}
-	return raft.Bootstrap(raft.Options{Dir: dir, Logger: m.logger}, m.id, voters, end)
+	return raft.Bootstrap(raft.Options{Dir: dir, Logger: m.logger, FirstTerm: m.term}, m.id, voters, end)
 }

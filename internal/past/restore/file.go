@@ -51,7 +51,7 @@ func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Opt
 }
 
 func (o Options) request(f *etcdfile.File) Request {
-	r := Request{From: source.FromFile(f, ""), AsIs: true}
+	r := Request{From: source.FromFile(f, ""), AsIs: true, Term: o.Term}
 	if o.Bump > 0 {
 		r.Revision = f.Meta().Revision + o.Bump
 	}

@@ -35,6 +35,8 @@ type Request struct {
 	Revision int64
 	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
 	Seen int64
+	// Term is Options.Term. A restore that raises the revision needs none, because the term follows that raise.
+	Term uint64
 	// Replaced has the points of the data in whose place a host puts the new store, and those of their backups. Optional.
 	Replaced []lineage.Point
 	// AsIs restores a snapshot as etcdutl does: it keeps the alarms, and the revision unless Revision is set.
@@ -256,8 +258,11 @@ func (s Destination) write(ctx context.Context, r *restoration) error {
 	return toDir(ctx, s.Flags, s.lock, func(work *config.Options, founders *mvcc.Bootstrap, id raft.Identity) error {
 		r.members = founders
 		m := member{opts: work, id: id, logger: s.Logger}
+		if !work.HasDefaultClusterID() || len(founders.Members) > 1 { // otherwise the cluster ID is new
+			m.term = r.Term
+		}
 		// A single server that creates its Raft log later would ignore --wal-dir.
-		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs {
+		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs || m.term > 0 {
 			m.voters = founders.Members
 		}
 		if err := m.write(ctx, fill); err != nil {

@@ -24,6 +24,8 @@ type Options struct {
 	DropAlarms bool
 	// Members are the initial members of the new cluster. If nil, the first server started on the store creates the cluster.
 	Members *mvcc.Bootstrap
+	// Term is a Raft term that clients may have seen under the cluster ID of Members. The new members begin above it. Optional.
+	Term uint64
 	// Progress is called periodically with the number of rows written. Optional.
 	Progress func(rows int64)
 	// Proved is called periodically with the number of rows verified. Optional.
