@@ -22,7 +22,11 @@ const (
 
 // connect returns the clients' connection to a server. It logs in by itself.
 func (w *world) connect(n *node) *grpc.ClientConn {
-	return w.dial(n, grpc.WithPerRPCCredentials(&w.login))
+	options := []grpc.DialOption{grpc.WithPerRPCCredentials(&w.login)}
+	if n.index >= 0 { // a copy has clients of its own
+		options = append(options, grpc.WithUnaryInterceptor(w.memory.intercept))
+	}
+	return w.dial(n, options...)
 }
 
 func (w *world) dial(n *node, more ...grpc.DialOption) *grpc.ClientConn {

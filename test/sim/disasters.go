@@ -169,6 +169,7 @@ func (w *world) allGoBack() {
 		}
 	})
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
+	w.checkWentBack(buried, w.members()...)
 	w.outlastRetention(w.members()...)
 	if w.dice.chance(40) {
 		w.restartAll()

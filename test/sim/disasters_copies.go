@@ -321,6 +321,8 @@ func (c *copies) demandBackupAlarms(lost mark) {
 		if revision >= lost.revision {
 			c.reach(pathLossShown)
 			c.awaitReport(promiseNoSilentLoss, c.nodes, name)
+			c.mark(c.members()...)
+			c.checkCompacted(c.nodes[0], lost)
 		}
 	}
 }

@@ -212,6 +212,10 @@ func (w *world) majorityGoesBack() {
 		w.fail(promiseNoSilentLoss, "%v", err)
 	}
 	if c, err := w.tryContents(others[0]); err == nil && !c.has(newest) {
+		if keeper.reports(condition.Superseded) {
+			time.Sleep(progressBound / 4) // the leader surveys it
+			w.checkWentBack(newest, others...)
+		}
 		w.replace(keeper)
 	}
 }

@@ -55,7 +55,7 @@ func (w *world) restoreSnapshot() {
 // goBackBehindSnapshot puts back images that are older than a snapshot.
 func (w *world) goBackBehindSnapshot() {
 	putBack := w.images(w.servers())
-	w.mark(w.members()...)
+	buried := w.mark(w.members()...)
 	w.awaitSnapshot()
 	putBack()
 	w.amidFaults(func() { w.enableAll(w.servers()) })
@@ -63,4 +63,5 @@ func (w *world) goBackBehindSnapshot() {
 	if backedUp(w.plan) {
 		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
 	}
+	w.checkWentBack(buried, w.members()...)
 }

@@ -113,6 +113,11 @@ func (w *world) checkRaised(n *node, seen mark) {
 	if now := w.contents(n).Header.Revision; now <= seen.revision {
 		w.fail(promiseRaise, "%s is at revision %d, but clients have seen %d", n, now, seen.revision)
 	}
+	w.checkNumbers(n)
+	w.checkCompacted(n, seen)
+}
+
+func (w *world) checkCompacted(n *node, seen mark) {
 	otherwise := fmt.Sprintf("%s has not compacted revision %d, which clients have seen with other data", n, seen.revision)
 	w.demandRefusal(promiseRaise, otherwise, rpctypes.ErrGRPCCompacted, func() error {
 		w.logInAgain(n)

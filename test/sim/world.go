@@ -45,6 +45,7 @@ type world struct {
 	bucket        *simbucket.Bucket
 	bucketTrouble atomic.Pointer[bucketTrouble]
 	login         login
+	memory        memory
 	granted       granted
 	// neighbour is the other store of a move.
 	neighbour *world
@@ -95,6 +96,7 @@ func simulate(seed uint64, j *journal) {
 	w.runEra(w.plan.length)
 	for _, d := range w.plan.disasters {
 		w.inDisaster.Store(true)
+		w.memory.forget()
 		w.perform("disaster", d)
 		w.settle()
 		w.inDisaster.Store(false)

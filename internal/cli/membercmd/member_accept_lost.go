@@ -27,6 +27,6 @@ func (o *memberAcceptCommand) endLoss(p *command.Program, dir string) error {
 	if err := datadir.Remove(datadir.Lost.In(dir)); err != nil {
 		return err
 	}
-	return p.Result(map[string]any{"changed": true}, "the condition writes_lost is cleared, and the data is unchanged. Restart every client that watches.\n"+
+	return p.Result(map[string]any{"changed": true}, "the condition writes_lost is cleared, and the data is unchanged.\n"+
 		"If the member is also superseded or damaged, repeat the command to discard its data")
 }

@@ -184,8 +184,10 @@ func (m *manager) checkJoining(ctx context.Context, p selfmanage.Peer, nonce uin
 		return fmt.Errorf("the leader cannot reach %s: %w", p.URL, err)
 	case !s.Joining || s.Nonce != nonce:
 		return fmt.Errorf("the leader finds another server at %s: each peer URL may be used only once", p.URL)
+	default:
+		m.learnOfPeer(s)
+		return nil
 	}
-	return nil
 }
 
 // checkSilent returns an error if a member answers under its ID. The URL of its successor is not called again.

@@ -80,6 +80,8 @@ type Cluster struct {
 	corrupted atomic.Pointer[chan struct{}]
 	alarmMu   sync.Mutex
 
+	lowestTerm atomic.Uint64 // see RaiseTerm
+
 	configuring     lock            // held while a goroutine changes Raft's configuration
 	publishing      atomic.Bool     // set once this server has asked to publish its client URLs
 	handoverBackoff handoverBackoff // used only by Cluster.run
@@ -154,7 +156,8 @@ func (c *Cluster) raftOptions(dir string) raft.Options {
 	o := raftOptions(c.flags, datadir.Database.In(c.flags.DataDir), dir, c.logger)
 	o.AcceptMixed = c.forcing != nil
 	o.Witnessed = c.witnessed
-	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
+	o.Diverged = c.learnOfDivergence
+	o.LostCommitted = c.learnOfCutLog
 	o.NewCopyJudge = func() raft.CopyJudge { return &copyJudge{own: c.store.Index, logger: c.logger} }
 	o.Synced = c.counted.Synced
 	o.Saved = c.counted.Committed
@@ -200,6 +203,7 @@ func (c *Cluster) Describe() *start.Store {
 // Start implements store.Lifecycle. It starts Raft.
 func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	c.store = s.Data
+	c.guard = s.Guard
 	c.lessor = s.Lessor
 	c.clock = &s.Clock
 	c.tracer = s.Tracer
@@ -213,6 +217,9 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		return err
 	}
 	c.kind.loaded(ix)
+	c.RaiseTerm(lowestTermOf(ix))
+	c.log.StartInTerm(lowestTermOf(ix))
+	c.learnOfCutLog()
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
 		if len(ix.Members()) == 0 && c.known() == nil && !c.log.Alone() {
 			if err := c.seedAddresses(ctx, id.Cluster); err != nil {

@@ -179,7 +179,7 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 		requests = append(requests, &mvcc.Waive{Other: other})
 	}
 	if ix.Standby().Active() { // a standby raises nothing, but notes the loss
-		requests = append(requests, &mvcc.Bump{})
+		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	} else if c.forcing.bump > 0 {
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	}

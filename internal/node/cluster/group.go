@@ -122,6 +122,9 @@ func (c *Cluster) InCharge() bool {
 }
 
 func (c *Cluster) Observe(u sqllog.Update) {
+	if u.Index != nil {
+		c.RaiseTerm(lowestTermOf(u.Index))
+	}
 	if u.Members {
 		c.membersChanged(u.Index)
 	}

@@ -86,6 +86,7 @@ type member interface {
 	configureWith(ctx context.Context, returned uint64) error
 	whileConfiguring(ctx context.Context, fn func() error) error
 	resign(context.Context)
+	listenBriefly(context.Context) (closePort func(), _ error)
 	end(why error)
 	ended() error
 }

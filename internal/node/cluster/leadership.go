@@ -32,6 +32,7 @@ func (c *Cluster) run(ctx context.Context) error {
 		switch {
 		case leading && c.stepDownIfUnfit(ctx):
 			c.lessor.Demote()
+		case leading && c.leaveLowTerm(ctx, term):
 		case leading:
 			err := c.assumeLeadership(ctx, term)
 			if err == nil && c.small && c.log.Alone() {

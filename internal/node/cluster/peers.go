@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/spans"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
@@ -43,6 +44,19 @@ func (p *peerPort) bind() (err error) {
 		close(p.needed)
 	}
 	return err
+}
+
+// listenBriefly opens the peer port of a starting member, and refuses all calls of gRPC there. It must be called before peerPort.bind.
+func (c *Cluster) listenBriefly(ctx context.Context) (closePort func(), _ error) {
+	refusal := status.Error(codes.Unavailable, c.flags.Name+" is starting")
+	err := datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", func() error {
+		w, err := OpenWaiter(ctx, Options{Listen: c.port.listen, Logger: c.logger}, nil, refusal)
+		if err == nil {
+			closePort = w.Close
+		}
+		return err
+	})
+	return closePort, err
 }
 
 // serve serves the peer URLs once there is another member.

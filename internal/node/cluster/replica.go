@@ -8,6 +8,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/raise"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
@@ -28,6 +29,7 @@ type replica struct {
 
 	log   *raft.Log
 	store *sqllog.Store // nil until Cluster.Start
+	guard *raise.Guard  // likewise
 }
 
 // Self returns the IDs of this member and its cluster.

@@ -13,12 +13,14 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H9 are in
+// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H10 are in
 // internal/rules/selfmanage/DESIGN.md. superseded.go has what follows for the side that gives way.
 
 const (
 	// startSurveyTimeout limits the survey that a starting member makes before it votes.
 	startSurveyTimeout = 2 * time.Second
+	// listenTime is the wait of H10. It is longer than the time between two calls of another machine's keeper.
+	listenTime = 3 * time.Second
 	// doubtSurveys is how many surveys in a row must show a rival that no recovery ranks.
 	doubtSurveys = 3
 )
@@ -54,14 +56,46 @@ func (l *findingStreak) note(found bool, enough time.Duration) bool {
 
 // started gives way to a history that the rules rank higher, before this member serves or hears from a leader. It returns a Transition then.
 func (m *manager) started(ctx context.Context) error {
-	if m.role() == unlisted || m.forcing != nil || len(m.flags.Peers()) < 2 {
+	if m.role() == unlisted || m.forcing != nil {
 		return nil
+	}
+	if m.flags.Roll != nil && m.log.Alone() {
+		return m.listenForFormerPeers(ctx)
+	}
+	m.askBeforeServing(ctx)
+	return m.member.ended()
+}
+
+// listenForFormerPeers implements H10. The keeper of --pki-dir answers on the peer port, and takes the callers' list of machines.
+func (m *manager) listenForFormerPeers(ctx context.Context) error {
+	closePort, err := m.member.listenBriefly(ctx)
+	if err != nil {
+		return err
+	}
+	defer closePort()
+	listening, cancel := context.WithTimeout(ctx, listenTime)
+	defer cancel()
+	var asked selfmanage.Peers
+	for open := true; open; open = wait.Sleep(listening, busyInterval) {
+		if known := m.flags.Peers(); !slices.Equal(known, asked) {
+			if asked = known; m.askBeforeServing(ctx) {
+				break
+			}
+		}
+	}
+	return m.member.ended()
+}
+
+// askBeforeServing reports whether another server has answered.
+func (m *manager) askBeforeServing(ctx context.Context) (answered bool) {
+	if len(m.flags.Peers()) < 2 {
+		return false
 	}
 	asking, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	survey, _, err := m.surveyAll(asking)
 	if err != nil {
-		return nil // watchPeers asks again
+		return false // watchPeers asks again
 	}
 	if h, err := m.history(ctx, survey); err == nil {
 		h.StartingPair = m.isPair()
@@ -69,7 +103,7 @@ func (m *manager) started(ctx context.Context) error {
 			m.giveWay(v.Yield, h.State)
 		}
 	}
-	return m.member.ended()
+	return slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State != nil && a.Name != m.flags.Name })
 }
 
 // watchPeers asks the servers that are not connected as members who they are. A whole cluster without spares sends nothing.
@@ -99,6 +133,11 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	var v selfmanage.Verdict
 	if len(survey) > 0 {
 		l.learnForks(survey)
+		for _, a := range survey {
+			if a.State.GetPhase() == peerspb.State_SUPERSEDED && a.State.Cluster == l.Self().Cluster {
+				l.learnOfPeer(a.State)
+			}
+		}
 		h, err := l.history(context.WithoutCancel(ctx), survey) // the answers count although a silent peer has used up the time
 		if err != nil {
 			return

@@ -106,6 +106,9 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	own.Backup = nil
 	own.Cluster = id.Cluster
 	own.Member = id.Member
+	if whole != nil && whole.Point().Reached() > own.Revision { // a damaged member's note has no state
+		own.Revision, own.Lineage = whole.Point().Reached(), whole.Encode()
+	}
 	own.LastTerm = end.Term
 	own.LastIndex = end.Index
 	kept := &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Applied: applied, Whole: whole, Other: theirs, OtherRevision: note.GetRevision()}

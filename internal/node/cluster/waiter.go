@@ -128,6 +128,11 @@ func (w *Waiter) AskToJoin(ctx context.Context, o Options, step start.Step) (*pe
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	f := &o.Flags
+	if own := readSupersession(f.DataDir).GetOwn(); own.GetCluster() == step.Cluster { // the leader must pass what it has served (B6)
+		state := proto.CloneOf(w.State())
+		state.Revision, state.Lineage = own.GetRevision(), own.GetLineage()
+		w.state.Store(state)
+	}
 	admission, err := peerspb.NewPeersClient(conn).Join(ctx, &peerspb.JoinRequest{
 		Cluster: step.Cluster, Name: f.Name, PeerUrl: f.ownURLs()[0], Rank: uint32(f.Peers().Rank(f.Name)), Nonce: w.setJoining(true),
 	})

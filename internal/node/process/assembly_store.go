@@ -144,6 +144,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 			scheduleSettings: *a.schedule, store: a.store, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,
 			loadedAt: began, loaded: a.store.Data.Index().Rev, hasFiles: hasFiles(&a.opts),
 		}
+		a.store.Guard.AddBackup(a.front.backups.recall)
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 	return []condition.Condition{{
 		Name: condition.WritesLost, Reason: reason.RaftLogCut,
 		Text: "at startup, acknowledged writes were missing from the end of the Raft log, and the store has continued without them",
-		Remedy: "Examine the disk, and restart every client that watches. Restore a backup that has those writes. " +
+		Remedy: "Examine the disk. Restore a backup that has those writes. " +
 			"To continue without them, log in to this server's machine and run: " +
 			condition.Command("keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir)),
 	}}

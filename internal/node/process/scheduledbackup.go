@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
@@ -50,6 +51,7 @@ type scheduledBackups struct {
 	remedies   restore.Remedies
 	logger     *slog.Logger
 	runner     *backup.Runner // set by newRunner
+	recalled   atomic.Bool    // recall has listed the target
 }
 
 // state describes the backups for the service Usage. The interval is the time from the newest backup until the next is due.
@@ -143,6 +145,7 @@ func (b *scheduledBackups) committedRevision(ctx context.Context) (int64, error)
 // reportSnapshots sets the conditions of the scheduled backups.
 func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 	if f.Buried != nil {
+		b.learnOfBuried(f.Buried)
 		text := f.Buried.Error()
 		if f.Unmarked {
 			text += ". This cannot be recorded in the backup's destination, so a restart may forget it"

@@ -228,6 +228,9 @@ func (s *Standby) poll(ctx context.Context, l *link, cluster uint64) error {
 		err = otherCluster(l.about.cluster, cluster)
 	default:
 		s.source.sample(h.Revision, wholeRevision(s.store.Index()))
+		if s.opts.Answered != nil {
+			s.opts.Answered(h)
+		}
 		err = s.pollAlarms(ctx, l.conn)
 	}
 	return step(l.url, plain(err))

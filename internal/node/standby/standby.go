@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
@@ -27,6 +29,8 @@ type Options struct {
 	InCharge func() bool
 	// Swap replaces the record, unless it differs from old. It works at every server, also if the one in charge lacks --standby-of.
 	Swap func(_ context.Context, old, next mvcc.Standby) error
+	// Answered is called with the header of the source's response to each poll, before any client is passed to that source. Optional.
+	Answered func(*pb.ResponseHeader)
 	// Room returns the size of the store, and its quota. A quota of 0 is none.
 	Room func(context.Context) (size, quota int64, err error)
 	// Dir returns the directory for the source's snapshot.

@@ -9,10 +9,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// These methods replace a record in the log. Any server may call them, and a follower sends them to the leader.
+// These methods change the log. Any server may call them, and a follower sends them to the leader.
 const (
 	swapTrustMethod   = "/keelson.peer.v1.Peer/SwapTrust"
 	swapStandbyMethod = "/keelson.peer.v1.Peer/SwapStandby"
+	bumpMethod        = "/keelson.peer.v1.Peer/Bump"
 )
 
 // LeadersPart returns what the leader does for such a method, or nil for any other method.
@@ -22,6 +23,8 @@ func LeadersPart(method string) func(_ context.Context, _ *sqllog.Store, request
 		return answerSwapTrust
 	case swapStandbyMethod:
 		return answerSwapStandby
+	case bumpMethod:
+		return answerBump
 	}
 	return nil
 }

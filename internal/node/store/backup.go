@@ -39,6 +39,7 @@ func (s *Store) newContinuous() *continuous {
 func (c *continuous) attach() {
 	s := c.store
 	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Tenure: s.tenure, Corrupt: s.corrupt}
+	source.Compare = s.Guard.AddBackup(c.recall).Ask
 	source.Ranked = func() int64 { return c.auditor.Ranked() }
 	if r := s.opts.Relaxed; r != nil {
 		source.Store = durableStore{s.Data}

@@ -62,6 +62,11 @@ func (r *firstRoot) observe(u sqllog.Update) {
 
 // AwaitAdmission waits until the front may accept clients. It reports false if ctx ends first. Probes and metrics need not wait.
 func (s *Store) AwaitAdmission(ctx context.Context) bool {
+	select {
+	case <-s.Guard.Asked():
+	case <-ctx.Done():
+		return false
+	}
 	if s.root.pending() == nil {
 		return true
 	}

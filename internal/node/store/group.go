@@ -79,6 +79,9 @@ type Replicated interface {
 type Consensus interface {
 	// Leadership returns the current term, and whether this member leads in it.
 	Leadership() (term uint64, leading bool)
+	// Term returns the term that clients see. RaiseTerm keeps it from being lower than the argument, and does not block.
+	Term() uint64
+	RaiseTerm(uint64)
 	// LeaderLost returns a channel that is closed after a long time without a leader.
 	LeaderLost() <-chan struct{}
 	// Quorate reports whether enough members are connected for a write.
@@ -160,8 +163,7 @@ func (s *Store) term() uint64 {
 	if s.raft == nil {
 		return equalTerm
 	}
-	term, _ := s.raft.Leadership()
-	return term
+	return s.raft.Term()
 }
 
 // tenure implements ship.Source.Tenure.
@@ -169,7 +171,8 @@ func (s *Store) tenure() uint64 {
 	if s.raft == nil {
 		return s.equals.Tenure()
 	}
-	return s.term()
+	term, _ := s.raft.Leadership()
+	return term
 }
 
 func (s *Store) indexes() (last, applied uint64) {

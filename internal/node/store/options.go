@@ -101,7 +101,7 @@ type Options struct {
 
 // Limits bounds what clients may ask.
 type Limits struct {
-	// Timeout is how long a request may take. It is required in a Replicated group. Default: 7 s.
+	// Timeout is how long a request may take. Default: 7 s.
 	Timeout time.Duration
 	// MinLeaseTTL is the shortest TTL that a lease can get, in seconds. Default: 2.
 	MinLeaseTTL int64
@@ -187,8 +187,11 @@ func (o *Options) hubOptions() watch.Options {
 // defaultProgressInterval is etcd's.
 const defaultProgressInterval = 10 * time.Minute
 
+const defaultTimeout = 7 * time.Second
+
 func (o *Options) ensureDefaults() {
 	o.Shared = cmp.Or(o.Shared, new(Shared))
+	o.Limits.Timeout = cmp.Or(o.Limits.Timeout, defaultTimeout)
 	o.Conditions = cmp.Or(o.Conditions, condition.NewList(o.Logger))
 	o.ProgressInterval = cmp.Or(o.ProgressInterval, defaultProgressInterval)
 	if o.SnapshotDir == nil {

@@ -132,6 +132,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	if !s.Group.Launch(gctx, api, spawn) {
 		return g.Wait()
 	}
+	g.Go(contain.Task(ctx, func() error { return s.Guard.Run(gctx) }))
 	g.Go(contain.Task(ctx, func() error { return s.standby.Run(gctx) }))
 	if s.backup != nil {
 		s.launchBackup(gctx, g)
@@ -147,6 +148,7 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	defer endStreams()
 	api.Stopping = streams.Done()
 	g := etcdv3.Register(api, s.grpcOptions()...)
+	defer g.Stop() // the front never serves g if the store stops before it admits clients
 	s.healer.Register(g)
 	s.standby.Register(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"math"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/node/standby"
@@ -17,7 +18,7 @@ import (
 func (s *Store) newStandby() *standby.Standby {
 	return standby.New(standby.Options{
 		Source: s.opts.StandbyOf, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: s.opts.Relaxed != nil, Logger: s.logger,
-		Swap: s.swapStandby, Settings: s.settingsForClients(),
+		Swap: s.swapStandby, Settings: s.settingsForClients(), Answered: s.noteSourceTerm,
 		Dir: func() string { return s.Snapshots.Dir() },
 		Room: func(ctx context.Context) (size, quota int64, err error) {
 			size, err = s.Size(ctx)
@@ -34,6 +35,13 @@ func (s *Store) settingsForClients() *standbypb.Settings {
 		KeepaliveMinTimeMs:   new(max(standby.PingLimit(limits.KeepaliveMinTime).Milliseconds(), 1)),
 		ProgressIntervalMs:   new(s.opts.ProgressInterval.Milliseconds()),
 		CompactionPeriodMs:   new(history.Period.Milliseconds()), CompactionRevisions: new(history.Revisions),
+	}
+}
+
+// noteSourceTerm implements rule B7 for a source with this store's cluster ID, which the same peer URLs and token give it.
+func (s *Store) noteSourceTerm(h *pb.ResponseHeader) {
+	if s.raft != nil && h.GetClusterId() == s.ClusterID() {
+		s.raft.RaiseTerm(h.GetRaftTerm())
 	}
 }
 

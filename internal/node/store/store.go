@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/node/raise"
 	"github.com/keelson-io/keelson/internal/node/standby"
 	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/heal"
@@ -29,6 +30,7 @@ type Store struct {
 	Data      *sqllog.Store
 	Lessor    *lessor.Lessor
 	Compactor *compact.Compactor
+	Guard     *raise.Guard
 	Limits    Limits
 	Clock     Clock
 	Tracer    Tracer // nil without tracing
@@ -81,6 +83,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine
+	s.Guard = raise.NewGuard(guarded{s}, s.logger)
 	s.standby = s.newStandby()
 	leases := lessor.Options{Logger: s.logger, Frozen: o.Past}
 	data := sqllog.Options{
@@ -90,6 +93,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		Now:               o.Machine.Now,
 		Machine:           o.Machine,
 		Relaxed:           o.Relaxed,
+		BeforeRevision:    s.beforeRevision,
 		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks, s.standby.Observe},
 	}
 	switch g := o.Group.(type) {

@@ -10,14 +10,14 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 )
 
-// exchangeInterval is shorter than the time for which a first machine listens before it founds a cluster.
+// exchangeInterval is shorter than the time for which a first machine listens before it founds a cluster, or serves alone.
 const exchangeInterval = 2 * time.Second
 
-// keepExchanging implements the second half of rule MG3. A silent machine does not delay the calls to the others.
+// keepExchanging implements the second half of rule MG3. A call that hangs delays no later one, so a machine that comes
+// back is called within exchangeInterval.
 func (k *Keeper) keepExchanging(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	var calling sync.Map
 	for k.o.Self.PeerURL != "" && wait.Sleep(ctx, exchangeInterval) {
 		r, log := k.known.Load(), k.log.Load()
 		for _, m := range r.List() {
@@ -25,12 +25,7 @@ func (k *Keeper) keepExchanging(ctx context.Context) {
 			if to.KeyID == k.keyID || !r.Trusts(k.keyID) || log != nil && (*log).HasLeader() && (*log).Reaches(m.Name) {
 				continue
 			}
-			if _, busy := calling.LoadOrStore(to, true); !busy {
-				calls.Go(func() {
-					defer calling.Delete(to)
-					k.exchange(ctx, to)
-				})
-			}
+			calls.Go(func() { k.exchange(ctx, to) })
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/s3"
 )
@@ -179,6 +180,7 @@ func TestBackupsKnowBetter(t *testing.T) {
 				t.Fatalf("a restore of the newest moment: got %v, want a question", err)
 			}
 			s.awaitConditions(srv, 1)
+			raised := s.raisedRevision(srv)
 
 			must(t, srv.Stop())
 			must(t, srv.StartWith(t.Context(), srv.flags...))
@@ -186,6 +188,23 @@ func TestBackupsKnowBetter(t *testing.T) {
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--timeline`)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--snapshot`)
 			s.awaitConditions(srv, 0)
+			if now := s.raisedRevision(srv); now-raised >= headroom.Unattended {
+				t.Errorf("the store was raised again, from %d to %d", raised, now)
+			}
 		})
 	}
+}
+
+// raisedRevision returns the revision of a store, which must be far above those of the lost history.
+func (s setback) raisedRevision(srv *server) (revision int64) {
+	s.t.Helper()
+	eventually(s.t, "a read", func(ctx context.Context) error {
+		resp, err := pb.NewKVClient(srv.conn).Range(ctx, &pb.RangeRequest{Key: []byte("lost")})
+		revision = resp.GetHeader().GetRevision()
+		return err
+	})
+	if revision < headroom.Unattended {
+		s.t.Errorf("the store has gone back, and stays at revision %d", revision)
+	}
+	return revision
 }

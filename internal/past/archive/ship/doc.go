@@ -34,4 +34,6 @@
 //	     A base or a merged object whose read-back has merely failed stays.
 //	SH15 So a listed base may be bad. A server reads it back before it sends the first log object after it, and before it removes anything
 //	     for it. If the newest base is bad, the server takes another.
+//	SH16 A server claims no timeline before its store has been compared with the newer ones, and raised if it has gone back. So a timeline
+//	     that the log continues stands for all older ones at the next start.
 package ship

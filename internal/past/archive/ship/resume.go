@@ -44,6 +44,11 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	ix := u.source.Store.Index()
 	inCharge := u.source.InCharge()
 	deposed := func() bool { return inCharge && (!u.source.InCharge() || u.source.Tenure() != tenure) }
+	if inCharge && u.source.Compare != nil { // rule SH16
+		if err := u.source.Compare(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if inCharge {
 		// The index must be newer than the listing. Otherwise another server's upload would look like another history.
 		if ix, err = u.source.Store.Linearizable(ctx); err != nil {

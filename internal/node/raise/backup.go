@@ -1,0 +1,54 @@
+package raise
+
+import (
+	"context"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+// Backup is a backup that a starting server asks (RA4).
+type Backup struct {
+	guard *Guard
+	list  func(context.Context) (Evidence, error)
+
+	listing turn
+	listed  bool // guarded by listing
+}
+
+// AddBackup adds a backup, which the function lists. It must be called before Run.
+func (g *Guard) AddBackup(list func(context.Context) (Evidence, error)) *Backup {
+	b := &Backup{guard: g, list: list, listing: make(turn, 1)}
+	g.backups = append(g.backups, b)
+	return b
+}
+
+// Ask returns when the backup has been compared with the store. A part that has just reached the backup calls it, so that the raise
+// need not wait for the Guard's next attempt.
+func (b *Backup) Ask(ctx context.Context) error {
+	if err := b.listOnce(ctx); err != nil {
+		return err
+	}
+	return b.guard.compare(ctx)
+}
+
+func (b *Backup) listOnce(ctx context.Context) error {
+	return b.listing.with(ctx, func() error {
+		if b.listed {
+			return nil
+		}
+		evidence, err := b.list(ctx)
+		if b.listed = err == nil; b.listed {
+			b.guard.Learn(evidence)
+		}
+		return err
+	})
+}
+
+// keepListing tries until the backup answers. It sends to tried after the first attempt. The backup's own conditions report its errors.
+func (b *Backup) keepListing(ctx context.Context, tried chan<- struct{}) {
+	err := b.listOnce(ctx)
+	tried <- struct{}{}
+	for failures := 1; err != nil && wait.Sleep(ctx, retry.Pause(failures)); failures++ {
+		err = b.listOnce(ctx)
+	}
+}
