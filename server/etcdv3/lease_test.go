@@ -11,6 +11,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // distantLeader answers no renewal before it is released. It then answers the later leases first, and fails for one lease.
@@ -67,7 +69,7 @@ func TestRenewalsOfOneStreamOverlap(t *testing.T) {
 		"one fails":   {failing: 100, answered: 99, want: errLast},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				leader := &distantLeader{released: make(chan struct{}), failing: c.failing}
 				s := &leaseServer{Server: New(Options{Store: emptyStore(t), LeaderFinder: leader, Timeout: time.Hour})}
 				client, ended := &renewingClient{ctx: t.Context(), last: leases}, make(chan error)
