@@ -67,22 +67,22 @@ func TestWorseSettings(t *testing.T) {
 	play(t, map[string]scenario{
 		"requests and transactions": refused(func(source, standby *spb.Settings) {
 			*source.MaxRequestBytes, *source.MaxTxnOps, *standby.MaxTxnOps = 10<<20, 1024, 1024
-		}, "Restart s0, s1, s2 with --max-request-bytes=10485760 instead of 1572864.", "Restart s0, s1 with --max-txn-ops=1024 instead of 128."),
-		"streams":  refused(func(_, standby *spb.Settings) { *standby.MaxConcurrentStreams = 100 }, "Restart s2 with --max-concurrent-streams=4294967295"),
+		}, "On s0, s1, s2, set --max-request-bytes=10485760 instead of 1572864, and restart.", "On s0, s1, set --max-txn-ops=1024 instead of 128,"),
+		"streams":  refused(func(_, standby *spb.Settings) { *standby.MaxConcurrentStreams = 100 }, "On s2, set --max-concurrent-streams=4294967295"),
 		"pings":    refused(func(source, _ *spb.Settings) { *source.KeepaliveMinTimeMs = 1000 }, "--grpc-keepalive-min-time=1s instead of 5s"),
 		"progress": refused(func(source, _ *spb.Settings) { *source.ProgressIntervalMs = 5000 }, "--watch-progress-notify-interval=5s instead of 10m0s"),
-		"quota":    refused(func(_, standby *spb.Settings) { *standby.QuotaBytes = 1 << 30 }, "Restart s2 with --quota-backend-bytes=2147483648"),
+		"quota":    refused(func(_, standby *spb.Settings) { *standby.QuotaBytes = 1 << 30 }, "On s2, set --quota-backend-bytes=2147483648"),
 		"no quota": {set: func(f *fake) {
 			*f.settings[0].QuotaBytes, *f.settings[1].QuotaBytes, *f.servers[0].own.QuotaBytes = 0, 0, -1
-		}, want: Refused, says: []string{"Restart s1, s2 with --quota-backend-bytes=-1"}},
+		}, want: Refused, says: []string{"On s1, s2, set --quota-backend-bytes=-1"}},
 		"compaction": refused(func(source, standby *spb.Settings) {
 			*source.CompactionPeriodMs, *standby.CompactionPeriodMs = 2*hour, hour
 		},
-			"fill up instead. Restart s0, s1 with --auto-compaction-mode=periodic --auto-compaction-retention=2h0m0s", "more history than the standby. Restart s2"),
+			"fill up instead. On s0, s1, set --auto-compaction-mode=periodic --auto-compaction-retention=2h0m0s", "more history than the standby. On s2"),
 		"compaction by revisions": refused(func(source, standby *spb.Settings) {
 			*source.CompactionRevisions, *standby.CompactionPeriodMs = 1000, hour
 		},
-			"Restart s0, s1 with --auto-compaction-mode=revision --auto-compaction-retention=1000", "!s2"),
+			"On s0, s1, set --auto-compaction-mode=revision --auto-compaction-retention=1000", "!s2"),
 
 		"a better standby": accepted(func(_, standby *spb.Settings) {
 			*standby.MaxTxnOps, *standby.QuotaBytes, *standby.ProgressIntervalMs, *standby.CompactionPeriodMs = 1024, -1, 5000, hour

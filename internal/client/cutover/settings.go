@@ -146,7 +146,7 @@ func (x setting) object(theirs int64, own *standbypb.Settings) string {
 	if ours == nil || x.generosity(*ours)*cmp.Or(x.slack, 1) >= x.generosity(theirs) {
 		return ""
 	}
-	return fmt.Sprintf("The source %s than the standby. Restart %%s with --%s=%s instead of %s", x.better, x.flag, x.format(theirs), x.format(*ours))
+	return fmt.Sprintf("The source %s than the standby. On %%s, set --%s=%s instead of %s, and restart", x.better, x.flag, x.format(theirs), x.format(*ours))
 }
 
 // objectToCompaction accepts any compaction if the source has none, because "keelson status" may have asked for one.
@@ -154,16 +154,16 @@ func (x setting) object(theirs int64, own *standbypb.Settings) string {
 func objectToCompaction(theirs, own *standbypb.Settings) string {
 	period, revisions := theirs.GetCompactionPeriodMs(), theirs.GetCompactionRevisions()
 	ownPeriod, ownRevisions := own.GetCompactionPeriodMs(), own.GetCompactionRevisions()
-	remedy := "Restart %s with --auto-compaction-mode=periodic --" + compactionFlag + "=" + interval(period)
+	remedy := "On %s, set --auto-compaction-mode=periodic --" + compactionFlag + "=" + interval(period)
 	if revisions > 0 {
-		remedy = "Restart %s with --auto-compaction-mode=revision --" + compactionFlag + "=" + number(revisions)
+		remedy = "On %s, set --auto-compaction-mode=revision --" + compactionFlag + "=" + number(revisions)
 	}
 	switch {
 	case period == 0 && revisions == 0:
 	case ownPeriod == 0 && ownRevisions == 0:
-		return "The source compacts its history by itself, and the standby would fill up instead. " + remedy
+		return "The source compacts its history by itself, and the standby would fill up instead. " + remedy + ", and restart"
 	case ownPeriod > 0 && ownPeriod < period, ownRevisions > 0 && ownRevisions < revisions:
-		return "The source keeps more history than the standby. " + remedy
+		return "The source keeps more history than the standby. " + remedy + ", and restart"
 	}
 	return ""
 }

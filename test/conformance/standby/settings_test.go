@@ -29,7 +29,7 @@ func testSettings(t *testing.T, e etcd) {
 	var flags []string
 	await.Success(t, "a refusal that names the measured interval", func(context.Context) error {
 		out, err := standby.tryCutover("--dry-run")
-		if flags = regexp.MustCompile(`--[a-z-]+=[^ .\n]+(\.\d+s)?`).FindAllString(out, -1); err == nil || !strings.Contains(out, "--watch-progress-notify-interval=") {
+		if flags = regexp.MustCompile(`--[a-z-]+=[^ ,]+`).FindAllString(out, -1); err == nil || !strings.Contains(out, "--watch-progress-notify-interval=") {
 			return errors.New(out)
 		}
 		return nil
