@@ -172,11 +172,11 @@ var allowed = map[string]string{
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config`,
-	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/rules/selfmanage internal/rules/trust internal/service/pki",
+	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/node/cluster/witness internal/rules/selfmanage internal/rules/trust internal/service/pki",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover internal/client/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
-		internal/datastore/loss internal/past/repair internal/past/source internal/service/quota migrate server
+		internal/datastore/loss internal/past/repair internal/past/source internal/service/pki internal/service/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/past/source internal/service/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",

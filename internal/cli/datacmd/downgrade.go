@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/quota"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
@@ -151,6 +152,10 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	}
 	if err := c.warnOfMember(ctx, p, log); err != nil {
 		return 0, err
+	}
+	if dir := pki.Beside(c.opts.DataDir); c.opts.Datastore == "" && dir != "" {
+		fmt.Fprintf(p.Stderr, "warning: this server has its certificates in %s. Versions before 0.5 cannot use that directory, so configure the certificates by hand. "+
+			"With the package's keelson.env, an older version would serve the data without TLS.\n", dir)
 	}
 	if _, err := datastore.StandbyEntries(ctx, log); err != nil {
 		return 0, err

@@ -32,6 +32,8 @@ type machine struct {
 	environ         []string
 	stdin           string
 	log             serverLog
+	// prepare changes the Program of each command. Optional.
+	prepare func(*command.Program)
 }
 
 type serverLog struct {
@@ -45,10 +47,15 @@ func (l *serverLog) Write(data []byte) (int, error) {
 	return l.text.Write(data)
 }
 
-func newMachine(t *testing.T, name string) *machine {
+func freeAddress(t *testing.T) (client, peer string) {
 	port, err := ports.Pair()
 	must(t, err)
-	m := &machine{t: t, name: name, address: ports.At(port)}
+	return ports.At(port), ports.At(port + 1)
+}
+
+func newMachine(t *testing.T, name string) *machine {
+	m := &machine{t: t, name: name}
+	m.address, _ = freeAddress(t)
 	t.Cleanup(func() {
 		if text := m.log.text.String(); t.Failed() {
 			t.Logf("the log of %s ends:\n%s", name, text[max(0, len(text)-4000):])
@@ -103,6 +110,9 @@ func (m *machine) run(args ...string) output {
 	if m.systemd != nil {
 		p.Root, p.Systemctl = m.systemd.Root, m.systemd.Systemctl
 	}
+	if m.prepare != nil {
+		m.prepare(p)
+	}
 	return output{cli.Run(m.t.Context(), p), stdout.String(), stderr.String()}
 }
 
@@ -125,10 +135,27 @@ func (m *machine) join(args ...string) output {
 // client repeats a command of a client until it succeeds.
 func (m *machine) client(args ...string) string {
 	m.t.Helper()
+	return m.insist(func() output { return m.call(args...) })
+}
+
+// call runs a command of a client once.
+func (m *machine) call(args ...string) output {
 	pki := m.state + "/pki/"
-	return m.insist(func() output {
-		return m.run(append(args, "--endpoints=https://"+m.address, "--cacert="+pki+"ca.crt", "--cert="+pki+"admin.crt", "--key="+pki+"machine.key")...)
-	})
+	return m.run(append(args, "--endpoints=https://"+m.address, "--cacert="+pki+"ca.crt", "--cert="+pki+"admin.crt", "--key="+pki+"machine.key")...)
+}
+
+func (m *machine) status() output { return m.call("status") }
+
+// with returns the text of a keelson.yaml after edits. "KEY: VALUE" sets a key, and "KEY:" removes it.
+func with(settings string, edits ...string) string {
+	for _, edit := range edits {
+		key, value, _ := strings.Cut(edit, ":")
+		settings = regexp.MustCompile(`(?m)^`+key+`:.*\n`).ReplaceAllString(settings, "")
+		if value != "" {
+			settings += edit + "\n"
+		}
+	}
+	return settings
 }
 
 func (m *machine) invite() string {

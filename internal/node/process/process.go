@@ -63,7 +63,7 @@ func (p *Process) start(ctx context.Context) (*Process, error) {
 }
 
 func (p *Process) prepare(ctx context.Context) error {
-	if err := refuseOthers(p.opts); err != nil {
+	if err := cmp.Or(refuseOthers(p.opts), refuseUnprotected(&p.opts)); err != nil {
 		return err
 	}
 	if err := p.openKeeper(); err != nil {

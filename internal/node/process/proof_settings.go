@@ -192,7 +192,7 @@ func errorOf[T any](_ T, err error) error { return err }
 func (p *settingsProof) steps(o *config.Options) []startStep {
 	all := []startStep{
 		{nil, func() error {
-			return cmp.Or(refuseOthers(*o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
+			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
 		}},
 		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
 		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},

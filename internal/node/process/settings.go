@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
@@ -297,6 +298,23 @@ func refuseOthers(o config.Options) error {
 		return fmt.Errorf("--discovery-endpoints and --discovery-srv are not possible with --datastore: %w", errSharedDatastore)
 	}
 	return nil
+}
+
+// refuseUnprotected keeps a server from serving the data of "keelson init" to anybody after its settings were lost. The directory of the
+// certificates is the evidence, because it outlasts the settings, and all versions of init have made it.
+func refuseUnprotected(o *config.Options) error {
+	verifies := o.ClientTLS.TrustedCAFile != "" || o.ClientTLS.ClientCertAuth
+	if o.InMemory() || verifies && slices.ContainsFunc(o.ListenClientURLs, secure) {
+		return nil
+	}
+	dir := pki.Beside(o.DataDir)
+	if dir == "" {
+		return nil
+	}
+	return fmt.Errorf("these settings would serve the data without client certificates, but keelson init or keelson join has set this server up with %s. "+
+		"Start it with the keelson.yaml of that command, which has pki-dir and an https URL in listen-client-urls. "+
+		"Under systemd, /etc/keelson/keelson.env needs the line ETCD_CONFIG_FILE=/etc/keelson/keelson.yaml. "+
+		"To use other certificates, give --cert-file, --key-file and --trusted-ca-file. To serve without them, move %[1]s away", dir)
 }
 
 // listenURLs returns the URLs that a start binds on the system's network.
