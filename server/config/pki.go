@@ -3,16 +3,21 @@ package config
 import (
 	"errors"
 	"fmt"
+	"math"
+	"net"
 	"net/url"
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 )
 
 // This file has --pki-dir. EnsureDefaults derives the TLS files from it. For a server that can have other members it also sets Peers,
 // to this server alone. The process adds the other machines from the directory.
+//
+// Only pkiMember decides whether the server has a peer port. The peer URLs follow that decision, so one line of the file can change it.
 
 const pkiDirFlag = "pki-dir"
 
@@ -20,7 +25,8 @@ func (f *flags) pki(o *Options) {
 	g := f.begin("Keelson's own: certificates that renew themselves")
 	g.own, g.security = true, true
 	f.text(&o.PKIDir, pkiDirFlag, "A directory created by 'keelson init' or 'keelson join'. It must be outside the data directory. The server keeps its "+
-		"certificates and the list of the cluster's machines there. This flag replaces --peers and all flags for TLS files.")
+		"certificates and the list of the cluster's machines there. This flag replaces --peers and all flags for TLS files. "+
+		"The peer URLs default to the client URLs, with the next higher port.")
 }
 
 // pkiMember reports whether a server with --pki-dir can have other members.
@@ -58,12 +64,37 @@ func (o *Options) pkiDefaults() {
 	if o.PKIDir == "" {
 		return
 	}
-	if reflect.ValueOf(o.ClientTLS).IsZero() && reflect.ValueOf(o.PeerTLS).IsZero() {
+	if namesNoFile(o.ClientTLS) && namesNoFile(o.PeerTLS) {
 		o.ClientTLS, o.PeerTLS = o.pkiTLS()
+	}
+	switch {
+	case !o.pkiMember():
+		o.ListenPeerURLs = nil
+	case o.AdvertisePeerURLs.String() == defaultPeerURL && nextPort(o.AdvertiseClientURLs) != nil:
+		o.AdvertisePeerURLs = nextPort(o.AdvertiseClientURLs)[:1]
+		if len(o.ListenPeerURLs) == 0 {
+			o.ListenPeerURLs = nextPort(o.ListenClientURLs)
+		}
 	}
 	if o.Peers == "" {
 		o.Peers = o.pkiPeers()
 	}
+}
+
+// namesNoFile reports whether the settings ask at most for client certificates, which --pki-dir requires anyway.
+func namesNoFile(t TLS) bool {
+	t.ClientCertAuth = false
+	return reflect.ValueOf(t).IsZero()
+}
+
+// nextPort returns the peer URLs that "keelson init" would choose for the client URLs with https.
+func nextPort(clients URLs) (peers URLs) {
+	for _, u := range clients {
+		if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Scheme == "https" && err == nil && port > 0 && port < math.MaxUint16 {
+			peers = append(peers, url.URL{Scheme: u.Scheme, Host: net.JoinHostPort(u.Hostname(), strconv.FormatUint(port+1, 10))})
+		}
+	}
+	return peers
 }
 
 func (o *Options) validatePKI() error {

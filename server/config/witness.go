@@ -24,6 +24,8 @@ func (o *Options) validateWitness() error {
 		return errors.New("--witness must be a directory, or s3://BUCKET/PREFIX. Mount a share and give its path, or give the address of an S3 service as --backup-s3-endpoint")
 	case o.Datastore != "":
 		return errors.New("--witness is not possible with --datastore: only servers with a data directory are members. Remove one of the two")
+	case o.Relaxed():
+		return errors.New("--witness is not possible with --sync=relaxed, which is only for a single server. Remove one of the two")
 	case o.Peers == "":
 		return errors.New("--witness is given without --peers: list both servers in --peers, or remove --witness")
 	case len(peers) < 2 && o.PKIDir == "":

@@ -21,6 +21,9 @@ type machine struct {
 	dir string
 	*pki.Admin
 	witness bool
+	place   *installed.Place
+	// witnessPlace is the value of --witness.
+	witnessPlace string
 }
 
 func (m *machine) define(f *command.Flags) { installed.DefineDir(f, &m.dir) }
@@ -45,6 +48,7 @@ func (m *machine) open(p *command.Program) error {
 		return fmt.Errorf("%w. %s", err, onAMachine)
 	}
 	m.Admin, m.witness = &pki.Admin{Dir: dir}, o.Witness != ""
+	m.place, m.witnessPlace = place, o.Witness
 	return err
 }
 

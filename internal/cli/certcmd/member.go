@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 )
 
@@ -23,7 +25,8 @@ var MemberInvite = &command.Command{
 	},
 	Usage: []string{"[flags]"},
 	Details: `The token in that command works once, and for at most an hour. Keep it secret: the machine that uses it gets all data,
-and the CA's private key. Run this command as root on any machine of a cluster that was set up with 'keelson init'.`,
+and the CA's private key. Run this command as root on any machine of a cluster that was set up with 'keelson init'. If you
+have added a witness to the settings of a single server, the command also creates the witness's directory.`,
 	Synonyms:  []string{"invite", "token"},
 	NewRunner: func() command.Runner { return new(inviteCommand) },
 }
@@ -47,6 +50,9 @@ func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if err := c.open(p); err != nil {
 		return err
 	}
+	if err := c.prepareWitness(ctx); err != nil {
+		return fmt.Errorf("the witness %s cannot be used: %w", c.witnessPlace, err)
+	}
 	var token trust.Token
 	var now time.Time
 	err := c.Change(ctx, func(r *trust.Record) (err error) {
@@ -59,6 +65,20 @@ func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	}
 	p.Note(fmt.Sprintf("Run this as root on the new machine, within %s. It works once:", units.Roughly(c.holds)))
 	return p.Result(map[string]any{"token": token.Encode(), "expires": now.Add(c.holds).UTC().Truncate(time.Second)}, "keelson join "+token.Encode())
+}
+
+// prepareWitness does for a witness that was added to the settings what "keelson init --witness" does. The server may lack the permission.
+// It acts only for the first machine: with more of them, a missing directory is more likely a share that is not mounted.
+func (c *inviteCommand) prepareWitness(ctx context.Context) error {
+	if !filepath.IsAbs(c.witnessPlace) || len(c.Peers()) != 1 { // a bucket needs no preparation
+		return nil
+	}
+	if err := c.place.MakeDir(filepath.Clean(c.witnessPlace)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return witness.Probe(ctx, witness.NewDir(c.witnessPlace)) // the probe stays, and shows join that the share is mounted
 }
 
 // MemberEvict is "keelson member evict".

@@ -291,7 +291,7 @@ func (c *initCommand) hasCopy(ctx context.Context) (bool, error) {
 // copyData writes the new server's data.
 func (c *initCommand) copyData(ctx context.Context) error {
 	if c.opts.Datastore == "" {
-		if err := c.makeDir(c.place.DataDir); err != nil { // the files get the owner of this directory
+		if err := c.place.MakeDir(c.place.DataDir); err != nil { // the files get the owner of this directory
 			return err
 		}
 	}

@@ -314,7 +314,7 @@ func (c *initCommand) write(ctx context.Context) error {
 		return err
 	}
 	for _, p := range slices.DeleteFunc(c.places(), place.inBucket) {
-		if err := c.makeDir(p.name); err != nil {
+		if err := c.place.MakeDir(p.name); err != nil {
 			return err
 		}
 		if p.witness { // the probe stays, and shows join that the share is mounted

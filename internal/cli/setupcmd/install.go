@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -19,11 +20,11 @@ import (
 // lock creates the server's directories, and keeps other runs out until unlock is called.
 func (s *setup) lock() (unlock func(), _ error) {
 	if s.place.UnderSystemd {
-		if err := makeParents(s.place.SettingsDir); err != nil {
+		if err := installed.MakeParents(s.place.SettingsDir); err != nil {
 			return nil, err
 		}
 	}
-	if err := s.makeDir(s.place.StateDir); err != nil {
+	if err := s.place.MakeDir(s.place.StateDir); err != nil {
 		return nil, err
 	}
 	dir, err := os.Open(s.place.SettingsDir)
@@ -41,7 +42,7 @@ func (s *setup) lock() (unlock func(), _ error) {
 		err = s.service.give(s.place.StateDir) // as systemd would at the start
 	}
 	if err == nil {
-		err = s.makeDir(s.place.PKIDir)
+		err = s.place.MakeDir(s.place.PKIDir)
 	}
 	if err != nil {
 		unlock()
@@ -75,7 +76,7 @@ func (s *setup) pointService() (err error) {
 	if !plainText.MatchString(path) {
 		path = strconv.Quote(path)
 	}
-	text := "# The settings are in keelson.yaml. Keep this file: without it the service would serve the same data without TLS.\n" +
+	text := "# The settings are in keelson.yaml. Keep this file: without it the service does not find them, and refuses to start.\n" +
 		"ETCD_CONFIG_FILE=" + path + "\n" +
 		"# keelson.yaml has these two, which the unit sets.\n" +
 		"ETCD_NAME=\nETCD_DATA_DIR=\n"
@@ -118,40 +119,4 @@ func replace(path string, content []byte, setAccess func(*os.File) error) error 
 		return errors.Join(err, os.Remove(temp))
 	}
 	return syncdir.Sync(filepath.Dir(path))
-}
-
-// makeDir creates a private directory for the service, unless the path exists. The directory never has its name without its owner.
-func (s *setup) makeDir(path string) error {
-	if nearestExisting(path) == path {
-		return syncdir.Path(path)
-	}
-	parent := filepath.Dir(path)
-	if err := makeParents(parent); err != nil {
-		return err
-	}
-	temp, err := os.MkdirTemp(parent, ".keelson-new-")
-	if err != nil {
-		return err
-	}
-	if err = s.service.give(temp); err == nil {
-		err = disk.RenameFile(temp, path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("create %s for %v: %w", path, s.service, err), os.Remove(temp))
-	}
-	return syncdir.Path(path)
-}
-
-// makeParents creates directories that the service can pass, whatever the umask is.
-func makeParents(dir string) error {
-	if nearestExisting(dir) == dir {
-		return syncdir.Path(dir)
-	}
-	if err := makeParents(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := syncdir.Mkdir(dir); err != nil {
-		return err
-	}
-	return os.Chmod(dir, 0o755)
 }

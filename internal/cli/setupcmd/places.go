@@ -80,7 +80,7 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 	}
 	if entries, err := os.ReadDir(p.name); err == nil && len(entries) == 0 && (p.witness || s.opts.BackupContinuous != 0) {
 		remedy := "check the backup with keelson status on a member"
-		if p.witness { // init leaves a file there, but somebody may have added the witness later
+		if p.witness { // init and member invite leave a file there, but only on the first machine
 			remedy = "create any file in that directory on a member"
 		} else if s.opts.Datastore != "" { // the store outlasts all its servers, and their backup
 			remedy += ". If the old backup is lost with all servers, create any file in that directory"
