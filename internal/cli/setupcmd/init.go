@@ -117,6 +117,9 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if err := c.check(ctx); err != nil {
 		return err
 	}
+	if err := c.checkReplacement(ctx); err != nil {
+		return err
+	}
 	if c.dryRun {
 		return c.preview(c.result(), "")
 	}

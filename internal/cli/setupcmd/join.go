@@ -33,7 +33,10 @@ a voting member. Run it as root. With --dir it needs neither root nor systemd, a
 
 If the cluster has a witness (see 'keelson init --help'), the second machine forms a pair with the first: either can take over
 when the other fails. Otherwise, a machine that would make the number of members even waits as a spare, without a vote, until one
-more machine joins. A machine that joins under the name of a lost member replaces that member.
+more machine joins.
+
+A machine that joins under the name of a lost member replaces that member. If that name is only the host name, and the member has
+been down for less than five minutes, the command asks first. Without a terminal it then refuses: give --name.
 
 If the backup or the witness is a directory, first mount it on this machine, at the same path as on the members. The command never
 overwrites data or settings. If it is interrupted, run it again with the same flags. A dry run does not use up the token, so it
@@ -80,6 +83,13 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	outlook, err := c.newcomer.Check(ctx)
 	if err != nil {
 		return err
+	}
+	c.newcomer.OnlyLost = !c.named() // the cluster may change after the check
+	if outlook.Replaces && !outlook.Lost {
+		if err := c.mayReplace(ctx, c.self.Name); err != nil {
+			return err
+		}
+		c.newcomer.OnlyLost = false
 	}
 	if c.dryRun {
 		c.file.comment("A dry run cannot show these settings, because fetching them uses up the token.")

@@ -136,6 +136,7 @@ func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp respo
 	judge := func(r *trust.Record) error {
 		if r.Trusts(id) { // the response to an earlier enrollment was lost
 			resp.Outlook = k.outlook(r, id)
+			resp.Outlook.Lost = resp.Outlook.Replaces
 			return checkSame(r.Machines[id], j.Machine)
 		}
 		if err := r.Claim(j.Secret, id, k.system.Now()); err != nil {
@@ -145,7 +146,13 @@ func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp respo
 		if err != nil {
 			return err
 		}
-		if resp.Outlook = k.outlook(after, id); j.Step == stepEnroll {
+		resp.Outlook = k.outlook(after, id)
+		if old, replaces := r.Named(j.Machine.Name); replaces {
+			if resp.Outlook.Lost = k.absences.lost(old.ID()); j.OnlyLost && !resp.Outlook.Lost && j.Step != stepCheck {
+				return fmt.Errorf("the machine %s at %s has just joined or responded. Choose another name with --name", old.Name, old.ForMachines())
+			}
+		}
+		if j.Step == stepEnroll {
 			*r = *after
 		}
 		return nil
@@ -213,6 +220,8 @@ func (id *identity) answers(ctx context.Context, m trust.Machine) bool {
 type Outlook struct {
 	// Replaces is set if it takes the place of a machine with its name.
 	Replaces bool `json:"replaces,omitempty"`
+	// Lost is set if that machine has been silent for LostAfter, or is replaced already. A member of version 0.5 never sets it.
+	Lost bool `json:"lost,omitempty"`
 	// Votes is set unless it waits as a spare.
 	Votes bool `json:"votes,omitempty"`
 	// Machines counts the cluster's machines, the newcomer included.

@@ -46,6 +46,8 @@ type joinRequest struct {
 	Secret []byte `json:"secret"`
 	// Machine must have the certificate of the connection.
 	Machine trust.Machine `json:"machine"`
+	// OnlyLost is Newcomer.OnlyLost. Version 0.5 neither sends nor reads it.
+	OnlyLost bool `json:"only_lost,omitempty"`
 }
 
 // exchangeRequest has the caller's record, or only its fingerprint. The response has the server's record if that differs.

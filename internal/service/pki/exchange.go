@@ -22,7 +22,12 @@ func (k *Keeper) keepExchanging(ctx context.Context) {
 		r, log := k.known.Load(), k.log.Load()
 		for _, m := range r.List() {
 			to := contactOf(m)
-			if to.KeyID == k.keyID || !r.Trusts(k.keyID) || log != nil && (*log).HasLeader() && (*log).Reaches(m.Name) {
+			led := log != nil && (*log).HasLeader()
+			reached := led && (*log).Reaches(m.Name)
+			if k.absences.watch(to.KeyID); reached || !led { // a server without a leader may be the one that is cut off
+				k.absences.reset(to.KeyID)
+			}
+			if to.KeyID == k.keyID || !r.Trusts(k.keyID) || reached {
 				continue
 			}
 			calls.Go(func() { k.exchange(ctx, to) })
@@ -41,6 +46,9 @@ func (k *Keeper) exchange(ctx context.Context, to trust.Contact) {
 		return k.call(ctx, to, request{Exchange: &e})
 	}
 	resp, err := call(exchangeRequest{Fingerprint: trust.Fingerprint([]byte(k.known.Load().Encode()))})
+	if err == nil {
+		k.absences.reset(to.KeyID)
+	}
 	if errors.Is(err, ErrEvicted) {
 		r := k.known.Load().Clone()
 		r.Advance(k.keyID, trust.Evicted)

@@ -62,6 +62,7 @@ type Keeper struct {
 	changed chan struct{}       // wakes Follow
 
 	backup   backupState
+	absences absences
 	refusals reminder.Limit
 	stop     func()
 }

@@ -134,6 +134,8 @@ type Newcomer struct {
 	Self    Self
 	Token   trust.Token
 	Machine machine.Machine
+	// OnlyLost makes Claim and Enroll refuse to replace a machine, unless Outlook.Lost is set.
+	OnlyLost bool
 }
 
 // Check asks whether the machine could join. It changes nothing, and does not use the token up.
@@ -200,7 +202,7 @@ const joinPatience = 10 * time.Second
 
 // ask tries the token's members in turn. Each step may be repeated, so a lost response is no reason to stop.
 func (n Newcomer) ask(ctx context.Context, id *identity, step string) (*response, error) {
-	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self)}}
+	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost}}
 	for began := time.Now(); ; {
 		var failures []error
 		for _, to := range n.Token.Members {
