@@ -145,6 +145,19 @@ func networks(addrs []net.Addr, _ error) (all []netip.Prefix) {
 	return all
 }
 
+// useOwnAddress sets s.at from an IP address of this machine that the operator has not chosen.
+func (s *setup) useOwnAddress(host string) error {
+	at, err := parseAddress(host)
+	if err != nil {
+		return fmt.Errorf("this machine's address cannot be used, so give --address: %w", err)
+	}
+	ip, err := readAddressTable(s.p.Proc).stable(at.ip())
+	if err == nil {
+		s.at = address{ip.String(), at.port}
+	}
+	return err
+}
+
 // addressTowards returns the local address that leads to host:port. Connecting a UDP socket sends nothing.
 func (s *setup) addressTowards(ctx context.Context, target string) (string, error) {
 	conn, err := s.p.Machine.Net().Dial(ctx, &net.Dialer{Timeout: lookupTime}, "udp", target)
@@ -163,7 +176,15 @@ func (s *setup) checkAddress(ctx context.Context) error {
 	}
 	own := networks(net.InterfaceAddrs())
 	if ip := s.at.ip(); ip.IsValid() {
-		note, err := judgeAddress(ip, own)
+		table := readAddressTable(s.p.Proc)
+		if _, found := table.passing(ip); found {
+			s.p.Warn("address", ip.String()+" is temporary or deprecated, and the server will be unreachable when it expires")
+			return nil
+		}
+		note, err := judgeAddress(ip, slices.DeleteFunc(own, func(n netip.Prefix) bool { // the error suggests the others
+			_, found := table.passing(n.Addr())
+			return found
+		}))
 		if note != "" {
 			s.p.Note(note)
 		}

@@ -205,9 +205,13 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 func (c *initCommand) plan(ctx context.Context) (err error) {
 	o := &c.backup.Server
 	if c.at.host == "" {
-		if c.at = (address{defaultRouteAddress(c.p.Proc), defaultPort}); c.at.host == "" {
-			c.at.host = loopback
+		host := defaultRouteAddress(c.p.Proc)
+		if host == "" {
+			host = loopback
 			c.p.Note("This machine has no default route, so the server uses " + loopback + ", where no other machine can reach it. --address names another.")
+		}
+		if err := c.useOwnAddress(host); err != nil {
+			return err
 		}
 	}
 	c.describeMachine()

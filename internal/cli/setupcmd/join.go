@@ -143,11 +143,11 @@ func (c *joinCommand) plan(ctx context.Context, token trust.Token) error {
 	if c.at.host == "" {
 		member := token.Members[0].Address
 		host, err := c.addressTowards(ctx, member)
-		if err == nil {
-			c.at, err = parseAddress(host)
-		}
 		if err != nil {
 			return fmt.Errorf("no address of this machine leads to the member at %s. Check the network, or give --address: %w", member, err)
+		}
+		if err := c.useOwnAddress(host); err != nil {
+			return err
 		}
 	}
 	c.describeMachine()
