@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/scratch"
 )
 
 // Scheme is the prefix of an object's URL: s3://bucket/key.
@@ -29,12 +31,16 @@ func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cle
 	if err != nil {
 		return "", nil, err
 	}
-	out, err := os.CreateTemp(dir, "keelson-fetch-*.db")
+	temp, err := scratch.New(dir, "fetch")
 	if err != nil {
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
 	}
-	cleanup = func() { os.Remove(out.Name()) }
-	if err = errors.Join(s.fetch(ctx, key, out), out.Close()); err != nil {
+	cleanup = func() { _ = temp.Remove() }
+	out, err := os.CreateTemp(temp.Path, "*.db")
+	if err == nil {
+		err = errors.Join(s.fetch(ctx, key, out), out.Close())
+	}
+	if err != nil {
 		cleanup()
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
 	}

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -62,19 +62,19 @@ func Check(ctx context.Context, o Options) (c Comparison, err error) {
 	if err := o.checkPrefixes(); err != nil {
 		return c, err
 	}
-	dir, err := os.MkdirTemp(o.TempDir, "keelson-migrate-")
+	dir, err := scratch.New(o.TempDir, "migrate")
 	if err != nil {
 		return c, err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	source := &migration{Options: o, dir: dir, allowDamage: true}
+	defer func() { err = errors.Join(err, dir.Remove()) }()
+	source := &migration{Options: o, dir: dir.Path, allowDamage: true}
 	from, err := source.openFrom(ctx)
 	if err != nil {
 		return c, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, from.Close()) }()
 	source.findV2Keys(ctx, from.Meta())
-	store := &migration{Options: o, dir: dir, n: source.n}
+	store := &migration{Options: o, dir: dir.Path, n: source.n}
 	store.Client, store.WALDir = o.TargetClient, ""
 	to, err := store.openSource(ctx, o.To)
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
@@ -164,10 +164,12 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if err := t.vacant(ctx); err != nil {
 		return proof, err
 	}
-	if m.dir, err = os.MkdirTemp(o.TempDir, "keelson-migrate-"); err != nil {
+	dir, err := scratch.New(o.TempDir, "migrate")
+	if err != nil {
 		return proof, err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(m.dir)) }()
+	defer func() { err = errors.Join(err, dir.Remove()) }()
+	m.dir = dir.Path
 	f, err := m.openFrom(ctx)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)

@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -149,17 +150,17 @@ func (c *atCommand) openAndServe(ctx context.Context, p *command.Program, o sour
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	c.server.Dir = dir
+	defer func() { err = errors.Join(err, dir.Remove()) }()
+	c.server.Dir = dir.Path
 	if len(c.server.URLs) == 0 {
 		socketDir := dir
-		if !plainSocketDir.MatchString(dir) {
+		if !plainSocketDir.MatchString(dir.Path) {
 			if socketDir, err = privateDir("/tmp"); err != nil {
 				return fmt.Errorf("the path of TMPDIR is too long for a socket, or has unusual characters: %w", err)
 			}
-			defer os.RemoveAll(socketDir)
+			defer socketDir.Remove()
 		}
-		c.server.URLs = config.URLs{{Scheme: "unix", Path: filepath.Join(socketDir, "etcd.sock")}}
+		c.server.URLs = config.URLs{{Scheme: "unix", Path: filepath.Join(socketDir.Path, "etcd.sock")}}
 	}
 	return c.serve(ctx, p, past)
 }
@@ -167,13 +168,13 @@ func (c *atCommand) openAndServe(ctx context.Context, p *command.Program, o sour
 // plainSocketDir matches a directory in which a socket's path has at most 103 bytes, and needs no escaping in a URL.
 var plainSocketDir = regexp.MustCompile(`^[\w./-]{1,93}$`)
 
-// privateDir creates a directory that only this user can enter, and returns its absolute path.
-func privateDir(parent string) (dir string, err error) {
+// privateDir creates a directory that only this user can enter. Its path is absolute.
+func privateDir(parent string) (dir *scratch.Dir, err error) {
 	if parent, err = filepath.Abs(parent); err == nil {
-		dir, err = os.MkdirTemp(parent, "keelson-at-")
+		dir, err = scratch.New(parent, "at")
 	}
 	if err != nil {
-		return "", fmt.Errorf("make a private directory; set TMPDIR to another directory: %w", err)
+		return nil, fmt.Errorf("make a private directory; set TMPDIR to another directory: %w", err)
 	}
 	return dir, nil
 }

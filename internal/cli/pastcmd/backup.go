@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
@@ -88,12 +89,12 @@ func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	}
 	bar := p.Progress()
 	defer bar.Clear()
-	dir, err := os.MkdirTemp("", "keelson-backup-*")
+	dir, err := scratch.New("", "backup")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
-	path := filepath.Join(dir, "db")
+	defer dir.Remove()
+	path := filepath.Join(dir.Path, "db")
 	if _, err := save(ctx, conn, saveOptions{path: path, lostQuorum: c.lostQuorum, bar: bar}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}
@@ -102,7 +103,7 @@ func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string)
 		return err
 	}
 	defer s.Close()
-	_ = os.RemoveAll(dir) // the open file stays readable, and a kill now leaves no plain copy
+	_ = dir.Remove() // the open file stays readable, and a kill now leaves no plain copy
 	bar.Set("storing the backup")
 	m := c.maker(target, cluster)
 	buried := c.markBuried(ctx, target, before, backup.State{Cluster: cluster, Revision: s.Revision, Lineage: s.Lineage})

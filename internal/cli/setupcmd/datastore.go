@@ -128,9 +128,9 @@ func (s *setup) describeDatastore(o *config.Options) error {
 		}
 	}
 	s.file.section("The database that has the data.")
-	s.file.set("datastore", located(func(dir string) string {
+	s.file.set("datastore", located(func(at locator) string {
 		for param, path := range files {
-			u.params.Set(param, path(dir))
+			u.params.Set(param, path(at))
 		}
 		return u.String()
 	}))

@@ -8,7 +8,8 @@
 //  3. The text of the settings identifies a run. Its comments name what no setting does, such as the source of the data. A run that
 //     would write the same text continues the earlier one. Any other is refused. Each step can be repeated.
 //  4. No data, settings or credentials are overwritten.
-//  5. A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml or in the output.
+//  5. A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml, in the output, or in
+//     a temporary directory.
 //  6. join creates no directory for the backup or the witness. A share that is not mounted would split them.
 //
 // A lock on the directory of the settings keeps two runs apart. The checks change the effective user of the whole process for a moment,

@@ -15,13 +15,20 @@ type settingsFile struct {
 	lines []located
 }
 
-// located is a text that names files in the directory of the secrets. The checks use another directory than the server.
-type located func(dir string) string
+// located is a text that names files of secrets. The checks find those files at other paths than the server.
+type located func(at locator) string
 
-func fixed(text string) located { return func(string) string { return text } }
+// locator returns the path of a secret's file, by its name.
+type locator func(name string) string
+
+func inDirectory(dir string) locator {
+	return func(name string) string { return filepath.Join(dir, name) }
+}
+
+func fixed(text string) located { return func(locator) string { return text } }
 
 func secretPath(name string) located {
-	return func(dir string) string { return filepath.Join(dir, name) }
+	return func(at locator) string { return at(name) }
 }
 
 // comment adds a line of comment. Text from the user must go through strconv.Quote.
@@ -34,12 +41,12 @@ func (f *settingsFile) section(comment string) {
 
 // set adds a setting. The value is a string, a located, a []string, a bool or an integer.
 func (f *settingsFile) set(key string, value any) {
-	f.lines = append(f.lines, func(dir string) string {
+	f.lines = append(f.lines, func(at locator) string {
 		switch v := value.(type) {
 		case string:
 			return key + ": " + asText(v)
 		case located:
-			return key + ": " + asText(v(dir))
+			return key + ": " + asText(v(at))
 		case []string:
 			items := make([]string, len(v))
 			for i := range v {
@@ -58,10 +65,13 @@ func (f *settingsFile) setIfAny(key, value string) {
 	}
 }
 
-func (f *settingsFile) text(dir string) string {
+// text returns the file for a server whose secrets are in dir.
+func (f *settingsFile) text(dir string) string { return f.textAt(inDirectory(dir)) }
+
+func (f *settingsFile) textAt(at locator) string {
 	var b strings.Builder
 	for _, line := range f.lines {
-		b.WriteString(line(dir) + "\n")
+		b.WriteString(line(at) + "\n")
 	}
 	return b.String()
 }

@@ -358,7 +358,7 @@ func (c *initCommand) ending() ending {
 	}
 	keep(filepath.Join(c.place.PKIDir, trust.SignerFile), "The CA, which is secret. With it, the clients still work after all machines are lost.")
 	if path := c.opts.BackupIdentityFile; path != "" {
-		keep(strings.Replace(path, c.stage, c.place.SettingsDir, 1), "The backup's secret key. Nobody can restore without it.")
+		keep(c.finalPath(path), "The backup's secret key. Nobody can restore without it.")
 	}
 	keep(c.place.ConfigFile, "The settings.")
 	if len(c.opts.BackupRecipients) > 0 && c.opts.BackupIdentityFile == "" {

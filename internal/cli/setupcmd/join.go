@@ -254,12 +254,12 @@ func (c *joinCommand) describeShared(ctx context.Context, shared sharedsettings.
 		case !ok:
 		case key == sharedsettings.JWTPublicKey, key == sharedsettings.JWTPrivateKey:
 			before, path := token, c.addSecret(key, content)
-			token = func(dir string) string { return before(dir) + "," + key + "=" + path(dir) }
+			token = func(at locator) string { return before(at) + "," + key + "=" + path(at) }
 		default:
 			c.file.set(key, c.addSecret(key, content))
 		}
 	}
-	if token("") != "" {
+	if token(inDirectory("")) != "" {
 		c.file.set("auth-token", token)
 	}
 	for _, p := range []place{{name: texts["backup-to"]}, {name: texts["witness"]}} {

@@ -106,25 +106,18 @@ func (s *setup) useCallerKeys(ctx context.Context, o config.Options) error {
 	}
 	path := s.addSecret(sharedsettings.BucketCredentials, keys)
 	s.file.set(sharedsettings.BucketCredentials, path)
-	s.p.Note("The server gets your keys for the bucket, in " + path(s.place.SettingsDir) + ".")
+	s.p.Note("The server gets your keys for the bucket, in " + path(inDirectory(s.place.SettingsDir)) + ".")
 	return nil
 }
 
-// loadSettings checks the planned file as the server will, and sets s.stage and s.opts.
+// loadSettings checks the planned file as the server will, and sets s.staged and s.opts.
 func (s *setup) loadSettings() (err error) {
-	parent := ""
-	if s.service.isOther() {
-		parent = "/tmp" // root's TMPDIR may be private
-	}
-	if s.stage, err = os.MkdirTemp(parent, "keelson-setup-"); err != nil {
-		return err
-	}
 	for name, content := range s.secrets {
-		if err := writeFile(filepath.Join(s.stage, name), content, s.service); err != nil {
+		if s.staged[name], err = s.stage(content); err != nil {
 			return err
 		}
 	}
-	_, warnings, err := s.load(s.place.SettingsDir)
+	_, warnings, err := s.load(inDirectory(s.place.SettingsDir))
 	if err != nil {
 		return fmt.Errorf("the server would not start with these settings: %w", err)
 	}
@@ -133,18 +126,41 @@ func (s *setup) loadSettings() (err error) {
 			s.p.Warn(w.Flag, w.Text)
 		}
 	}
-	if s.opts, _, err = s.load(s.stage); err != nil {
-		return err
-	}
-	return s.service.give(s.stage)
+	s.opts, _, err = s.load(func(name string) string { return s.staged[name] })
+	return err
 }
 
-func (s *setup) load(dir string) (config.Options, []config.Warning, error) {
-	path := filepath.Join(s.stage, "keelson.yaml")
-	if err := os.WriteFile(path, []byte(s.file.text(dir)), 0o600); err != nil {
+func (s *setup) load(at locator) (config.Options, []config.Warning, error) {
+	path, err := s.stage([]byte(s.file.textAt(at)))
+	if err != nil {
 		return config.Options{}, nil, err
 	}
 	return config.Load(config.Input{Args: []string{"--config-file", path}, Machine: s.p.Machine})
+}
+
+// stage returns a path at which this process can read content until close, also as the service's user. The file loses its name before
+// it gets the content, so it ends with the process.
+func (s *setup) stage(content []byte) (path string, _ error) {
+	f, err := os.CreateTemp("", "keelson-setup-")
+	if err != nil {
+		return "", err
+	}
+	s.open = append(s.open, f)
+	if err := os.Remove(f.Name()); err != nil {
+		return "", err
+	}
+	_, err = f.Write(content)
+	return fmt.Sprint("/proc/self/fd/", f.Fd()), errors.Join(err, f.Chown(s.service.uid, -1))
+}
+
+// finalPath returns where the server finds a file that s.opts names.
+func (s *setup) finalPath(path string) string {
+	for name, staged := range s.staged {
+		if path == staged {
+			return filepath.Join(s.place.SettingsDir, name)
+		}
+	}
+	return path
 }
 
 // checkText refuses what YAML cannot hold.

@@ -51,16 +51,18 @@ type setup struct {
 	file settingsFile
 	// secrets has the contents of the files that go into the directory of the settings, by their names.
 	secrets map[string][]byte
-	// stage is a temporary directory with the secrets. opts are the server's options, but name the files there.
-	stage string
-	opts  config.Options
+	// staged has the paths at which the checks read the secrets, by the same names. open has the files behind such paths.
+	staged map[string]string
+	open   []*os.File
+	// opts are the server's options, but have the paths of staged.
+	opts config.Options
 
 	earlier earlierRun
 }
 
 // begin finds the place, the service's user and the name. The caller must call close.
 func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err error) {
-	s = &setup{machineFlags: flags, p: p, tools: tools, secrets: map[string][]byte{}}
+	s = &setup{machineFlags: flags, p: p, tools: tools, secrets: map[string][]byte{}, staged: map[string]string{}}
 	if s.self.Name, err = chooseName(p.Flags, flags.name); err != nil {
 		return nil, err
 	}
@@ -100,11 +102,8 @@ func warnOfVariables(p *command.Program) {
 }
 
 func (s *setup) close() {
-	if s.stage == "" {
-		return
-	}
-	if err := os.RemoveAll(s.stage); err != nil {
-		s.p.Warn(s.stage, "delete this directory, which may have credentials: "+err.Error())
+	for _, f := range s.open {
+		_ = f.Close() // that deletes it
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -179,10 +180,10 @@ func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 	case !exists(datadir.Journal.Beside(f.database)):
 		return check(ctx, f.database, f.raftDir)
 	}
-	dir, err := os.MkdirTemp("", "keelson-repair-")
+	dir, err := scratch.New("", "repair")
 	if err == nil {
-		defer os.RemoveAll(dir)
-		path := filepath.Join(dir, filepath.Base(f.database))
+		defer dir.Remove()
+		path := filepath.Join(dir.Path, filepath.Base(f.database))
 		if err = errors.Join(copyFile(f.database, path), copyFile(f.database+"-journal", path+"-journal")); err == nil {
 			return check(ctx, path, f.raftDir)
 		}

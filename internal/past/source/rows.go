@@ -9,11 +9,11 @@ import (
 	"fmt"
 	"hash"
 	"iter"
-	"os"
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -90,12 +90,12 @@ func (s *State) AsFile(ctx context.Context, tempDir string) (*etcdfile.File, err
 	if file := cmp.Or(s.File, s.written); file != nil {
 		return file, nil
 	}
-	dir, err := os.MkdirTemp(tempDir, "keelson-state-")
+	dir, err := scratch.New(tempDir, "state")
 	if err != nil {
 		return nil, fmt.Errorf("set TMPDIR to a directory with enough space for the store: %w", err)
 	}
-	defer os.RemoveAll(dir)
-	path := filepath.Join(dir, "db")
+	defer dir.Remove()
+	path := filepath.Join(dir.Path, "db")
 	sum := sha256.New()
 	if err := s.writeLive(ctx, path, sum); err != nil {
 		return nil, err
