@@ -20,7 +20,7 @@ var MemberRecover = &command.Command{
 		"keelson member recover --local --dry-run",
 		"keelson member recover --data-dir /var/lib/keelson",
 	},
-	Usage: []string{"[--local | --data-dir DIR] [--accept-loss] [--dry-run]"},
+	Usage: []string{"[--local | --data-dir DIR] [--accept-loss] [--dry-run] [--yes]"},
 	Details: `Run the command on the machine of the member that has the newest data, while that member is running. The members' logs
 say which member that is. In Kubernetes:
 
@@ -34,7 +34,8 @@ Without --accept-loss, the member also refuses if a backup has newer data, if th
 superseded (the cluster has continued with a history that diverges from this member's). It then says how to recover from the newer
 data.
 
-The command needs write permission on the data directory. It needs no password.`,
+On a terminal, the command says what would be lost, and asks for confirmation. It needs write permission on the data directory. It
+needs no password.`,
 	Synonyms:  []string{"recover"},
 	NewRunner: func() command.Runner { return new(memberRecoverCommand) },
 }
@@ -57,11 +58,7 @@ func (o *memberOrder) Define(f *command.Flags) {
 
 // preview prints the server's view and the effect of the order, or returns the server's refusal.
 func (o *memberOrder) preview(ctx context.Context, p *command.Program, order datadir.Order, effect string) error {
-	var state string
-	err := o.call(ctx, p.Flags, func(ctx context.Context, dataDir string) (err error) {
-		state, err = order.Preview(ctx, dataDir)
-		return err
-	})
+	state, err := o.judge(ctx, p.Flags, order)
 	switch {
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nIf a server is running there, it is an older version, which does not support --dry-run. Its log says what would be lost", err)
@@ -70,6 +67,15 @@ func (o *memberOrder) preview(ctx context.Context, p *command.Program, order dat
 	}
 	return p.Result(map[string]any{"changed": false, "state": state},
 		fmt.Sprintf("The server says: %s.\n%s Nothing was changed.", printable.Escape(state), effect))
+}
+
+// judge returns the server's view if it would obey the order.
+func (o *memberOrder) judge(ctx context.Context, f *command.Flags, order datadir.Order) (state string, err error) {
+	err = o.call(ctx, f, func(ctx context.Context, dataDir string) (err error) {
+		state, err = order.Preview(ctx, dataDir)
+		return err
+	})
+	return state, err
 }
 
 // call checks the flags, and runs ask within --timeout. The error wraps datadir.ErrNoServer if nobody has taken the order in time.
@@ -99,12 +105,32 @@ func (o *memberOrder) callIn(ctx context.Context, dataDir string, ask func(ctx c
 
 type memberRecoverCommand struct {
 	memberOrder
-	acceptLoss bool
+	acceptLoss, yes bool
 }
 
 func (o *memberRecoverCommand) Define(f *command.Flags) {
 	f.Own("--accept-loss", "recover even if a backup or a diverged cluster has writes that this member lacks", &o.acceptLoss)
+	f.Own("--yes", "do not ask for confirmation. Without a terminal the command never asks", &o.yes)
 	o.memberOrder.Define(f)
+}
+
+const recoveryEffect = "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost."
+
+// confirm asks on a terminal. It returns the server's refusal without a question.
+func (o *memberRecoverCommand) confirm(ctx context.Context, p *command.Program, order datadir.Order) error {
+	if o.yes || !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr) {
+		return nil
+	}
+	switch state, err := o.judge(ctx, p.Flags, order); {
+	case errors.Is(err, datadir.ErrNoServer): // an older server gives no preview, but takes the order
+		fmt.Fprintln(p.Stderr, "No server has responded in that directory. If an older version runs there, its log says what would be lost.")
+	case err != nil:
+		return err
+	default:
+		fmt.Fprintf(p.Stderr, "The server says: %s.\n", printable.Escape(state))
+	}
+	fmt.Fprintln(p.Stderr, recoveryEffect)
+	return p.Confirm(ctx)
 }
 
 func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
@@ -113,7 +139,10 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 		order = datadir.RecoverWithLoss
 	}
 	if o.dryRun {
-		return o.preview(ctx, p, order, "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost.")
+		return o.preview(ctx, p, order, recoveryEffect)
+	}
+	if err := o.confirm(ctx, p, order); err != nil {
+		return err
 	}
 	switch err := o.call(ctx, p.Flags, order.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
