@@ -400,21 +400,7 @@ func TestVersionsMixedRestore(t *testing.T) {
 		launchAll(t, members...)
 		e.awaitVoters(t, members...)
 		revision := e.add(t, members[0], "/backed up")
-		members[0].eventually(t, "the backup", func(context.Context) error {
-			out := output(t, a, "backup", "list", "--json", "--backup-dir="+place)
-			for line := range strings.Lines(out) {
-				var timeline struct {
-					Spans []struct{ Last struct{ Revision int64 } }
-				}
-				_ = json.Unmarshal([]byte(line), &timeline) // the command prints an error until the backup has begun
-				for _, span := range timeline.Spans {
-					if span.Last.Revision >= revision {
-						return nil
-					}
-				}
-			}
-			return fmt.Errorf("it lacks revision %d: %s", revision, out)
-		})
+		members[0].awaitBackup(t, place, revision)
 		loseDisks(t, members...)
 
 		// While the third member is silent, each version finds a majority only if it understands the other.
@@ -428,5 +414,25 @@ func TestVersionsMixedRestore(t *testing.T) {
 		e.awaitVoters(t, members...)
 		wantRaised(t, e.add(t, members[0], "/restored"))
 		e.awaitVoters(t, members...)
+	})
+}
+
+// awaitBackup waits until the continuous backup in a directory has a revision.
+func (s *server) awaitBackup(t *testing.T, place string, revision int64) {
+	t.Helper()
+	s.eventually(t, "the backup", func(context.Context) error {
+		out := output(t, s.Binary, "backup", "list", "--json", "--backup-dir="+place)
+		for line := range strings.Lines(out) {
+			var timeline struct {
+				Spans []struct{ Last struct{ Revision int64 } }
+			}
+			_ = json.Unmarshal([]byte(line), &timeline) // the command prints an error until the backup has begun
+			for _, span := range timeline.Spans {
+				if span.Last.Revision >= revision {
+					return nil
+				}
+			}
+		}
+		return fmt.Errorf("it lacks revision %d: %s", revision, out)
 	})
 }
