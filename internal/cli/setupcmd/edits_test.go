@@ -122,3 +122,16 @@ func TestEditAddsAWitness(t *testing.T) {
 		t.Errorf("the invitation has created the witness again (%v)", err)
 	}
 }
+
+// move.md
+func TestEditMakesAStandby(t *testing.T) {
+	t.Parallel()
+	old, a := inDir(t, "old"), withPackage(t, "a")
+	old.init().want(t, 0)
+	old.serve()
+	a.init().want(t, 0)
+	old.client("put", "greeting", "hello")
+	pki := old.state + "/pki/"
+	a.edit("standby-of: https://"+old.address, "standby-cacert: "+pki+"ca.crt", "standby-cert: "+pki+"admin.crt", "standby-key: "+pki+"machine.key")
+	a.wantWell("standby")
+}

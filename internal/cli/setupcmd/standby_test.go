@@ -48,6 +48,8 @@ func TestInitStandby(t *testing.T) {
 	}
 	a.client("put", "own", "write")
 	a.wantGreeting()
+	b.edit("standby-of:", "standby-cacert:", "standby-cert:", "standby-key:") // move.md allows that now
+	b.wantGreeting()
 
 	for _, m := range []*machine{a, b, c} {
 		must(t, os.Remove(m.settings+"/standby.key"))
