@@ -102,6 +102,10 @@ $(BIN)/versitygw: test/peers/versitygw/go.mod
 postgres: ## Install PostgreSQL and pgbouncer for the tests, if they are missing.
 	@test/tools/postgres
 
+.PHONY: pgpool
+pgpool: ## Install PostgreSQL, pgbouncer and Pgpool-II for the tests, if they are missing.
+	@test/tools/postgres pgpool
+
 .PHONY: mariadb
 mariadb: ## Install MariaDB's server for the tests of keelson migrate, if it is missing.
 	@test/tools/mariadb

@@ -46,7 +46,7 @@ BROWSER     := ^TestBrowser
 HOSTED := ^TestHosted
 
 # Other suites run these packages. make test runs TestCorpus on SQLite.
-ELSEWHERE := /test/(architecture|conditions|hosted|sim)$$
+ELSEWHERE := /test/(architecture|conditions|hosted|pgpool|sim)$$
 
 test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
 	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(OLD_SOURCES)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
@@ -116,6 +116,9 @@ test-versions: build released $(BIN)/keelson-d69cb284 postgres ## Run each relea
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway|LostWrites)$$' ./shared $(SHARED)
+
+test-pgpool: pgpool ## Test servers, a host's catalog and kine's table behind Pgpool-II, with a standby that is late.
+	$(GO) test $(TEST_FLAGS) ./test/pgpool
 
 test-far: build postgres ## Cut the connections to a distant Postgres while several batches are in flight, also through pgbouncer. SHARED takes flags, as in SHARED="-seed 7 -histories 20".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestFar$$' ./shared -rounds 14 -histories 1 $(SHARED)

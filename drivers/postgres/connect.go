@@ -53,6 +53,8 @@ type connector struct {
 	privateSessions atomic.Bool
 	// direct is prepared.direct of the session that was tuned last.
 	direct atomic.Bool
+	// pgpoolRoutes has the results of Log.behindPgpool.
+	pgpoolRoutes sync.Map
 	// advisedDirect is set once Log.adviseDirect has warned.
 	advisedDirect atomic.Bool
 	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
@@ -89,7 +91,9 @@ func (l *Log) configure(cc *pgconn.Config) {
 		cc.DialFunc = l.opts.dial
 	}
 	cc.DialFunc = noCancels(cc.DialFunc)
-	if !l.opts.ReadOnly {
+	if l.opts.ReadOnly {
+		*cc = *pgclient.Validating(cc, pgclient.PinIfPrimary)
+	} else {
 		cc.ValidateConnect = l.validate
 	}
 	cc.OnNotice = func(c *pgconn.PgConn, n *pgconn.Notice) {
@@ -304,13 +308,18 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 	}
 }
 
-// tuneSession runs tuneSessionSQL. It also detects a pooler in session mode, which greets its clients with an invented process ID.
+// tuneSession runs tuneSessionSQL. It also detects a pooler in session mode. pgbouncer greets its clients with an invented process ID.
 func (l *Log) tuneSession(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := queryRow(ctx, c, tuneSessionSQL+", pg_catalog.pg_backend_pid()")
+	row, err := queryRow(ctx, c, tuneSessionSQL+", pg_catalog.pg_backend_pid(), pg_catalog.inet_client_addr()")
 	if err != nil {
 		return err
 	}
-	direct := row[len(row)-1] == fmt.Sprint(c.PID())
+	pid, seenAs := row[len(row)-2], row[len(row)-1]
+	pgpool, err := l.behindPgpool(ctx, c, seenAs)
+	if err != nil {
+		return err
+	}
+	direct := pid == fmt.Sprint(c.PID()) && !pgpool
 	sessionOf(c).direct = direct
 	l.direct.Store(direct)
 	return nil

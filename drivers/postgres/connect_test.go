@@ -181,7 +181,7 @@ func TestCheckCanBeEnded(t *testing.T) {
 			checked := make(chan error, 1)
 			go func() { checked <- l.Check(ctx, func(string) {}) }()
 			await.Until(t, "the check to wait for the lock", func() bool {
-				waiting, err := s.Query(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'SELECT count(*) FILTER%"+o.Name+"%'")
+				waiting, err := s.Query(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%SELECT count(*) FILTER%"+o.Name+"%'")
 				return err == nil && waiting == "1"
 			})
 			if closes {

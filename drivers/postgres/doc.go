@@ -35,6 +35,9 @@
 // order. After a response that was not read to its end, the connection is closed, and all later outcomes are unknown.
 // Behind a pooler an append is sent only after the previous one has its outcome.
 //
+// PG16. Every read proves in the same statement that it runs on the primary, and every statement asks a pooler for the primary. So all SQL
+// passes through package pgclient. Only a log that is open for inspection may read a standby, if its connection began there.
+//
 // These rules apply to the logs that share a [Database]. SHARING.md explains them.
 //
 // PG9. Such a log has the tables, the channel and the list of servers of any other log. So a plain server can serve it at the same time.

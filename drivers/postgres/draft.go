@@ -80,7 +80,7 @@ func (d *Draft) begin(ctx context.Context) (err error) {
 		case row[0] != "true":
 			return ErrBusy
 		}
-		return run(ctx, c, "SAVEPOINT held")
+		return savepoint(ctx, c, "SAVEPOINT held")
 	})
 	if err == nil {
 		err = d.checkVacant(ctx)
@@ -269,7 +269,7 @@ func (d *Draft) holds() bool {
 		return false
 	}
 	return inTransaction(d.claim.pg()) &&
-		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, "ROLLBACK TO SAVEPOINT held") }) == nil
+		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return savepoint(ctx, c, "ROLLBACK TO held") }) == nil
 }
 
 // end releases the reserved name and closes the connections.

@@ -70,8 +70,8 @@ func (l *Log) Epoch() uint64 {
 	return n
 }
 
-// validate refuses a read-only database server, and records the timeline of a writable server. Each new connection is
-// validated, because a host name may point to another server after a failover.
+// validate refuses a read-only database server, and records the timeline of a writable server. It pins the connection (rule PG16).
+// Each new connection is validated, because a host name may point to another server after a failover.
 func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	if !l.serverAccepted.Load() {
 		if err := pgclient.RefuseLookAlike(ctx, c); err != nil {
@@ -82,8 +82,9 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	row, err := queryRow(ctx, c, stateSQL)
 	switch {
 	case timelineUnavailable(err):
-		if err = pgconn.ValidateConnectTargetSessionAttrsReadWrite(ctx, c); err == nil {
+		if err = pgclient.RequireWritable(ctx, c); err == nil {
 			l.epochs.forget()
+			pgclient.Pin(c)
 		}
 		return err
 	case err != nil:
@@ -95,6 +96,7 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 		return pgconn.ErrReadOnlyConnection
 	}
 	l.epochs.observe(row[1])
+	pgclient.Pin(c)
 	return nil
 }
 

@@ -98,7 +98,8 @@ func classify(err error) error {
 	}
 	switch c := code(err); {
 	case errors.Is(err, pgconn.ErrReadOnlyConnection), c == codeReadOnlyTransaction:
-		return fmt.Errorf("%w: the database server is a standby or read-only: name the primary, or several hosts with target_session_attrs=read-write: %w", drivers.ErrReadOnly, err)
+		return fmt.Errorf("%w: the database server is a standby or read-only: name the primary, or several hosts with target_session_attrs=read-write. "+
+			"A pooler must send reads to the primary too, so turn off its load balancing (load_balance_mode in Pgpool-II): %w", drivers.ErrReadOnly, err)
 	case c == "53100":
 		return fmt.Errorf("%w: free up disk space on the database server: %w", drivers.ErrNoSpace, err)
 	case c == codeInsufficientPrivilege:

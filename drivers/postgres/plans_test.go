@@ -21,7 +21,7 @@ func TestPlansFollowGrowth(t *testing.T) {
 		for range 6 { // Postgres keeps a plan after five runs
 			kt.OK(t, query(ctx, c.pg(), check, nil))
 		}
-		plan, err := queryRow(ctx, c.pg(), "EXPLAIN EXECUTE "+sessionOf(c.pg()).names[check.sql]+"(1)")
+		plan, err := queryRow(ctx, c.pg(), "EXPLAIN (FORMAT YAML) EXECUTE "+sessionOf(c.pg()).names[check.sql]+"(1)")
 		kt.OK(t, err)
 		return strings.Contains(plan[0], "Seq Scan")
 	}

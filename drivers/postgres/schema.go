@@ -109,7 +109,7 @@ func (l *Log) prepare(ctx context.Context) error {
 const minServerVersion = 130000
 
 func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database(), current_setting('neon.timeline_id', true)")
+	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database(), current_setting('neon.timeline_id', true), inet_client_addr()")
 	if err != nil {
 		return err
 	}
@@ -118,6 +118,11 @@ func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
 	}
 	if row[4] == "true" && !l.opts.ReadOnly {
 		return fmt.Errorf("%w: the database server is a standby: name the primary, or several hosts with target_session_attrs=read-write", drivers.ErrReadOnly)
+	}
+	if !l.opts.ReadOnly {
+		if err := l.refusePgpoolMode(ctx, c, row[7]); err != nil {
+			return err
+		}
 	}
 	// Neon runs with fsync off, because its storage service makes the commits durable.
 	if neon := row[6] != ""; !neon && (row[2] != "on" || row[3] != "on") {

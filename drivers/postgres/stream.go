@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // This file implements drivers.Pipeliner (rule PG15). See DESIGN.md, "Several appends in flight".
@@ -232,7 +233,7 @@ func (s *stream) send(ctx context.Context, a *appender) {
 		values, oids := st.split()
 		name := s.names[st.sql]
 		if name == "" {
-			out.SendParse(&pgproto3.Parse{Query: st.sql, ParameterOIDs: oids})
+			out.SendParse(&pgproto3.Parse{Query: pgclient.Route(st.sql), ParameterOIDs: oids})
 		}
 		out.SendBind(&pgproto3.Bind{PreparedStatement: name, ParameterFormatCodes: binaryFormat, Parameters: values})
 		out.SendExecute(new(pgproto3.Execute))

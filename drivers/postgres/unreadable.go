@@ -24,14 +24,14 @@ func attempt(ctx context.Context, c *pgconn.PgConn, read func() error) (ok bool,
 		rollBack(ctx, c)
 		return false, nil
 	}
-	if err := run(ctx, c, "SAVEPOINT attempt"); err != nil {
+	if err := savepoint(ctx, c, "SAVEPOINT attempt"); err != nil {
 		return false, err
 	}
 	switch err = read(); {
 	case err == nil:
-		return true, run(ctx, c, "RELEASE attempt")
+		return true, savepoint(ctx, c, "RELEASE attempt")
 	case unreadable(err):
-		return false, run(ctx, c, "ROLLBACK TO attempt; RELEASE attempt")
+		return false, savepoint(ctx, c, "ROLLBACK TO attempt; RELEASE attempt")
 	}
 	return false, err
 }

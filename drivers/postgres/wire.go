@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // The OIDs of the parameter types.
@@ -182,9 +183,10 @@ func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32)
 			return "", nil
 		}
 		// Derive the name from the SQL text. Then one name always means the same statement, even in a shared session.
-		sum := sha256.Sum256([]byte(s.sql))
+		text := pgclient.Statement(c, s.sql)
+		sum := sha256.Sum256([]byte(text))
 		name = fmt.Sprintf("keelson_%x", sum[:12])
-		if _, err := c.Prepare(ctx, name, s.sql, oids); err != nil {
+		if _, err := c.Prepare(ctx, name, text, oids); err != nil {
 			return "", err
 		}
 		p.names[s.sql] = name
@@ -231,7 +233,7 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 			return nil, err
 		}
 		if name == "" {
-			b.ExecParams(s.sql, values, oids, binaryFormat, binaryFormat)
+			b.ExecParams(pgclient.Statement(c, s.sql), values, oids, binaryFormat, binaryFormat)
 		} else {
 			b.ExecPrepared(name, values, binaryFormat, binaryFormat)
 		}
@@ -257,7 +259,7 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 
 // run executes statements without parameters, and discards their results.
 func run(ctx context.Context, c *pgconn.PgConn, sql string) error {
-	return c.Exec(ctx, sql).Close()
+	return c.Exec(ctx, pgclient.Route(sql)).Close()
 }
 
 var errNoRow = errors.New("the database gave no row")
@@ -267,7 +269,7 @@ func queryRow(ctx context.Context, c *pgconn.PgConn, sql string) ([]string, erro
 	if c.TxStatus() == 'I' {
 		sql = tuneSQL + "; " + sql
 	}
-	results, err := c.Exec(ctx, sql).ReadAll()
+	results, err := c.Exec(ctx, pgclient.Script(c, sql)).ReadAll()
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 var ownProcesses = map[string]string{
 	"child":  "any process",
 	"launch": "any server",
-	"pg":     "Postgres and PgBouncer",
+	"pg":     "Postgres and its poolers",
 	"s3":     "an S3 server",
 
 	"bench/load/cost.go":                "commands whose memory is measured",

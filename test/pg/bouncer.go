@@ -43,7 +43,7 @@ type Bouncer struct {
 
 // StartBouncer starts a pgbouncer, and returns when it accepts connections. The Postgres server may be down.
 func StartBouncer(ctx context.Context, server *Server, opts BouncerOptions) (*Bouncer, error) {
-	program, err := findBouncer()
+	program, err := findProgram("pgbouncer")
 	if err != nil {
 		return nil, fmt.Errorf("pg: %w", err)
 	}
@@ -58,14 +58,14 @@ func StartBouncer(ctx context.Context, server *Server, opts BouncerOptions) (*Bo
 	return b, nil
 }
 
-// findBouncer searches PATH and then /usr/sbin, where Debian installs pgbouncer.
-func findBouncer() (string, error) {
-	for _, name := range []string{"pgbouncer", "/usr/sbin/pgbouncer"} {
+// findProgram searches PATH and then /usr/sbin, where Debian installs the poolers.
+func findProgram(program string) (string, error) {
+	for _, name := range []string{program, "/usr/sbin/" + program} {
 		if path, err := exec.LookPath(name); err == nil {
 			return filepath.Abs(path)
 		}
 	}
-	return "", fmt.Errorf("pgbouncer: %w", ErrNotInstalled)
+	return "", fmt.Errorf("%s: %w", program, ErrNotInstalled)
 }
 
 // supportsPrepared reports whether pgbouncer has the setting max_prepared_statements, added in 1.21.

@@ -43,7 +43,12 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 }
 
 // Connect opens a Postgres database, so that the caller can read kine's table and block writes to it. config must come from source.
+// Connect refuses a standby, which may lack kine's last writes or the block.
 func Connect(ctx context.Context, source string, config *pgconn.Config) (*DB, error) {
+	return connect(ctx, source, pgclient.Validating(config, pgclient.RequirePrimary))
+}
+
+func connect(ctx context.Context, source string, config *pgconn.Config) (*DB, error) {
 	db, err := pgclient.OpenDB(source, config)
 	if err != nil {
 		return nil, err

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // Dialect identifies a kind of SQL database that kine supports.
@@ -89,7 +91,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 		if err != nil {
 			return nil, err
 		}
-		d, err := Connect(ctx, source, config)
+		d, err := connect(ctx, source, pgclient.Validating(config, pgclient.PinIfPrimary))
 		if err != nil {
 			return nil, fmt.Errorf("kine: open the database: %w", err)
 		}

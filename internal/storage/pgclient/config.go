@@ -20,6 +20,7 @@ func Parse(source string) (_ *pgconn.Config, client map[string]string, err error
 	if err != nil {
 		return nil, nil, err
 	}
+	routeValidation(config)
 	p := takeParams(config)
 	if err := p.apply(config); err != nil {
 		return nil, nil, err

@@ -29,7 +29,7 @@ var ErrLookAlike = errors.New("only PostgreSQL itself can hold a store: see docs
 
 // RefuseLookAlike asks a server for its name. Call it before any other statement, which a look-alike might not understand.
 func RefuseLookAlike(ctx context.Context, c *pgconn.PgConn) error {
-	results, err := c.Exec(ctx, "SELECT pg_catalog.version()").ReadAll()
+	results, err := c.Exec(ctx, Route("SELECT pg_catalog.version()")).ReadAll()
 	if err != nil || len(results) != 1 || len(results[0].Rows) != 1 || len(results[0].Rows[0]) != 1 {
 		return err
 	}

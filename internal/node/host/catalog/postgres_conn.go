@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 const (
@@ -105,21 +106,23 @@ func (l *link) connect(ctx context.Context) error {
 		return final{err}
 	}
 	if config = config.Copy(); config.ValidateConnect == nil {
-		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
+		config.ValidateConnect = pgclient.RequireWritable
 	}
-	l.conn, err = pgconn.ConnectConfig(ctx, config)
+	if l.conn, err = pgconn.ConnectConfig(ctx, config); err == nil {
+		pgclient.Pin(l.conn)
+	}
 	return err
 }
 
 // query runs statements, in which {schema} stands for the schema. It returns the rows of the last statement that has columns.
 func (l *link) query(ctx context.Context, sql string) (rows [][]string, err error) {
-	results := l.conn.Exec(ctx, strings.ReplaceAll(sql, "{schema}", l.schema))
+	results := l.conn.Exec(ctx, pgclient.Script(l.conn, strings.ReplaceAll(sql, "{schema}", l.schema)))
 	for results.NextResult() {
 		r := results.ResultReader()
 		if len(r.FieldDescriptions()) > 0 {
 			rows = nil
 		}
-		for r.NextRow() {
+		for r.NextRow() && len(r.Values()) > 0 { // the proof of the primary has no columns
 			var row []string
 			for _, value := range r.Values() {
 				row = append(row, string(value))
