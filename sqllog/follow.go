@@ -296,6 +296,10 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		}
 		_ = s.readDamaged(err, nil) // only to list the value, whose key the index knows now
 		return nil
+	case errors.Is(err, drivers.ErrDiverged) && s.shared != nil && end != ix.End:
+		// This server has not served the lost batches. The next attempt begins at the index, and so finds out whether that is lost too.
+		s.opts.Logger.Warn("the database has lost entries while this server was reading them; reading again", "read_up_to", end.Position)
+		return s.catchUp(ctx)
 	case errors.Is(err, drivers.ErrDiverged):
 		return s.markDiverged(err)
 	case errors.Is(context.Cause(following), errUnconfirmed):

@@ -91,6 +91,47 @@ func TestPositionLostDuringCatchUp(t *testing.T) {
 	})
 }
 
+// divergingOnce loses the new batches after Follow has passed on the first one, and notices that, as the driver for Postgres does.
+type divergingOnce struct {
+	drivers.Shared
+	failOver func()
+}
+
+func (l *divergingOnce) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
+	return l.Shared.Follow(ctx, after, func(b *drivers.Batch) error {
+		if err := fn(b); err != nil || l.failOver == nil {
+			return err
+		}
+		l.failOver()
+		l.failOver = nil
+		return drivers.ErrDiverged
+	})
+}
+
+// A failover loses batches that the server has read, but not yet served. The server goes on with the log as it is now.
+func TestFailoverDuringCatchUp(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		log := new(divergingOnce)
+		s := start(t, memory.NewStore(), func(o *Options) {
+			log.Shared = o.Log.(drivers.Shared)
+			o.Log = log
+		})
+		s.must(put("k", "a"))
+		served := s.Index()
+		log.failOver = func() {
+			if err := s.mem.Rewind(served.End.Position); err != nil {
+				t.Error(err)
+			}
+		}
+		foreign(t, s.mem, put("k", "lost"))
+		foreign(t, s.mem, put("k", "lost too"))
+		if ix, err := s.Linearizable(t.Context()); err != nil || ix.End != served.End {
+			t.Fatalf("got the error %v, want the index as it was served", err)
+		}
+		s.must(put("k", "b"))
+	})
+}
+
 // slowReads counts the calls of Follow and Load, which take several times seenPatience.
 type slowReads struct {
 	drivers.Shared

@@ -84,6 +84,13 @@ func (s *tailCache) reset(end drivers.End) {
 	s.tail, s.bytes, s.tailFrom, s.tailEnd = nil, 0, end, end
 }
 
+// drop forgets the cached batches.
+func (s *tailCache) drop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reset(s.end)
+}
+
 func (s *tailCache) wakeLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})

@@ -50,6 +50,9 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 		} else if news || first {
 			var err error
 			if batches, err = l.after(ctx, after); err != nil {
+				if errors.Is(err, drivers.ErrDiverged) {
+					l.cache.drop() // the cache may have led the caller into the lost history
+				}
 				return fmt.Errorf("follow after %d: %w", after.Position, classify(err))
 			}
 		}
@@ -79,15 +82,20 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
 	}
-	for got := (collector{last: after.Position}); ; {
+	for got, seen := (collector{last: after.Position}), (drivers.End{}); ; {
 		var q followQuery
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-			q = followQuery{log: l, known: after}
+			q = followQuery{log: l, known: after, seen: seen}
 			return q.run(ctx, c, got.last)
 		})
 		if err != nil {
 			return nil, err
 		}
+		if q.replaced { // the rows so far may belong to a batch that a failover has lost
+			got, seen = collector{last: after.Position}, drivers.End{}
+			continue
+		}
+		seen = q.view.bounds().End
 		// Pass on the batches before any damage. The next call meets the damage again.
 		switch err := got.add(l, q.view.head, q.rows); {
 		case len(got.batches) > 0:
@@ -107,6 +115,9 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 type followQuery struct {
 	log   *Log
 	known drivers.End
+	// seen is the log's end in the previous query for the same batch, or zero. If the log no longer has that end, run sets "replaced".
+	seen     drivers.End
+	replaced bool
 
 	view *view
 	at   *row // the row at known.Position, or nil
@@ -116,10 +127,18 @@ type followQuery struct {
 // run reads the rows after a position, which is at or after q.known. It returns an error if the log cannot be followed from q.known.
 func (q *followQuery) run(ctx context.Context, c *pgconn.PgConn, after int64) (err error) {
 	l := q.log
+	checks := []statement{l.checkStatement(q.known)}
+	if q.replaced = q.seen.Position > 0; q.replaced {
+		checks = append(checks, l.checkStatement(q.seen))
+	}
 	q.view, q.rows, err = l.readSlice(ctx, c, &viewQuery{
-		above: nowhere, statements: []statement{l.checkStatement(q.known)},
-		rows: func(_ int, values [][]byte) error {
-			q.at = new(decodeRow(values))
+		above: nowhere, statements: checks,
+		rows: func(i int, values [][]byte) error {
+			if r := decodeRow(values); i == 0 {
+				q.at = &r
+			} else {
+				q.replaced = r.batch != q.seen.Batch
+			}
 			return nil
 		},
 	}, after)
