@@ -75,8 +75,8 @@ type Options struct {
 	Gateway http.Handler
 	// Answers is the budget of the gRPC server behind Gateway. A large answer stays in it until the HTTP client has it. Optional.
 	Answers *budget.Budget
-	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
-	// Such a client expects to act as the user with that name, but the gateway ignores the name.
+	// RejectCertificateName reports whether to reject gateway requests that have no token, and whose client certificate has a common name.
+	// Such a client may expect to act as the user with that name, but the gateway ignores the name.
 	// If this field is nil, no request is rejected.
 	RejectCertificateName func() bool
 	// CORS lists the allowed origins. HostWhitelist lists the allowed hosts for requests without TLS. An empty list or "*" allows all.
@@ -232,29 +232,17 @@ func (a *API) guard(next http.Handler) http.Handler {
 			http.Error(w, rebinding(hostname(r)), http.StatusMisdirectedRequest)
 			return
 		}
-		if r.TLS != nil && strings.HasPrefix(r.URL.Path, "/v3/") && a.wouldBeIgnored(r) {
-			http.Error(w, "CommonName of client sending a request against gateway will be ignored and not used as expected", http.StatusBadRequest)
-			return
-		}
 		allowOrigin(w, r, a.o.CORS)
 		if r.Method == http.MethodOptions {
 			w.WriteHeader(http.StatusOK)
 			return
 		}
+		if a.reliesOnCertificateName(r) {
+			refuseCertificateName(w)
+			return
+		}
 		next.ServeHTTP(w, r)
 	})
-}
-
-func (a *API) wouldBeIgnored(r *http.Request) bool {
-	if a.o.RejectCertificateName == nil || !a.o.RejectCertificateName() {
-		return false
-	}
-	for _, chain := range r.TLS.VerifiedChains {
-		if len(chain) > 0 && chain[0].Subject.CommonName != "" {
-			return true
-		}
-	}
-	return false
 }
 
 func allowOrigin(w http.ResponseWriter, r *http.Request, origins []string) {

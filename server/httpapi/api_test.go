@@ -216,6 +216,7 @@ func TestCertificateNames(t *testing.T) {
 		{false, "/v3/kv/nope", chain("alice"), 404},
 		{true, "/v3/kv/nope", chain("alice"), 400},
 		{true, "/v3beta/kv/nope", chain("alice"), 400},
+		{true, "/v3/auth/authenticate/nope", chain("alice"), 400},
 		{true, "/v3/kv/nope", chain(""), 404},
 		{true, "/v3/kv/nope", &tls.ConnectionState{}, 404},
 		{true, "/v3/kv/nope", nil, 404},
