@@ -47,9 +47,7 @@ func (s *Standby) cutover(ctx context.Context, maxPause time.Duration) (*standby
 	defer cancel()
 	m, err := s.takeOver(paused, x.members, cutting)
 	if err == nil {
-		if err = s.commit(paused, m); err != nil {
-			err = fmt.Errorf("record the cutover: %w", err)
-		}
+		err = s.recordOwner(ctx, paused, x.members[0].conn, m)
 	}
 	if err != nil {
 		if paused.Err() != nil {

@@ -251,11 +251,10 @@ func (s *Standby) pollAlarms(ctx context.Context, conn *etcdclient.Conn) error {
 	if a.foreign(s.record()) == nil {
 		return nil
 	}
-	ix, err := s.store.Linearizable(ctx) // this server may not have heard of the attempt yet
-	if err != nil {
+	if _, err := s.store.Linearizable(ctx); err != nil { // this server may not have heard of the attempt yet
 		return fmt.Errorf("%w: %v", errWhoseFence, plain(err))
 	}
-	return unlessWritable(ctx, conn, a.foreign(ix.Standby()))
+	return unlessWritable(ctx, conn, s.judgeAlarms(ctx, a))
 }
 
 // replace is called after a check of old has failed, or with nil. It tries the other endpoints first. If none works, it returns old

@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Options configures a Standby. All fields but Source and Relaxed are required.
+// Options configures a Standby. All fields but Source, Relaxed and MayLoseCommits are required.
 type Options struct {
 	// Source says how the source is reached. It is nil without --standby-of. The Standby then starts no goroutine.
 	Source *etcdclient.Options
@@ -39,6 +39,8 @@ type Options struct {
 	Timeout time.Duration
 	// Relaxed is set if this store may lose acknowledged writes. Another standby then refuses it as a source.
 	Relaxed bool
+	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence (ST11).
+	MayLoseCommits bool
 	// Settings are this server's. A cutover compares them with those of the source.
 	Settings *standbypb.Settings
 	Logger   *slog.Logger

@@ -49,7 +49,7 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 		x.object("The standby is still copying its source. keelson status shows when it is done.")
 	case record.Phase == mvcc.Cutting:
 		x.object("Another attempt at a cutover has not finished yet. Try again in a moment.")
-	case record.Attempt == math.MaxUint16:
+	case record.Attempt >= math.MaxUint16-1: // the seal needs a number too
 		x.object("The standby has made all %d attempts that it can tell apart. Start a new standby.", record.Attempt)
 	default:
 		s.inspectRoom(ctx, x, ix)

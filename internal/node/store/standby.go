@@ -16,10 +16,12 @@ import (
 )
 
 func (s *Store) newStandby() *standby.Standby {
+	equals, shared := s.Group.(Equals)
 	return standby.New(standby.Options{
 		Source: s.opts.StandbyOf, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: s.opts.Relaxed != nil, Logger: s.logger,
 		Swap: s.swapStandby, Settings: s.settingsForClients(), Answered: s.noteSourceTerm,
-		Dir: func() string { return s.Snapshots.Dir() },
+		MayLoseCommits: shared && equals.Database() != nil,
+		Dir:            func() string { return s.Snapshots.Dir() },
 		Room: func(ctx context.Context) (size, quota int64, err error) {
 			size, err = s.Size(ctx)
 			return size, max(s.Limits.QuotaBytes, 0), err
