@@ -302,7 +302,7 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 	if l.db != nil {
 		l.setUpShared(ctx, held)
 	} else if class := l.sizeClass(); own && p.sizeClass != class && !inTransaction(c) {
-		if len(p.names) == 0 || run(ctx, c, "DISCARD PLANS") == nil {
+		if len(p.names) == 0 || dropPlans(ctx, c) == nil {
 			p.sizeClass = class
 		}
 	}

@@ -21,6 +21,20 @@ func savepoint(ctx context.Context, c *pgconn.PgConn, sql string) error {
 	return run(ctx, c, sql+"; SELECT")
 }
 
+// dropPlans drops the plans of a session's prepared statements. After DISCARD PLANS, Pgpool-II would have forgotten the statements
+// themselves. So behind a pooler they are prepared again.
+func dropPlans(ctx context.Context, c *pgconn.PgConn) error {
+	p := sessionOf(c)
+	if p.direct {
+		return run(ctx, c, "DISCARD PLANS")
+	}
+	err := run(ctx, c, "DEALLOCATE ALL")
+	if err == nil {
+		clear(p.names)
+	}
+	return err
+}
+
 // behindPgpool reports whether c leads through Pgpool-II. c must not be in a transaction. To keep the database's log quiet, the question
 // is asked once for each route: the address that c has dialed, and the address that the database sees.
 func (l *Log) behindPgpool(ctx context.Context, c *pgconn.PgConn, seenAs string) (bool, error) {

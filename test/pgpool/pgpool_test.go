@@ -3,6 +3,7 @@ package pgpool
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -40,6 +41,7 @@ func TestLateStandby(t *testing.T) {
 	t.Run("catalog", func(t *testing.T) { hostCatalog(t, config) })
 	t.Run("kine", func(t *testing.T) { kineTable(t, url, config) })
 	t.Run("restore", func(t *testing.T) { restore(t, url) })
+	t.Run("growth", func(t *testing.T) { growth(t, url) })
 	t.Run("overlap", func(t *testing.T) {
 		kt.Equal(t, overlaps(t, primary, "direct"), true)
 		kt.Equal(t, overlaps(t, pool, "pooled"), false)
@@ -103,16 +105,34 @@ func restore(t *testing.T, url string) {
 	kt.Equal(t, nt.Must[drivers.Bounds](t)(l.ReadIndex(ctx)).End.Position, 1)
 }
 
+// growth appends while the log doubles several times. Each time the driver drops its plans.
+func growth(t *testing.T, url string) {
+	l := listening(t, url, "growing")
+	var end drivers.End
+	for id := range byte(20) {
+		entries := slices.Repeat([]drivers.Entry{{Kind: 1, Meta: []byte("m")}}, 100)
+		batch := &drivers.Batch{ID: drivers.BatchID{id + 1}, Time: time.Now(), Entries: entries}
+		kt.OK(t, l.Append(t.Context(), end, batch))
+		end = drivers.End{Position: end.Position + int64(len(entries)), Batch: batch.ID}
+	}
+}
+
+// listening returns a running log that has found its sessions to be private.
+func listening(t *testing.T, url, name string) *postgres.Log {
+	var logged kt.Log
+	l := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: url, Name: name, Logger: logged.Logger()}))
+	t.Cleanup(func() { kt.OK(t, l.Close()) })
+	go func() { _ = l.Run(t.Context()) }()
+	await.Until(t, "private sessions", func() bool { return logged.Has("listening to the database's notifications") == nil })
+	return l
+}
+
 // overlaps reports whether a log that is far from the target would send a batch before the previous one is acknowledged.
 func overlaps(t *testing.T, target pg.Target, name string) bool {
 	far := nt.Must[*pg.Proxy](t)(pg.StartProxy(target))
-	defer far.Close()
+	t.Cleanup(func() { _ = far.Close() })
 	far.Delay(5 * time.Millisecond)
-	var logged kt.Log
-	l := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: far.URL("postgres"), Name: name, Logger: logged.Logger()}))
-	defer l.Close()
-	go func() { _ = l.Run(t.Context()) }()
-	await.Until(t, "private sessions", func() bool { return logged.Has("listening to the database's notifications") == nil })
+	l := listening(t, far.URL("postgres"), name)
 	nt.Must[drivers.Bounds](t)(l.ReadIndex(t.Context())) // it sets the session up
 	return l.Window().Depth > 1
 }
