@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -38,7 +39,7 @@ func newFeed(file *scratch, responses int, bytes int64) *feed {
 // openFeed starts a watch that includes the revision "from". The file for the spool may be nil. The caller must close the feed.
 func (s *Standby) openFeed(ctx context.Context, l *link, from int64, file *scratch) *feed {
 	size := s.opts.Source.Machine.Size
-	f := newFeed(file, size(receivedAhead), int64(size(receivedBytes)))
+	f := newFeed(file, size(receivedAhead), int64(size(memlimit.Scaled(receivedBytes))))
 	f.from = from
 	ctx, f.stop = context.WithCancel(ctx)
 	go func() {

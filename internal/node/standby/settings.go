@@ -114,7 +114,18 @@ func probeTxnOps(ctx context.Context, conn *etcdclient.Conn) (int64, error) {
 	return int64(allowed), nil
 }
 
-var messageLimit = regexp.MustCompile(`larger than max \(\d+ vs\. (\d+)\)`)
+var messageLimit = regexp.MustCompile(`larger than max \((\d{1,18}) vs\. (\d{1,18})\)`)
+
+// sizesIn reads gRPC's text for a message that is too large.
+func sizesIn(text string) (size, limit int64, ok bool) {
+	found := messageLimit.FindStringSubmatch(text)
+	if found == nil {
+		return 0, 0, false
+	}
+	size, _ = strconv.ParseInt(found[1], 10, 64) // 18 digits fit
+	limit, _ = strconv.ParseInt(found[2], 10, 64)
+	return size, limit, true
+}
 
 // probeRequestBytes begins a read that claims to be huge, and sends none of its bytes. gRPC's refusal has the limit.
 func (s *source) probeRequestBytes(ctx context.Context, url string) *int64 {
@@ -132,10 +143,8 @@ func (s *source) probeRequestBytes(ctx context.Context, url string) *int64 {
 	if strings.Contains(message, io.ErrUnexpectedEOF.Error()) {
 		return new(int64(claimed - grpcOverhead))
 	}
-	if found := messageLimit.FindStringSubmatch(message); found != nil {
-		if limit, err := strconv.ParseInt(found[1], 10, 64); err == nil {
-			return new(limit - grpcOverhead)
-		}
+	if _, limit, ok := sizesIn(message); ok {
+		return new(limit - grpcOverhead)
 	}
 	return nil
 }

@@ -35,8 +35,8 @@ const (
 	wholeBytes = 16 << 20
 	// etcdBatch is the most revisions that etcd puts into one response.
 	etcdBatch = 1000
-	// manyDeleted is the number of deleted keys from which fragments are too slow. They would save little, because a deletion has no value.
-	manyDeleted = 10_000
+	// Fragments are too slow for manyKeys deletions, or for as many new keys whose events are smaller than smallEvent bytes.
+	manyKeys, smallEvent = 10_000, 512
 )
 
 // errUsualAgain ends a watch that no longer needs its unusual form.
@@ -60,7 +60,7 @@ func (s *Standby) watch(ctx context.Context, f *feed, l *link) error {
 		case errors.Is(err, errUsualAgain):
 			w.form, err = w.usual, nil
 		case status.Code(err) == codes.ResourceExhausted && w.form.maxBytes < math.MaxInt32:
-			w.form, err = formOfLarge(ctx, l, f.from)
+			w.form, err = formOfLarge(ctx, l, f.from, err)
 		}
 		if err != nil {
 			return err
@@ -68,8 +68,8 @@ func (s *Standby) watch(ctx context.Context, f *feed, l *link) error {
 	}
 }
 
-// formOfLarge chooses the form for a large response that begins at a revision.
-func formOfLarge(ctx context.Context, l *link, from int64) (form, error) {
+// formOfLarge chooses the form for a large response that begins at a revision. tooLarge is gRPC's error for that response.
+func formOfLarge(ctx context.Context, l *link, from int64, tooLarge error) (form, error) {
 	count := func(revision int64) (*pb.RangeResponse, error) {
 		resp, err := pb.NewKVClient(l.conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true, Revision: revision})
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
@@ -86,7 +86,8 @@ func formOfLarge(ctx context.Context, l *link, from int64) (form, error) {
 		return form{}, err
 	}
 	after, err := count(min(from+etcdBatch, before.GetHeader().GetRevision()))
-	if before.Count-after.GetCount() >= manyDeleted {
+	bytes, _, _ := sizesIn(tooLarge.Error())
+	if added := after.GetCount() - before.Count; -added >= manyKeys || added >= manyKeys && bytes/added < smallEvent {
 		return ofAnySize, err
 	}
 	return inFragments, err

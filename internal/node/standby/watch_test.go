@@ -21,7 +21,7 @@ type backlog struct {
 	pb.UnimplementedWatchServer
 	pb.UnimplementedKVServer
 	events []*mvccpb.Event
-	// deleted is the number of keys that revision 2 deletes.
+	// deleted is the number of keys that revision 2 deletes. A negative number stands for new keys.
 	deleted int64
 
 	mu        sync.Mutex
@@ -85,9 +85,10 @@ func TestBacklogIsBoundedInBytes(t *testing.T) {
 		deleted   int64
 		fragments []bool
 	}{
-		"etcd":                       {product: productEtcd, fragments: []bool{false, true, false}},
-		"etcd has deleted many keys": {product: productEtcd, deleted: 50_000, fragments: []bool{false, false}},
-		"Keelson":                    {product: productKeelson, fragments: []bool{true}},
+		"etcd":                          {product: productEtcd, fragments: []bool{false, true, false}},
+		"etcd has deleted many keys":    {product: productEtcd, deleted: 50_000, fragments: []bool{false, false}},
+		"etcd has many small keys more": {product: productEtcd, deleted: -50_000, fragments: []bool{false, false}},
+		"Keelson":                       {product: productKeelson, fragments: []bool{true}},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
 			b := &backlog{deleted: c.deleted}
