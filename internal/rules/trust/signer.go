@@ -24,8 +24,8 @@ const MemberName = "keelson-member"
 const ServerLifetime = 365 * 24 * time.Hour
 
 var (
-	// always is a day before a clock that was never set (CE1).
-	always = time.Unix(0, 0).UTC().AddDate(0, 0, -1)
+	// always is where a clock begins that was never set. rustls cannot parse an earlier date (CE1).
+	always = time.Unix(0, 0).UTC()
 	// never is the end that RFC 5280 reserves for a certificate that does not expire.
 	never = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 )
@@ -164,7 +164,7 @@ func (s *Signer) Outdated(has *x509.Certificate, wanted Leaf) bool {
 	key, _ := has.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
 	same := key != nil && key.Equal(wanted.Key) && has.Subject.CommonName == wanted.Name && slices.Equal(has.ExtKeyUsage, t.ExtKeyUsage) &&
 		slices.Equal(has.DNSNames, t.DNSNames) && slices.EqualFunc(has.IPAddresses, t.IPAddresses, net.IP.Equal)
-	if !same || has.CheckSignatureFrom(s.Cert) != nil || has.NotAfter.Equal(never) != t.NotAfter.Equal(never) {
+	if !same || has.NotBefore.Before(always) || has.CheckSignatureFrom(s.Cert) != nil || has.NotAfter.Equal(never) != t.NotAfter.Equal(never) {
 		return true
 	}
 	return has.NotAfter.Before(t.NotAfter.Add(-ServerLifetime / 2))
