@@ -117,6 +117,9 @@ func (c *issueCommand) Run(ctx context.Context, p *command.Program, args []strin
 	if err := c.write(ca, cert, key); err != nil {
 		return fmt.Errorf("%w. The certificate %s was issued, but its files were not written: revoke it", err, trust.Serial(cert))
 	}
+	if err := ca.CheckServing(); err != nil {
+		p.Warn(name, "the client will refuse the servers, because "+err.Error()+". Replace the CA with keelson cert rotate-ca")
+	}
 	return c.report(ctx, p, cert)
 }
 
@@ -151,7 +154,7 @@ func (c *issueCommand) hasOwnCA(r *trust.Record) bool {
 		return false
 	}
 	all, err := file.Certificates(x509.ExtKeyUsageServerAuth)
-	return err == nil && !slices.ContainsFunc(all, func(ca *x509.Certificate) bool { return r.CAs[trust.Fingerprint(ca.Raw)].Cert == nil })
+	return err == nil && r.AreIssuers(all)
 }
 
 // write keeps the permissions of the files that it replaces, because a running client reads them again.
@@ -163,7 +166,7 @@ func (c *issueCommand) write(ca *trust.Signer, cert *x509.Certificate, key crypt
 	for _, f := range []struct {
 		name string
 		text []byte
-	}{{trust.CAFile, pki.EncodeCertificates(ca.Cert.Raw)}, {clientKeyFile, keyText}, {clientCertFile, pki.EncodeCertificates(cert.Raw)}} {
+	}{{trust.CAFile, pki.EncodeCertificates(ca.Issuers()...)}, {clientKeyFile, keyText}, {clientCertFile, pki.EncodeCertificates(cert.Raw)}} {
 		old, _ := os.Stat(c.path(f.name))
 		if err := datadir.WriteFile(c.path(f.name), f.text); err != nil {
 			return err

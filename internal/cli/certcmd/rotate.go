@@ -73,6 +73,11 @@ func unchanged(checked, r *trust.Record) error {
 
 // begin implements rule KY3. During a rotation it begins another, because a second machine may have been stolen.
 func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *trust.Record) error {
+	if old, err := c.Signer(checked); err == nil { // otherwise the survey names this machine
+		if err := old.CheckRotation(); err != nil {
+			return err
+		}
+	}
 	if lines := unconfirmed(c.Survey(ctx)); len(lines) > 0 {
 		return fmt.Errorf("each listed machine would get the new CA's key, so all must be reachable. Start these machines, or remove a lost or stolen one "+
 			"with keelson member evict:\n%s",

@@ -5,14 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server"
 )
 
-// This file checks the CA of --ca.
+// This file has what follows from the CA of --ca.
 
 // checkCA gives the founder the revocations in --backup-to and --from, and lets it judge the CA.
 func (c *initCommand) checkCA(ctx context.Context) error {
@@ -58,4 +61,14 @@ func (c *initCommand) openSourcePlace(fn func(source.Place) error) error {
 		return err
 	}
 	return fn(place)
+}
+
+// certifiedAddress returns the address at which this machine reaches its server. That is the loopback address, unless the CA forbids it.
+func (s *setup) certifiedAddress() address {
+	near := s.at.fromHere()
+	pair, err := pemfile.LoadKeyPair(filepath.Join(s.place.PKIDir, trust.ServerFile), filepath.Join(s.place.PKIDir, trust.KeyFile))
+	if err == nil && pair.Leaf.VerifyHostname(near.host) != nil {
+		return s.at
+	}
+	return near
 }

@@ -1,12 +1,18 @@
 package setupcmd_test
 
 import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"net"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 func (m *machine) revokedCount() (n int) {
@@ -68,4 +74,52 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 
 	write(t, backups+"/revocations/v1/other.json", "{")
 	inDir(t, "new").init("--from", backups, "--ca", current).want(t, 1, "other.json is damaged")
+}
+
+func TestInitTriesTheCA(t *testing.T) {
+	t.Parallel()
+	usage := func(u x509.ExtKeyUsage) testcert.Option {
+		return func(c *testcert.Cert) { c.ExtKeyUsage = []x509.ExtKeyUsage{u} }
+	}
+	permit := func(network string) testcert.Option {
+		_, permitted, err := net.ParseCIDR(network)
+		must(t, err)
+		return func(c *testcert.Cert) { c.PermittedIPRanges = []*net.IPNet{permitted} }
+	}
+	subjects := func(critical bool) testcert.Option { // permitted;dirName:O=x
+		value := []byte("\x30\x14\xa0\x12\x30\x10\xa4\x0e\x30\x0c\x31\x0a\x30\x08\x06\x03\x55\x04\x0a\x0c\x01x")
+		return func(c *testcert.Cert) {
+			c.ExtraExtensions = []pkix.Extension{{Id: asn1.ObjectIdentifier{2, 5, 29, 30}, Critical: critical, Value: value}}
+		}
+	}
+	alone := func(o testcert.Option) string { c := testcert.Root("corp", o); return c.PEM() + c.KeyPEM() }
+	below := func(o testcert.Option) string {
+		root := testcert.Root("root", o)
+		c := root.Authority("corp")
+		return root.PEM() + c.PEM() + c.KeyPEM()
+	}
+	orphan := testcert.Root("root").Authority("corp")
+	for name, c := range map[string]struct {
+		file string
+		code int
+		says string
+	}{
+		"only clients":      {alone(usage(x509.ExtKeyUsageClientAuth)), 1, "lacks serverAuth"},
+		"only servers":      {alone(usage(x509.ExtKeyUsageServerAuth)), 1, "lacks clientAuth"},
+		"root for clients":  {below(usage(x509.ExtKeyUsageClientAuth)), 1, "lacks serverAuth"},
+		"any usage":         {alone(usage(x509.ExtKeyUsageAny)), 0, "does not name serverAuth"},
+		"other addresses":   {below(permit("10.0.0.0/8")), 1, "forbid the address 127."},
+		"no IPv6":           {alone(permit("127.0.0.0/8")), 0, "forbid ::1"},
+		"a domain":          {alone(func(c *testcert.Cert) { c.PermittedDNSDomains = []string{"corp.example"} }), 0, "forbid localhost"},
+		"subjects":          {alone(subjects(false)), 0, "dirName"},
+		"critical subjects": {alone(subjects(true)), 1, "cannot sign valid certificates"},
+		"expired root":      {below(testcert.Expired), 1, `"root" expired`},
+		"future":            {alone(func(c *testcert.Cert) { c.NotBefore = time.Now().Add(time.Hour) }), 1, "not valid before"},
+		"no root":           {orphan.PEM() + orphan.KeyPEM(), 0, `lacks the certificate of "root"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, file := inDir(t, "a"), write(t, t.TempDir()+"/ca.pem", c.file)
+			m.unchanged(func() output { return m.init("--ca", file, "--dry-run") }).want(t, c.code, c.says)
+		})
+	}
 }

@@ -126,7 +126,7 @@ func (s *setup) start(ctx context.Context) error {
 func (s *setup) status(ctx context.Context, format string) (string, error) {
 	var out strings.Builder
 	in := func(name string) string { return filepath.Join(s.place.PKIDir, name) }
-	err := s.run(ctx, s.tools.Status, &out, "--endpoints="+s.at.fromHere().clientURL(),
+	err := s.run(ctx, s.tools.Status, &out, "--endpoints="+s.certifiedAddress().clientURL(),
 		"--cacert="+in(trust.CAFile), "--cert="+in(trust.AdminFile), "--key="+in(trust.KeyFile), "--write-out="+format)
 	return out.String(), err
 }

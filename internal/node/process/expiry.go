@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
@@ -97,6 +98,9 @@ func (c certificateFiles) deciding() map[*x509.Certificate]string {
 			continue
 		}
 		byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+		if link := slices.IndexFunc(all, trust.IsOwnCA); link > 0 && i < len(c.chains) {
+			all = all[:link] // the rest is only for clients that still trust a CA from before a rotation
+		}
 		cert := slices.MinFunc(all, byEnd)
 		if i >= len(c.chains) {
 			cert = slices.MaxFunc(all, byEnd) // after a rotation, the old authority stays in the file

@@ -19,7 +19,7 @@ const maxChain = 4
 
 // Authority is a CA of the clients and of the servers' client ports.
 type Authority struct {
-	// Cert is in DER. Chain leads from it to the earlier CAs.
+	// Cert is in DER. Chain leads from it to the earlier CAs, and to their root.
 	Cert  []byte   `json:"cert"`
 	Chain [][]byte `json:"chain,omitempty"`
 	// Generation is higher for a later CA.
@@ -134,13 +134,22 @@ func (r *Record) Unseal(machine string, identity age.Identity) (*Signer, error) 
 	if err != nil {
 		return nil, fmt.Errorf("unseal the CA's key: %w", err)
 	}
-	return SignerOf(append([][]byte{ca.Cert}, ca.Chain...), key)
+	certs := append([][]byte{ca.Cert}, ca.Chain...)
+	for _, id := range r.newestFirst() { // a chain from version 0.5 lacks the operator's CA
+		if earlier := r.CAs[id]; !IsOwnCA(earlier.certificate()) {
+			certs = append(certs, earlier.Cert)
+		}
+	}
+	return SignerOf(certs, key)
 }
 
 // Rotate takes the first step of a rotation (CE3). old must be the newest CA.
 func (r *Record) Rotate(old *Signer) error {
 	if leaving := r.Leaving(); len(leaving) > 0 {
 		return fmt.Errorf("the machine %s is still leaving the cluster, and could read the record: run keelson member evict %[1]s until it succeeds", leaving[0].Name)
+	}
+	if err := old.CheckRotation(); err != nil {
+		return err
 	}
 	next, err := old.successor()
 	if err != nil {

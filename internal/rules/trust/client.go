@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -56,6 +57,9 @@ func CheckClientName(name string) error {
 func (r *Record) Issue(ca *Signer, l Leaf, now time.Time) (*x509.Certificate, error) {
 	if r.Stranded() {
 		return nil, errors.New("this machine has only a retired CA, so the servers would refuse the certificate: see keelson status")
+	}
+	if err := cmp.Or(checkExpiry(ca.Cert, now), ca.CheckIssuing()); err != nil {
+		return nil, fmt.Errorf("%w. Replace the CA with keelson cert rotate-ca", err)
 	}
 	issued := 0
 	for _, c := range r.Clients {

@@ -1,7 +1,6 @@
 package trust
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/rand"
 	"crypto/x509"
@@ -233,22 +232,3 @@ func (r *Record) LacksOlderCA(excerpts []*Excerpt) (lacks bool) {
 
 // DescribeCA names a CA so that an operator can find its file.
 func DescribeCA(ca *x509.Certificate) string { return fmt.Sprintf("%.80q", ca.Subject.CommonName) }
-
-func hasCertificate(all [][]byte, der []byte) bool {
-	return slices.ContainsFunc(all, func(other []byte) bool { return bytes.Equal(other, der) })
-}
-
-// signedBy reports whether the key of parent has signed cert.
-func signedBy(cert, parent *x509.Certificate) bool {
-	return bytes.Equal(cert.RawIssuer, parent.RawSubject) && cert.CheckSignatureFrom(parent) == nil
-}
-
-// parseAll leaves out what it cannot parse.
-func parseAll(all [][]byte) (certs []*x509.Certificate) {
-	for _, der := range all {
-		if cert, err := x509.ParseCertificate(der); err == nil {
-			certs = append(certs, cert)
-		}
-	}
-	return certs
-}

@@ -80,23 +80,22 @@ func caTemplate(subject pkix.Name) *x509.Certificate {
 	}
 }
 
-// SignerOf checks that a key belongs to the first of the certificates, and that this one can serve as a CA. The others are its chain.
+// SignerOf finds the certificate of a key, and checks that it is a CA's. The other certificates, in any order, may make its chain (CE5).
 func SignerOf(certs [][]byte, key any) (*Signer, error) {
-	cert, err := x509.ParseCertificate(certs[0])
-	if err != nil {
-		return nil, err
-	}
+	pool := parseAll(certs)
 	private, _ := key.(crypto.Signer)
-	public, _ := cert.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
-	switch {
-	case private == nil || public == nil || !public.Equal(private.Public()):
+	i := slices.IndexFunc(pool, func(c *x509.Certificate) bool {
+		public, _ := c.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+		return private != nil && public != nil && public.Equal(private.Public())
+	})
+	if i < 0 {
 		return nil, errors.New("the key does not belong to the CA's certificate")
-	case !cert.IsCA || cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return nil, fmt.Errorf("the certificate of %q is not that of a CA", cert.Subject.CommonName)
-	case cert.MaxPathLenZero:
-		return nil, errors.New("the CA has the path length 0, so it could not sign its successor in a rotation")
 	}
-	return &Signer{Cert: cert, Chain: certs[1:], Key: private}, nil
+	cert := pool[i]
+	if !cert.IsCA || cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0 {
+		return nil, fmt.Errorf("the certificate of %q is not that of a CA", cert.Subject.CommonName)
+	}
+	return &Signer{Cert: cert, Chain: chainAbove(cert, pool), Key: private}, nil
 }
 
 // ID returns the CA's fingerprint.
@@ -111,7 +110,13 @@ func (s *Signer) successor() (*Signer, error) {
 	same := caTemplate(next.Cert.Subject)
 	same.SubjectKeyId = next.Cert.SubjectKeyId
 	cross, err := x509.CreateCertificate(rand.Reader, same, s.Cert, next.Key.Public(), s.Key)
-	next.Chain = append([][]byte{cross}, s.Chain[:min(len(s.Chain), maxChain-1)]...)
+	above := s.Chain
+	if !IsOwnCA(s.Cert) {
+		above = append([][]byte{s.Cert.Raw}, above...)
+	} else if links := parseAll(above); len(links) >= maxChain && IsOwnCA(links[maxChain-1]) {
+		above = above[:maxChain-1]
+	}
+	next.Chain = append([][]byte{cross}, above...)
 	return next, err
 }
 

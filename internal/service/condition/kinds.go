@@ -169,7 +169,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: CertificateUnusable, Severity: Warning,
-		Meaning: "A TLS file cannot be read, a renewed certificate is invalid, one member rejects another member's certificate, or the server cannot update the files in its `--pki-dir`",
+		Meaning: "A TLS file cannot be read, a renewed certificate is invalid, one member rejects another member's certificate, the server cannot update the files in its `--pki-dir`, or the CA there [may not sign for it](../every-day/certificates.md#use-your-own-ca)",
 		Cure:    "[Fix the file](../every-day/security.md#renew-certificates) before you restart any server",
 	},
 	{

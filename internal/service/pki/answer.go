@@ -204,6 +204,9 @@ func (k *Keeper) withNewcomer(ctx context.Context, r *trust.Record, m trust.Mach
 	if err != nil {
 		return nil, unavailable{err}
 	}
+	if err := after.CheckAddress(ca, m.Address); err != nil {
+		return nil, err
+	}
 	return after, after.Share(ca)
 }
 

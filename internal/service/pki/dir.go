@@ -178,7 +178,7 @@ func ReadCA(path string) (*trust.Signer, error) {
 			certFile, keyFile = both, both
 		}
 	}
-	pair, err := pemfile.LoadKeyPair(certFile, keyFile)
+	pair, err := pemfile.LoadBundle(certFile, keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("%w. Expected a copy of %s, or a directory with ca.crt and ca.key", err, trust.SignerFile)
 	}

@@ -2,14 +2,15 @@ package pki
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/rules/trust"
@@ -26,6 +27,11 @@ type writer struct {
 	signed func(file string, cert *x509.Certificate)
 
 	ca *trust.Signer // the last one that was unsealed
+	// names were chosen for the CAs and the address in namesBasis.
+	names      trust.ServerNames
+	namesBasis string
+	// objection says why the CA's limits make a certificate useless, or holds nil. Any goroutine may read it.
+	objection atomic.Pointer[error]
 	// durable is set while the record's file is known to be synced.
 	durable bool
 }
@@ -92,9 +98,9 @@ func (w *writer) writeDerived(r *trust.Record) error {
 	if err != nil {
 		return err
 	}
-	expires := trust.OwnExpiry(w.system.Now())
+	expires, names := trust.OwnExpiry(w.system.Now()), w.serverNames(r)
 	return errors.Join(
-		w.renew(trust.ServerFile, trust.Leaf{Name: own.Name, Key: w.key.Public(), Hosts: w.serverHosts(own), Expires: expires}),
+		w.renew(trust.ServerFile, trust.Leaf{Name: names.Name, Key: w.key.Public(), Hosts: names.Hosts, Expires: expires}),
 		w.renew(trust.AdminFile, trust.Leaf{Name: adminName, Key: w.key.Public(), Expires: expires}),
 		w.write(trust.SignerFile, slices.Concat(EncodeCertificates(ca.Cert.Raw), EncodeCertificates(ca.Chain...), key)))
 }
@@ -110,16 +116,18 @@ func (w *writer) signer(r *trust.Record) (*trust.Signer, error) {
 	return w.ca, nil
 }
 
-func (w *writer) serverHosts(own trust.Machine) []string {
-	hosts := append([]string{"localhost", "127.0.0.1", "::1"}, w.hosts...)
-	if u, err := url.Parse(own.ClientURL); err == nil {
-		hosts = append(hosts, u.Hostname())
+// serverNames returns the names for the server's certificate, and sets w.objection. It remembers the result, because that takes signatures.
+func (w *writer) serverNames(r *trust.Record) trust.ServerNames {
+	own := r.Machines[w.keyID]
+	if basis := fmt.Sprint(w.ca.ID(), r.TrustedCAs(), own.ClientURL); basis != w.namesBasis {
+		w.names, w.namesBasis = r.ServerNames(w.ca, own.Name, append([]string{own.ClientHost()}, w.hosts...)), basis
+		objection := cmp.Or(w.ca.CheckServing(), w.ca.CheckIssuing(), w.names.Check())
+		w.objection.Store(&objection)
 	}
-	slices.Sort(hosts)
-	return slices.Compact(hosts)
+	return w.names
 }
 
-// renew keeps the file's certificate unless it is outdated. A server's certificate is followed by the chain to the earlier CAs.
+// renew keeps the file's certificate unless it is outdated. A server's certificate is followed by the chain to the earlier CAs and to the root.
 func (w *writer) renew(name string, wanted trust.Leaf) (err error) {
 	var cert *x509.Certificate
 	text, _ := os.ReadFile(filepath.Join(w.dir, name)) // a file that cannot be read is replaced
@@ -134,7 +142,7 @@ func (w *writer) renew(name string, wanted trust.Leaf) (err error) {
 	}
 	text = EncodeCertificates(cert.Raw)
 	if len(wanted.Hosts) > 0 {
-		text = append(text, EncodeCertificates(w.ca.Chain...)...)
+		text = append(text, EncodeCertificates(w.ca.Intermediates()...)...)
 	}
 	if err = w.write(name, text); err == nil && outdated && w.signed != nil {
 		w.signed(name, cert)

@@ -3,13 +3,15 @@ package pki
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 )
 
 // This file judges the CA that an operator gives to a Founder.
 
-// CheckCA returns an error if the excerpts have retired the given CA. The warnings say which clients will not connect. It changes nothing.
+// CheckCA returns an error if the given CA is retired, or cannot sign for this machine. The warnings say which clients will not connect.
+// It changes nothing.
 func (f Founder) CheckCA(ctx context.Context) (warnings []string, _ error) {
 	if d, err := f.resume(); d != nil || err != nil {
 		return nil, err
@@ -22,8 +24,13 @@ func (f Founder) CheckCA(ctx context.Context) (warnings []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := f.heed(r); err != nil {
+	if err := f.judge(r); err != nil {
 		return nil, err
+	}
+	warnings = f.CA.Doubts()
+	if omitted := r.ServerNames(f.CA, f.Self.Name, []string{f.Self.ClientHost()}).Omitted; len(omitted) > 0 {
+		warnings = append(warnings, "the CA's name constraints forbid "+strings.Join(omitted, ", ")+", so the server's certificate leaves that out. "+
+			"Clients on this machine can use "+f.Self.ClientURL)
 	}
 	if newer := r.MissingCA(f.Excerpts); newer != nil {
 		warnings = append(warnings, fmt.Sprintf("the backup shows an unfinished rotation to the CA %s. Clients that have a certificate of that CA will be refused. "+
@@ -35,7 +42,21 @@ func (f Founder) CheckCA(ctx context.Context) (warnings []string, _ error) {
 	return warnings, nil
 }
 
-// heed applies the excerpts to the first record.
+// judge applies the excerpts to the first record, and checks the given CA.
+func (f Founder) judge(r *trust.Record) error {
+	if f.CA == nil {
+		return nil
+	}
+	if err := f.heed(r); err != nil {
+		return err
+	}
+	if err := f.CA.Check(f.Machine.Now()); err != nil {
+		return fmt.Errorf("%w. Give another CA as --ca, or leave that flag out", err)
+	}
+	return r.CheckAddress(f.CA, f.Self.Address)
+}
+
+// heed returns an error if the excerpts retire the given CA.
 func (f Founder) heed(r *trust.Record) error {
 	if r.Heed(f.Excerpts); !r.Stranded() {
 		return nil

@@ -191,6 +191,12 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 	if c, failing := k.Failure(); failing {
 		found = append(found, c)
 	}
+	if objection := *cmp.Or(k.files.objection.Load(), new(error)); objection != nil { // it is no Failure, which would prevent a rotation
+		found = append(found, condition.Condition{
+			Name: condition.CertificateUnusable, Text: objection.Error(),
+			Remedy: "Replace the CA with keelson cert rotate-ca. For a forbidden address, you can instead restart with other advertise-client-urls",
+		})
+	}
 	r := k.known.Load()
 	found = append(found, k.checkBackup(r)...)
 	if r.Rotating() {

@@ -54,7 +54,7 @@ func (f Founder) Found(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := f.heed(r); err != nil {
+	if err := f.judge(r); err != nil {
 		return err
 	}
 	return (&writer{identity: id, dir: f.Dir}).writeAll(r)
@@ -96,8 +96,6 @@ func (d *Dir) complete() error {
 func (f Founder) record(ctx context.Context, id *identity) (_ *trust.Record, err error) {
 	ca := f.CA
 	switch {
-	case ca != nil && f.Machine.Now().After(ca.Cert.NotAfter):
-		return nil, fmt.Errorf("the given CA expired on %s", ca.Cert.NotAfter.Format(time.DateOnly))
 	case f.Existing != nil:
 		return f.addToExisting(ctx, id)
 	case ca == nil:
