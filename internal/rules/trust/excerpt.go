@@ -73,8 +73,11 @@ func (r *Record) Excerpt() *Excerpt {
 func (f facts) excerpt(signer *x509.Certificate) *Excerpt {
 	e := &Excerpt{facts: f, line: []*x509.Certificate{signer}}
 	for _, link := range parseAll(f.Links) {
-		first := len(e.line) == 1
-		if first && KeyID(link) == KeyID(signer) || !first && signedBy(e.line[len(e.line)-1], link) {
+		follows := KeyID(link) == KeyID(signer)
+		if len(e.line) > 1 {
+			follows = signedBy(e.line[len(e.line)-1], link)
+		}
+		if follows && IsOwnCA(link) { // the CA has signed the clients' keys too
 			e.line = append(e.line, link)
 		}
 	}

@@ -68,6 +68,16 @@ func TestExcerptNeedsAuthority(t *testing.T) {
 	}
 }
 
+// A client's certificate is signed by the CA, like that of a successor.
+func TestClientIsNoSuccessor(t *testing.T) {
+	c, own := newCluster(t, "a"), must(NewSigner())
+	client := must(c.Issue(c.signer(), Leaf{Name: own.Cert.Subject.CommonName, Key: own.Key.Public(), Expires: never}, today))
+	e := &Excerpt{facts: facts{Version: excerptVersion, CA: own.Cert.Raw, Links: [][]byte{client.Raw}}}
+	if c.Heed([]*Excerpt{must(DecodeExcerpt(must(e.Sign(own))))}); c.Stranded() {
+		t.Error("a client has retired the CA")
+	}
+}
+
 func TestExcerptKeepsTheList(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	old := c.copy()

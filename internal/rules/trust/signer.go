@@ -57,7 +57,9 @@ type Signer struct {
 const ownPrefix = "keelson-ca-"
 
 // IsOwnCA reports whether NewSigner has made the CA, so that it belongs to a cluster.
-func IsOwnCA(ca *x509.Certificate) bool { return strings.HasPrefix(ca.Subject.CommonName, ownPrefix) }
+func IsOwnCA(ca *x509.Certificate) bool {
+	return ca.IsCA && strings.HasPrefix(ca.Subject.CommonName, ownPrefix)
+}
 
 // NewSigner makes a CA.
 func NewSigner() (*Signer, error) {
