@@ -156,7 +156,7 @@ func (c *Cluster) raftOptions(dir string) raft.Options {
 	o := raftOptions(c.flags, datadir.Database.In(c.flags.DataDir), dir, c.logger)
 	o.AcceptMixed = c.forcing != nil
 	o.Witnessed = c.witnessed
-	o.Diverged = c.learnOfDivergence
+	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, int64(0)) }
 	o.LostCommitted = c.learnOfCutLog
 	o.NewCopyJudge = func() raft.CopyJudge { return &copyJudge{own: c.store.Index, logger: c.logger} }
 	o.Synced = c.counted.Synced

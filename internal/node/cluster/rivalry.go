@@ -28,6 +28,7 @@ const (
 type rivalry struct {
 	list *condition.List
 	// callers has the IDs of the removed members that have called since the last look, and diverged those that Raft ignores.
+	// A value of diverged is that member's revision, or 0 until it is known.
 	callers, diverged sync.Map
 
 	mu    sync.Mutex
@@ -59,6 +60,7 @@ func (c *Cluster) watchRivals(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	for wait.Sleep(ctx, rivalInterval) {
+		c.learnOfDivergence(ctx)
 		c.rivalry.set(byDivergence, c.divergence())
 		c.kind.findRivals(ctx)
 	}

@@ -50,15 +50,37 @@ func (c *Cluster) learnOfCutLog() {
 	}
 }
 
-// learnOfDivergence is called once for a member that has committed entries which this leader never had.
-func (c *Cluster) learnOfDivergence(id uint64) {
-	c.rivalry.diverged.Store(id, true)
-	c.guard.Learn(raise.Of(raise.History{Name: fmt.Sprintf("the writes of the member %x", id), Revision: c.store.Index().Rev, Lost: true}))
+// learnOfDivergence finds out how far each member has got that has committed entries which this leader never had.
+func (c *Cluster) learnOfDivergence(ctx context.Context) {
+	for _, m := range c.store.Index().Members() {
+		noted, diverged := c.rivalry.diverged.Load(m.ID)
+		if !diverged {
+			continue
+		}
+		revision := noted.(int64)
+		if revision == 0 {
+			conn, err := c.connections().Conn(m.ID)
+			if err != nil {
+				continue
+			}
+			theirs, err := hashOf(ctx, conn, 0) // members may make this call without a login
+			if err != nil {
+				continue // watchRivals asks again
+			}
+			revision = theirs.GetHeader().GetRevision()
+			c.rivalry.diverged.Store(m.ID, revision)
+		}
+		c.learn(raise.History{Name: fmt.Sprintf("the writes of the member %x", m.ID), Revision: revision, Lost: true})
+	}
 }
 
 // learnOfPeer is called with the state of a server that has given way to this history, and serves its own no more.
 func (r *replica) learnOfPeer(s *peerspb.State) {
-	h := raise.History{Name: "the former data of " + s.Name, Revision: s.Revision, Lineage: lineage.Decode(s.Lineage)}
+	r.learn(raise.History{Name: "the former data of " + s.Name, Revision: s.Revision, Lineage: lineage.Decode(s.Lineage)})
+}
+
+// learn passes a history on if this member leads. The callers repeat it, and most histories are known by then.
+func (r *replica) learn(h raise.History) {
 	if _, _, leading, _ := r.log.Leader(); leading && h.LostIn(r.store.Index()) {
 		r.guard.Learn(raise.Of(h))
 	}

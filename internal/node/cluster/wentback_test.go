@@ -187,11 +187,15 @@ func onlySettingsAreLost(kind string, report condition.Name) func(*testing.T) {
 			_, err := pb.NewAuthClient(conn).UserAdd(ctx, &pb.AuthUserAddRequest{Name: "u", Options: &authpb.UserAddOptions{NoPassword: true}})
 			return err
 		})
+		s.restart()
 		s.awaitBackup()
 		seen := headerOf(s.Site, 0)
 		s.putImagesBack()
 		s.Start(0)
 		s.AwaitCondition(report, 1, 0)
+		if now := headerOf(s.Site, 0); now.RaftTerm <= seen.RaftTerm {
+			t.Errorf("term %d follows %d", now.RaftTerm, seen.RaftTerm)
+		}
 		if next := s.Put(0, "next"); next != seen.Revision+1 {
 			t.Fatalf("revision %d follows %d, although no revision was lost", next, seen.Revision)
 		}
@@ -212,6 +216,84 @@ func cloneRaisesOnlyItself(t *testing.T) {
 	s.restart()
 	if next := s.Put(0, "next"); next != seen.Revision+1 {
 		t.Fatalf("revision %d follows %d in a store that never went back", next, seen.Revision)
+	}
+}
+
+// The server boots before its share is mounted, and begins a backup in the empty directory.
+func shareIsMountedLate(kind string) func(*testing.T) {
+	return func(t *testing.T) {
+		s := newBackedUp(t, 1, kind)
+		seen := s.goOn()
+		s.putImagesBack()
+		kt.OK(t, os.Rename(s.place, s.place+".away"))
+		kt.OK(t, os.Mkdir(s.place, 0o700))
+		s.Start(0)
+		s.awaitBackup()
+		kt.OK(t, os.RemoveAll(s.place))
+		kt.OK(t, os.Rename(s.place+".away", s.place))
+		time.Sleep(2 * time.Minute)
+		wantAbove(t, headerOf(s.Site, 0), seen)
+	}
+}
+
+// A clone leaves a snapshot far above production. Production has made one of its own since, so a restart raises nothing.
+func snapshotOfAClone(t *testing.T) {
+	s := newBackedUp(t, 1, bySnapshots)
+	seen := s.goOn()
+	clone := backedUp{nt.NewSite(t, 1, s.Flags[0], "--backup-schedule=@every 7s"), t, s.place}
+	copyDir(t, s.Dir[0]+".image", clone.Dir[0])
+	clone.Start(0)
+	clone.Put(0, "cloned")
+	time.Sleep(15 * time.Second)
+	clone.Stop(0)
+	s.AwaitCondition(condition.BuriedSnapshot, 1, 0)
+	time.Sleep(3 * time.Minute)
+	s.restart()
+	if next := s.Put(0, "next"); next != seen.Revision+1 {
+		t.Fatalf("revision %d follows %d in a store that never went back", next, seen.Revision)
+	}
+}
+
+// Two members with --initial-cluster go back. The third has more entries than their leader, which ignores it.
+func staticMajorityWentBack(t *testing.T) {
+	s := nt.NewSite(t, 3)
+	stops := make([]func(), 3)
+	start := func(members ...int) {
+		for _, i := range members {
+			_, stops[i] = s.StartOne(t, i)
+		}
+	}
+	stop := func(members ...int) {
+		for _, i := range members {
+			stops[i]()
+		}
+	}
+	start(0, 1, 2)
+	s.Put(0, "first")
+	stop(0, 1, 2)
+	for _, dir := range s.Dir[:2] {
+		copyDir(t, dir, dir+".image")
+	}
+	start(0, 1, 2)
+	for range 100 {
+		s.Put(2, "lost")
+	}
+	seen := headerOf(s, 2)
+	stop(0, 1, 2)
+	for _, dir := range s.Dir[:2] {
+		copyDir(t, dir+".image", dir)
+	}
+	start(0, 1)
+	s.Put(0, "unaware")
+	start(2)
+	time.Sleep(30 * time.Second)
+	raised := headerOf(s, 0)
+	wantAbove(t, raised, seen)
+	stop(0, 1)
+	start(0, 1)
+	time.Sleep(30 * time.Second)
+	if now := headerOf(s, 0); now.Revision != raised.Revision {
+		t.Fatalf("the next leader has raised revision %d to %d", raised.Revision, now.Revision)
 	}
 }
 
@@ -376,19 +458,23 @@ func restoredIfEmpty(t *testing.T) {
 
 func TestNumbersNeverFall(t *testing.T) {
 	bubble.Each(t, map[string]func(*testing.T){
-		"one server, continuous":           raisedAtStart(1, continuously),
-		"one server, snapshots":            raisedAtStart(1, bySnapshots),
-		"three members":                    raisedAtStart(3, continuously),
-		"the backup answers late":          raisedLate(continuously),
-		"the snapshots are listed late":    raisedLate(bySnapshots),
-		"only a user is lost":              onlySettingsAreLost(continuously, condition.BuriedWrites),
-		"only a snapshot has the user":     onlySettingsAreLost(bySnapshots, condition.BuriedSnapshot),
-		"a clone":                          cloneRaisesOnlyItself,
-		"a peer shows the loss":            majorityWentBack,
-		"a former member had raised alone": formerMemberHadRaised,
-		"the Raft log was cut":             raftLogWasCut,
-		"a recovery":                       recoveryPassesLostTerms,
-		"a standby with its source's ID":   standbyWithTheSameID,
-		"--restore-if-empty, twice":        restoredIfEmpty,
+		"one server, continuous":            raisedAtStart(1, continuously),
+		"one server, snapshots":             raisedAtStart(1, bySnapshots),
+		"three members":                     raisedAtStart(3, continuously),
+		"the backup answers late":           raisedLate(continuously),
+		"the snapshots are listed late":     raisedLate(bySnapshots),
+		"only a user is lost":               onlySettingsAreLost(continuously, condition.BuriedWrites),
+		"only a snapshot has the user":      onlySettingsAreLost(bySnapshots, condition.BuriedSnapshot),
+		"a clone":                           cloneRaisesOnlyItself,
+		"a clone's snapshot":                snapshotOfAClone,
+		"the share is mounted late":         shareIsMountedLate(continuously),
+		"the same with snapshots":           shareIsMountedLate(bySnapshots),
+		"a member without --peers shows it": staticMajorityWentBack,
+		"a peer shows the loss":             majorityWentBack,
+		"a former member had raised alone":  formerMemberHadRaised,
+		"the Raft log was cut":              raftLogWasCut,
+		"a recovery":                        recoveryPassesLostTerms,
+		"a standby with its source's ID":    standbyWithTheSameID,
+		"--restore-if-empty, twice":         restoredIfEmpty,
 	})
 }

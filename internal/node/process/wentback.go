@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/node/raise"
@@ -13,7 +14,7 @@ import (
 
 // This file tells package raise of the histories that the scheduled snapshots have.
 
-// recall lists the snapshots of this cluster. Two of them are enough: the one that reaches furthest, and the furthest that seems lost.
+// recall lists the snapshots of this cluster.
 //
 // A snapshot without a lineage is left to learnOfBuried. Only its revision shows that the store lacks it, and a raise would hide that.
 func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
@@ -21,26 +22,43 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer b.recalled.Store(true)
+	mayBeUnmounted := len(all) == 0 && b.loaded > 1
+	defer b.recalled.Store(!mayBeUnmounted)
 	own := b.store.Data.Index().Lineage()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
 		return x.Cluster != b.store.ClusterID() || x.Mark == "" && own.Judge(x.Point) == lineage.Unknown
 	})
-	if len(all) == 0 {
-		return raise.Of(), nil
-	}
 	slices.SortFunc(all, func(x, y backup.Backup) int { return cmp.Compare(y.Revision, x.Revision) })
-	i := slices.IndexFunc(all, func(x backup.Backup) bool { return own.Judge(x.Point).Lost() })
-	if i < 0 {
-		return raise.Of(historyOf(all[0])), nil
+	// One lineage is enough to tell whether only settings are lost: that of the furthest snapshot that seems lost.
+	var theirs *lineage.Lineage
+	furthest := slices.IndexFunc(all, func(x backup.Backup) bool { return own.Judge(x.Point).Lost() })
+	if furthest >= 0 {
+		theirs, _ = backup.ReadLineage(ctx, b.target, all[furthest]) // without it the snapshot's point decides
 	}
-	theirs, _ := backup.ReadLineage(ctx, b.target, all[i]) // without it the snapshot's point decides
-	return func(_ context.Context, ix *mvcc.Index) []raise.History {
-		h := historyOf(all[i])
-		h.Lineage = theirs
-		h.Lost = theirs == nil && ix.Lineage().Judge(all[i].Point).Lost()
-		return []raise.History{historyOf(all[0]), h}
+	return func(_ context.Context, ix *mvcc.Index) (histories []raise.History) {
+		own, last := ix.Lineage(), lastOwn(all, ix)
+		for i, x := range all {
+			h := historyOf(x)
+			// A wrong clock must hide no loss. So the time counts only for a snapshot that a server has judged, or that follows a restore.
+			h.Outlasted = last.After(x.Time) && (x.Mark != "" || x.Point.Restored > own.Point().Restored)
+			if i == furthest {
+				h.Lineage, h.Lost = theirs, theirs == nil && own.Judge(x.Point).Lost()
+			}
+			histories = append(histories, h)
+		}
+		return histories
 	}, nil
+}
+
+// lastOwn returns the time of the last snapshot that is of the store's own history, or zero.
+func lastOwn(all []backup.Backup, ix *mvcc.Index) (last time.Time) {
+	own := ix.Lineage()
+	for _, x := range all {
+		if x.Time.After(last) && x.Revision <= ix.Rev && own.Judge(x.Point) == lineage.Has {
+			last = x.Time
+		}
+	}
+	return last
 }
 
 func historyOf(b backup.Backup) raise.History {

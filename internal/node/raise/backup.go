@@ -2,6 +2,7 @@ package raise
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
@@ -12,7 +13,7 @@ type Backup struct {
 	list  func(context.Context) (Evidence, error)
 
 	listing turn
-	listed  bool // guarded by listing
+	listed  atomic.Bool
 }
 
 // AddBackup adds a backup, which the function lists. It must be called before Run.
@@ -31,13 +32,17 @@ func (b *Backup) Ask(ctx context.Context) error {
 	return b.guard.compare(ctx)
 }
 
+// Forget makes the next Ask list the backup again. The first listing may have been of a directory whose share was not mounted yet.
+func (b *Backup) Forget() { b.listed.Store(false) }
+
 func (b *Backup) listOnce(ctx context.Context) error {
 	return b.listing.with(ctx, func() error {
-		if b.listed {
+		if b.listed.Load() {
 			return nil
 		}
 		evidence, err := b.list(ctx)
-		if b.listed = err == nil; b.listed {
+		if err == nil {
+			b.listed.Store(true)
 			b.guard.Learn(evidence)
 		}
 		return err

@@ -10,9 +10,12 @@
 //	RA2  A history that ends below the store's last raise is never lost. So one loss makes one raise, however many servers learn of it,
 //	     and however often they restart.
 //	RA3  No write makes a revision on a server that has learned of a history and has not compared it.
-//	RA4  A server asks each backup once, when it starts. A running store has not gone back, so a history that appears later is
-//	     a clone's. Two clones therefore never outbid each other.
+//	RA4  A server asks each backup once, when it starts, and again if its backup has vanished. A running store has not gone back,
+//	     so a history that appears later is a clone's. Two clones therefore never outbid each other.
 //	RA5  Clients wait for that answer for at most two seconds. A later answer counts all the same.
+//	RA6  A history that the store has outlasted is a drill's or a clone's, and raises nothing at a later start. The exception is one that
+//	     ends just ahead of the store, which would soon reach its revisions. Version 0.5 went on in spite of such a history.
+//	RA7  A loss of only users, roles or quotas raises no revision. It shows that terms may be lost, so the leader skips some.
 //
 // A Guard is safe for concurrent use.
 package raise

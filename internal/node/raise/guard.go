@@ -28,6 +28,8 @@ type Store interface {
 	HasLeader() bool
 	// Bump commits the request at the leader, and returns when Index has the result.
 	Bump(context.Context, *mvcc.Bump) error
+	// SkipTerms raises the Raft term by so much, if this server leads.
+	SkipTerms(uint64)
 	// Copies reports whether the store takes its revisions from another one. It then makes none of its own.
 	Copies() bool
 }
@@ -99,15 +101,20 @@ func (g *Guard) compare(ctx context.Context) error {
 
 func (g *Guard) raiseAbove(ctx context.Context, all []Evidence) error {
 	// The first look needs no leader. It is enough unless this server is behind, or the store has gone back.
-	if _, found := furthestLost(ctx, all, g.store.Index()); !found {
+	if lossIn(ctx, all, g.store.Index()) == (loss{}) {
 		return nil
 	}
 	ix, err := g.store.Linearizable(ctx)
 	if err != nil {
 		return err
 	}
-	lost, found := furthestLost(ctx, all, ix)
-	if !found || g.store.Copies() {
+	l := lossIn(ctx, all, ix)
+	if l == (loss{}) || g.store.Copies() {
+		return nil
+	}
+	lost := l.furthest
+	if lost == nil {
+		g.store.SkipTerms(headroom.Terms)
 		return nil
 	}
 	if err := g.store.Bump(ctx, &mvcc.Bump{By: headroom.Unattended, Above: lost.Revision}); err != nil {

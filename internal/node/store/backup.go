@@ -39,7 +39,8 @@ func (s *Store) newContinuous() *continuous {
 func (c *continuous) attach() {
 	s := c.store
 	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Tenure: s.tenure, Corrupt: s.corrupt}
-	source.Compare = s.Guard.AddBackup(c.recall).Ask
+	asked := s.Guard.AddBackup(c.recall)
+	source.Compare, source.Vanished = asked.Ask, asked.Forget
 	source.Ranked = func() int64 { return c.auditor.Ranked() }
 	if r := s.opts.Relaxed; r != nil {
 		source.Store = durableStore{s.Data}

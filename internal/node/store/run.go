@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -106,6 +107,11 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	s.cluster.Store(member.ClusterID)
 	s.member.Store(member.ID)
 	s.logger.Info("this server is a member", "cluster_id", fmt.Sprintf("%x", member.ClusterID), "member_id", fmt.Sprintf("%x", member.ID), "revision", s.Data.Index().Rev)
+	// The Guard normally waits for the end of a forced start. But the expiries of wakeLeases cannot be written without it.
+	startGuard := sync.OnceFunc(func() { spawn(s.Guard.Run) })
+	if s.Data.Index().Rest() != nil {
+		startGuard()
+	}
 	if err := s.wakeLeases(ctx); err != nil {
 		return err
 	}
@@ -132,7 +138,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	if !s.Group.Launch(gctx, api, spawn) {
 		return g.Wait()
 	}
-	g.Go(contain.Task(ctx, func() error { return s.Guard.Run(gctx) }))
+	startGuard()
 	g.Go(contain.Task(ctx, func() error { return s.standby.Run(gctx) }))
 	if s.backup != nil {
 		s.launchBackup(gctx, g)

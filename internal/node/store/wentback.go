@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 
 	"github.com/keelson-io/keelson/internal/node/raise"
 	"github.com/keelson-io/keelson/sqllog"
@@ -26,6 +27,13 @@ func (g guarded) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 func (g guarded) Copies() bool {
 	record := g.Index().Standby()
 	return record.Active() || record.Phase == 0 && g.s.opts.StandbyOf != nil
+}
+
+// SkipTerms leaves a relaxed store alone, because its term could not last beyond this run.
+func (g guarded) SkipTerms(n uint64) {
+	if r := g.s.raft; r != nil && g.s.opts.Relaxed == nil && g.s.leadingTerm() != 0 {
+		r.RaiseTerm(r.Term() + n)
+	}
 }
 
 func (g guarded) Bump(ctx context.Context, r *mvcc.Bump) error {
@@ -64,8 +72,11 @@ func (c *continuous) recall(ctx context.Context) (raise.Evidence, error) {
 		return nil, err
 	}
 	return func(ctx context.Context, ix *mvcc.Index) (all []raise.History) {
-		for _, t := range c.Unsurpassed(ctx, catalog, ix) {
-			all = append(all, raise.History{Name: "timeline " + t.ID.String() + " of the backup", Revision: t.Reached.Revision, Lineage: t.Lineage})
+		newer, older := c.Timelines(ctx, catalog, ix)
+		for i, t := range slices.Concat(newer, older) {
+			all = append(all, raise.History{
+				Name: "timeline " + t.ID.String() + " of the backup", Revision: t.Reached.Revision, Lineage: t.Lineage, Outlasted: i >= len(newer),
+			})
 		}
 		return all
 	}, nil

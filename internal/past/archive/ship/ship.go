@@ -66,6 +66,8 @@ type Source struct {
 	Ranked func() int64
 	// Compare is called before this server claims a timeline. It returns when the store has been compared with the place. Optional.
 	Compare func(context.Context) error
+	// Vanished is called when the place lacks what this server has uploaded. It must not block. Optional.
+	Vanished func()
 	// Corrupt reports whether this server's data must not be trusted.
 	Corrupt func(*mvcc.Index) bool
 	// Delay is how long Store may hide a write from the backup. Hidden must then be set. It returns Store.Index, and the time of

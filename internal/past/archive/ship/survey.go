@@ -77,6 +77,9 @@ func (s *Shipper) Survey(ctx context.Context) (*Survey, error) {
 
 // vanished is called when a listing lacks uploads.
 func (s *Shipper) vanished() {
+	if s.source.Vanished != nil {
+		s.source.Vanished()
+	}
 	s.update(func(st *state) {
 		st.cursor = nil
 		st.provenAt = time.Time{}

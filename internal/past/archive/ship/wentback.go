@@ -3,8 +3,10 @@ package ship
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -16,16 +18,22 @@ func (s *Shipper) List(ctx context.Context) (*archive.Catalog, error) {
 	return s.lister.List(ctx, s.opts.Place)
 }
 
-// Unsurpassed returns the timeline that the log continues, and all newer ones. The older ones were there when a server last claimed
-// that timeline. So a restore drill that the running store has outlasted does not count at the next start.
-func (s *Shipper) Unsurpassed(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) []*archive.Timeline {
+// Timelines returns the store's timelines in two parts. The first has the store's own timeline, and all newer ones. The older ones were
+// there when a server last claimed the store's own. Timelines reads only the log.
+func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (newer, older []*archive.Timeline) {
 	store := catalog.Store(cmp.Or(archive.StoreID(ix.Identity().Store), relativeIn(catalog, ix.Lineage())))
 	if store == nil {
-		return nil
+		return nil, nil
 	}
-	own, _, _ := s.continued(ctx, store, ix) // after an error all timelines count
-	if own == nil {
-		return store.Timelines
+	own := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
+		if t.Head() == nil {
+			return false
+		}
+		err := s.continues(ctx, t.Head().End, ix)
+		return err == nil || !errors.Is(err, drivers.ErrDiverged) && wentOn(ix, t) && t.Reached.Revision <= ix.Rev
+	})
+	if own < 0 {
+		return store.Timelines, nil
 	}
-	return store.Timelines[:slices.Index(store.Timelines, own)+1]
+	return store.Timelines[:own+1], store.Timelines[own+1:]
 }
