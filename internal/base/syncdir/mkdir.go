@@ -74,16 +74,12 @@ func trimSlashes(path string) string {
 
 // Path makes the name of an existing directory durable, and the names above it, up to the root of its file system.
 func Path(dir string) error {
-	dir, err := filepath.EvalSymlinks(dir)
-	if err != nil {
-		return err
-	}
 	here, err := os.Stat(dir)
 	if err != nil {
 		return err
 	}
 	for {
-		parent := filepath.Join(dir, "..")
+		parent := dir + "/.." // only the kernel can follow a link such as /proc/PID/root
 		above, err := os.Stat(parent)
 		switch {
 		case errors.Is(err, fs.ErrPermission): // a relative path has led to a directory that this user cannot pass
