@@ -84,9 +84,13 @@ func (s *Place) useBucket(url string, o *config.Options, getenv func(string) str
 	return true
 }
 
-// callersEndpoint returns the S3 service that the caller has chosen, or "".
+// callersEndpoint returns the S3 service that the caller has chosen, or "". The default profile is no choice: it may be for other work.
 func (s *Place) callersEndpoint() string {
-	endpoint, _ := server.BackupS3(s.Server, s.flags.Program.Getenv).Service()
+	getenv := s.flags.Program.Getenv
+	if getenv("AWS_PROFILE") == "" {
+		return cmp.Or(s.Server.BackupS3Endpoint, getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"))
+	}
+	endpoint, _ := server.BackupS3(s.Server, getenv).Service()
 	return endpoint
 }
 
