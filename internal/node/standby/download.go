@@ -152,7 +152,8 @@ func (s *Standby) receive(ctx context.Context, from sender, to io.Writer, r room
 	case arrived.Before(began.Add(allowed / 2)):
 		return fmt.Errorf("the download has stalled, and was ended after %v. Check the network to the source", allowed)
 	}
-	s.nextDownload = time.Duration(float64(allowed) * min(maxExtension, float64(r.free)/float64(max(grown, 1)))).Round(time.Second)
+	spared := r.free / 4 // even if the next download stalls
+	s.nextDownload = time.Duration(float64(allowed) * min(maxExtension, float64(r.free-spared)/float64(max(grown, 1)))).Round(time.Second)
 	return fmt.Errorf("the download took longer than %v, which protects the source's quota. The next one may take %v", allowed, s.nextDownload)
 }
 

@@ -112,7 +112,7 @@ func TestDownloadSparesTheQuota(t *testing.T) {
 		"a slow download gets the time that the quota allows": func(t *testing.T) {
 			e := &growingEtcd{perSecond: 0.3e6}
 			download := e.start(t)
-			for _, want := range []string{"The next one may take 2m0s", "The next one may take 5m", "half of its free quota"} {
+			for _, want := range []string{"The next one may take 2m0s", "The next one may take 4m", "half of its free quota"} {
 				if err := download(); err == nil || !strings.Contains(err.Error(), want) {
 					t.Fatalf("the download returns %v, want %q", err, want)
 				}

@@ -27,14 +27,21 @@ func (s *Standby) recordOwner(ctx, paused context.Context, source *etcdclient.Co
 		return step("record the cutover", s.commit(paused, m))
 	}
 	seal := sealed(m.Expect)
-	if err := setFence(paused, source, pb.AlarmRequest_ACTIVATE, seal.Fence()); err != nil {
-		// No commit was sent. Once the record counts the seal as an attempt, undoAttempts lifts it whenever it arrives.
+	// Once the record counts the seal as an attempt, undoAttempts lifts it whenever it arrives.
+	takeBack := func() {
 		if !s.trySwap(ctx, m.Expect, seal) {
 			s.trySwap(ctx, *following(m.Expect), seal)
 		}
+	}
+	if err := setFence(paused, source, pb.AlarmRequest_ACTIVATE, seal.Fence()); err != nil {
+		takeBack() // no commit was sent
 		return step("seal the fence", err)
 	}
-	if err := s.commit(ctx, m); err != nil {
+	switch err := s.commit(ctx, m); {
+	case errors.Is(err, mvcc.ErrOutdated): // another server has given the attempt up first
+		takeBack()
+		return step("record the cutover", err)
+	case err != nil:
 		return fmt.Errorf("record the cutover: %w. The source stays fenced, and keelson status has the remedy", err)
 	}
 	return nil

@@ -73,7 +73,14 @@ func (s *source) probeSettings(ctx context.Context, m member) (*standbypb.Settin
 		found.QuotaBytes = &quota
 	}
 	ops, err := probeTxnOps(ctx, m.conn)
-	if shown, _ := strconv.ParseInt(flags["max-txn-ops"], 10, 64); ops == mostOpsProbed {
+	shown, _ := strconv.ParseInt(flags["max-txn-ops"], 10, 64)
+	switch {
+	case errors.Is(err, rpctypes.ErrGRPCNoSpace): // early 3.5 refuses every transaction when it is full, and a cutover is the remedy
+		if shown > 0 {
+			found.MaxTxnOps = &shown
+		}
+		return found, nil
+	case ops == mostOpsProbed:
 		ops = max(ops, shown)
 	}
 	found.MaxTxnOps = &ops

@@ -174,7 +174,12 @@ func (w *watcher) deliver(ctx context.Context, r *pb.WatchResponse) error {
 	}
 	w.feed.from = r.Events[len(r.Events)-1].Kv.GetModRevision()
 	// The next watch gets the last revision again, so that must be small.
-	passed := w.form != w.usual && w.feed.from >= r.GetHeader().GetRevision() && bytesOf(r) < int64(w.usual.maxBytes/2)
+	small := func(r *pb.WatchResponse) bool { return bytesOf(r) < int64(w.usual.maxBytes/2) }
+	passed := w.form != w.usual && w.feed.from >= r.GetHeader().GetRevision() && small(r)
+	if w.form == ofAnySize { // the next responses may have large values, and nothing would bound them
+		_, last := cutLastRevision(r.Events)
+		passed = small(&pb.WatchResponse{Events: last})
+	}
 	if err := w.feed.deliver(ctx, r); err != nil || !passed {
 		return err
 	}

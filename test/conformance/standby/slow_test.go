@@ -34,7 +34,10 @@ func testSlowDownload(t *testing.T, e etcd) {
 	standby.start()
 	standby.awaitStatus("has downloaded")
 	for inUse() <= limit+valueBytes {
-		source.compact(source.put(fmt.Sprint("more", source.revision()), value))
+		for range 3 { // few compactions, so that the download's deadline does not come first
+			source.put(fmt.Sprint("more", source.revision()), value)
+		}
+		source.compact(source.revision())
 	}
 	standby.awaitStatus("used up half of its free quota")
 	source.deletePrefix("more")
