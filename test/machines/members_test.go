@@ -105,7 +105,7 @@ func replace(k *apiserver, lost *machine, others ...*machine) *machine {
 	others[0].refuse("keelson status --local", "member_away")
 
 	fresh := k.install(lost.name, lost.host)
-	fresh.run(others[0].invite())
+	fresh.run(others[0].invite() + " --name " + lost.name)
 	members := append([]*machine{fresh}, others...)
 	protected(members...)
 	k.disturbed(members...)

@@ -311,6 +311,10 @@ func refuseUnprotected(o *config.Options) error {
 	if dir == "" {
 		return nil
 	}
+	if real, err := filepath.EvalSymlinks(o.DataDir); filepath.Base(o.DataDir) != "data" && (err != nil || filepath.Base(real) != "data") {
+		return fmt.Errorf("these settings would serve the data without client certificates, but it lies beside %s, which keelson init or keelson join has made. "+
+			"If this is a copy, move it to another directory. Otherwise start the server with the keelson.yaml of that command", dir)
+	}
 	return fmt.Errorf("these settings would serve the data without client certificates, but keelson init or keelson join has set this server up with %s. "+
 		"Start it with the keelson.yaml of that command, which has pki-dir and an https URL in listen-client-urls. "+
 		"Under systemd, /etc/keelson/keelson.env needs the line ETCD_CONFIG_FILE=/etc/keelson/keelson.yaml. "+
