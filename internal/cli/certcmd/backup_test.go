@@ -31,6 +31,7 @@ func TestRevocationsTravelWithTheBackup(t *testing.T) {
 		"an unfinished rotation": rollBackFirstStep,
 		"an eviction":            rollBackEviction,
 		"damage and removal":     damagedExcerpt,
+		"a copy of the cluster":  excerptOfACopy,
 	})
 }
 
@@ -179,4 +180,28 @@ func damagedExcerpt(t *testing.T) {
 	kt.OK(t, os.RemoveAll(place+"/revocations"))
 	await.Success(t, "a new copy", func(context.Context) error { _, err := os.Stat(own); return err })
 	await.Until(t, "the end of the warning", func() bool { return a.condition(condition.BackupFailing) == "" })
+}
+
+func excerptOfACopy(t *testing.T) {
+	s, place := siteWithBackup(t, "backup-schedule: '@hourly'")
+	a := s.machine("a").found()
+	app := a.issue("app", t.TempDir())
+	a.issue("other", t.TempDir())
+	copied := a.record().Clone()
+	for serial, c := range copied.Clients {
+		if c.Name == "app" {
+			copied.Revoke(serial, c)
+		}
+	}
+	e, ca := copied.Excerpt(), nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki")))
+	file := place + "/revocations/v1/" + e.ID() + ".json"
+	kt.OK(t, os.MkdirAll(filepath.Dir(file), 0o700))
+	kt.OK(t, os.WriteFile(file, nodetest.Must[[]byte](t)(e.Sign(ca)), 0o600))
+	a.must(CertRevoke, "other") // after a change the server reads the backup at once
+	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), file) })
+	kt.OK(t, a.try(app))
+	a.stop()
+	a.start().awaitVoters("a")
+	a.refuses("a certificate that the backup revokes", app)
+	kt.Equal(t, a.condition(condition.BackupFailing), "")
 }

@@ -146,7 +146,7 @@ func (e *Excerpt) speaksFor(ca *x509.Certificate) bool {
 	return KeyID(ca) == KeyID(e.line[0]) || e.succeeds(ca)
 }
 
-// Covers reports whether e makes the other excerpt redundant. The record of e must have heeded the other, which takes care of retirements.
+// Covers reports whether e makes the other excerpt redundant. The record of e must not lack the other, which takes care of retirements.
 func (e *Excerpt) Covers(other *Excerpt) bool {
 	for key, revoked := range other.Trusted {
 		own, trusted := e.Trusted[key]
@@ -172,6 +172,17 @@ func (r *Record) Heed(excerpts []*Excerpt) {
 		}
 	}
 	r.settle()
+}
+
+// Lacks returns the excerpts that would change the record if it heeded them.
+func (r *Record) Lacks(excerpts []*Excerpt) (lacked []*Excerpt) {
+	for _, e := range excerpts {
+		heeding := r.Clone()
+		if heeding.Heed([]*Excerpt{e}); heeding.Encode() != r.Encode() {
+			lacked = append(lacked, e)
+		}
+	}
+	return lacked
 }
 
 // heedFor applies what an excerpt says about one CA.

@@ -149,7 +149,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true,
-		Meaning: "The last backup attempt failed",
+		Meaning: "The last backup attempt failed, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
 		Cure:    "Fix the backup directory or bucket: check its mount, free space, permissions and credentials. The server retries automatically",
 	},
 	{

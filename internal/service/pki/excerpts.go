@@ -79,16 +79,26 @@ func readExcerptsOnce(ctx context.Context, place Place) (all []*trust.Excerpt, _
 	return all, cmp.Or(err, damage)
 }
 
-// Heed applies excerpts to the directory of a stopped server. It returns a warning if the machine lacks the newest CA, or "".
-func (d *Dir) Heed(excerpts []*trust.Excerpt) (warning string, err error) {
+// Heed applies excerpts to the directory of a stopped server.
+func (d *Dir) Heed(excerpts []*trust.Excerpt) error {
 	r := d.record.Clone()
-	if r.Heed(excerpts); r.Encode() != d.record.Encode() {
-		err = (&writer{identity: d.identity, dir: d.path}).writeRecord(r) // the server derives the other files when it starts
+	if r.Heed(excerpts); r.Encode() == d.record.Encode() {
+		return nil
+	}
+	return (&writer{identity: d.identity, dir: d.path}).writeRecord(r) // the server derives the other files when it starts
+}
+
+// Foresee returns warnings about what Heed would do, apart from revoking certificates. It changes nothing.
+func (d *Dir) Foresee(excerpts []*trust.Excerpt) (warnings []string) {
+	r := d.record.Clone()
+	r.Heed(excerpts)
+	if len(r.Staying()) < len(d.record.Staying()) {
+		warnings = append(warnings, "the backup shows the eviction of "+trust.Names(r.Leaving())+", and the restore applies it")
 	}
 	if c, missing := missingCA(r, excerpts); missing {
-		warning = c.Text + ". " + c.Remedy
+		warnings = append(warnings, c.Text+". "+c.Remedy)
 	}
-	return warning, err
+	return warnings
 }
 
 // missingCA returns the condition of a record that has missed a rotation.
@@ -115,13 +125,17 @@ func missingCA(r *trust.Record, excerpts []*trust.Excerpt) (_ condition.Conditio
 // backupState is what a keeper knows of the backup's destination.
 type backupState struct {
 	excerpts atomic.Pointer[[]*trust.Excerpt]
+	// unheeded has the excerpts that appeared while the server ran, and that said more than its record.
+	unheeded atomic.Pointer[[]*trust.Excerpt]
 	// failure is nil unless two comparisons in a row have failed.
 	failure atomic.Pointer[error]
 	changed chan struct{}
 	// heard is closed when the first reading has ended.
 	heard chan struct{}
-	// saved is the ID of the last excerpt that was known to be there. Only keepBackup uses it.
-	saved string
+
+	// Only keepBackup uses these. saved is the ID of the last excerpt that was known to be there. caughtUp is set by the first whole reading.
+	saved    string
+	caughtUp bool
 }
 
 // AwaitBackup returns when the keeper has applied the backup's revocations, or has failed to read them. It waits only briefly.
@@ -198,12 +212,16 @@ func (k *Keeper) excerptUnsaved() bool {
 	return own != nil && own.ID() != k.backup.saved
 }
 
-// compareWithBackup heeds the backup's excerpts, and adds the server's own if it is missing.
+// compareWithBackup heeds the excerpts that were there at the start, and adds the server's own if it is missing.
 func (k *Keeper) compareWithBackup(ctx context.Context) error {
 	found, unread := ReadExcerpts(ctx, k.o.Backup)
 	if unread == nil || len(found) > 0 {
 		k.backup.excerpts.Store(&found)
-		k.heed(found)
+		if !k.backup.caughtUp {
+			k.heed(found)
+			k.backup.caughtUp = unread == nil
+		}
+		k.backup.unheeded.Store(new(k.known.Load().Lacks(found)))
 	}
 	if !wait.Closed(k.backup.heard) {
 		close(k.backup.heard)
@@ -221,7 +239,7 @@ func (k *Keeper) compareWithBackup(ctx context.Context) error {
 			return err
 		}
 		for _, old := range found {
-			if own.Covers(old) {
+			if own.Covers(old) && !slices.Contains(*k.backup.unheeded.Load(), old) {
 				_ = k.o.Backup.RemoveObject(ctx, excerptName(old)) // a file that stays, as under Object Lock, does no harm
 			}
 		}
@@ -247,7 +265,15 @@ func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
 	if c, missing := missingCA(r, *cmp.Or(k.backup.excerpts.Load(), new([]*trust.Excerpt))); missing {
 		found = append(found, c)
 	}
-	if err := k.backup.failure.Load(); err != nil {
+	if foreign := r.Lacks(*cmp.Or(k.backup.unheeded.Load(), new([]*trust.Excerpt))); len(foreign) > 0 {
+		found = append(found, condition.Condition{
+			Name: condition.BackupFailing,
+			Text: fmt.Sprintf("%s%s revokes a certificate, retires a CA or evicts a machine, and this server has not heard of that from its cluster. "+
+				"The server applies the file at its next start", k.o.Backup, excerptName(foreign[0])),
+			Remedy: "If a copy of this cluster uses the same destination, stop the copy, and remove the file before any server restarts. " +
+				"Otherwise restore this server's connection to the other machines",
+		})
+	} else if err := k.backup.failure.Load(); err != nil {
 		found = append(found, condition.Condition{
 			Name: condition.BackupFailing, Text: "the list of revoked certificates in the backup cannot be read or updated: " + (*err).Error(),
 			Remedy: "Fix the backup directory or bucket. The server needs its folder " + excerptFolder + ", and retries automatically",
