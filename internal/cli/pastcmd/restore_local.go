@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -79,6 +80,7 @@ type replacement struct {
 	cutOver     bool // the restored moment lies after a cutover, so --standby-of has no effect on it
 	present     restore.Present
 	shown       restore.Result
+	excerpts    pki.Excerpts
 }
 
 func (c *restoreCommand) replace(ctx context.Context, in *installation) (err error) {
@@ -92,6 +94,9 @@ func (c *restoreCommand) replace(ctx context.Context, in *installation) (err err
 		return err
 	}
 	obstacle := r.obstacle(ctx)
+	if obstacle == nil {
+		obstacle = r.planRevocations(ctx)
+	}
 	if c.dryRun {
 		if obstacle == nil {
 			p.Note(r.describePlan()...)
@@ -121,6 +126,7 @@ func (c *restoreCommand) replace(ctx context.Context, in *installation) (err err
 	if err != nil {
 		return in.giveUp(ctx, err)
 	}
+	r.heedRevocations()
 	state, serves, err := in.start(ctx, len(r.others) > 0 && !c.request.Alone)
 	j := replacedJSON{restoredAsJSON(c.request.From, result), saved.path, old.Dirs, serves}
 	return errors.Join(p.Result(j, r.report(result, saved, old)+state), err)
@@ -328,9 +334,6 @@ func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result r
 		r.request.Seen = max(r.request.Seen, last.Revision, in.newestRescued().revision)
 	}
 	if err := r.reopen(ctx); err != nil {
-		return result, err
-	}
-	if err := r.heedRevocations(ctx); err != nil {
 		return result, err
 	}
 	request := r.request

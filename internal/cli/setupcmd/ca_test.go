@@ -67,6 +67,10 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 	write(t, old.state+"/pki/"+trust.RecordFile, rolledBack)
 	settings := old.settings + "/keelson.yaml"
 	write(t, settings, strings.ReplaceAll(read(t, settings), backups, t.TempDir()))
+	old.here("restore", "--dry-run", "--from", backups, "--to", "2").want(t, 0, "refuses all clients", needed)
+	if read(t, old.state+"/pki/"+trust.RecordFile) != rolledBack {
+		t.Error("a dry run has changed the record")
+	}
 	old.here("restore", "--yes", "--from", backups, "--to", "2").want(t, 0, "refuses all clients", needed)
 	if r, err := trust.Decode(read(t, old.state+"/pki/"+trust.RecordFile)); err != nil || !r.Stranded() {
 		t.Errorf("the retired CA is trusted after the restore: %v", err)

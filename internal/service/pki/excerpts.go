@@ -47,8 +47,11 @@ var errDamagedExcerpt = errors.New("is damaged")
 
 func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + excerptSuffix }
 
+// Excerpts are the excerpts of one place.
+type Excerpts = []*trust.Excerpt
+
 // ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
-func ReadExcerpts(ctx context.Context, place Place) (all []*trust.Excerpt, err error) {
+func ReadExcerpts(ctx context.Context, place Place) (all Excerpts, err error) {
 	for range listings {
 		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -57,7 +60,7 @@ func ReadExcerpts(ctx context.Context, place Place) (all []*trust.Excerpt, err e
 	return all, err
 }
 
-func readExcerptsOnce(ctx context.Context, place Place) (all []*trust.Excerpt, _ error) {
+func readExcerptsOnce(ctx context.Context, place Place) (all Excerpts, _ error) {
 	var names []string
 	err := place.ListObjects(ctx, excerptFolder, func(name string, _ int64) {
 		if strings.HasSuffix(name, excerptSuffix) {
@@ -80,7 +83,7 @@ func readExcerptsOnce(ctx context.Context, place Place) (all []*trust.Excerpt, _
 }
 
 // Heed applies excerpts to the directory of a stopped server.
-func (d *Dir) Heed(excerpts []*trust.Excerpt) error {
+func (d *Dir) Heed(excerpts Excerpts) error {
 	r := d.record.Clone()
 	if r.Heed(excerpts); r.Encode() == d.record.Encode() {
 		return nil
@@ -89,7 +92,7 @@ func (d *Dir) Heed(excerpts []*trust.Excerpt) error {
 }
 
 // Foresee returns warnings about what Heed would do, apart from revoking certificates. It changes nothing.
-func (d *Dir) Foresee(excerpts []*trust.Excerpt) (warnings []string) {
+func (d *Dir) Foresee(excerpts Excerpts) (warnings []string) {
 	r := d.record.Clone()
 	r.Heed(excerpts)
 	if len(r.Staying()) < len(d.record.Staying()) {
@@ -102,7 +105,7 @@ func (d *Dir) Foresee(excerpts []*trust.Excerpt) (warnings []string) {
 }
 
 // missingCA returns the condition of a record that has missed a rotation.
-func missingCA(r *trust.Record, excerpts []*trust.Excerpt) (_ condition.Condition, missing bool) {
+func missingCA(r *trust.Record, excerpts Excerpts) (_ condition.Condition, missing bool) {
 	newer := r.MissingCA(excerpts)
 	if newer == nil && !r.Stranded() {
 		return condition.Condition{}, false
@@ -124,9 +127,9 @@ func missingCA(r *trust.Record, excerpts []*trust.Excerpt) (_ condition.Conditio
 
 // backupState is what a keeper knows of the backup's destination.
 type backupState struct {
-	excerpts atomic.Pointer[[]*trust.Excerpt]
+	excerpts atomic.Pointer[Excerpts]
 	// unheeded has the excerpts that appeared while the server ran, and that said more than its record.
-	unheeded atomic.Pointer[[]*trust.Excerpt]
+	unheeded atomic.Pointer[Excerpts]
 	// failure is nil unless two comparisons in a row have failed.
 	failure atomic.Pointer[error]
 	changed chan struct{}
@@ -251,7 +254,7 @@ func (k *Keeper) compareWithBackup(ctx context.Context) error {
 	return unread
 }
 
-func (k *Keeper) heed(excerpts []*trust.Excerpt) {
+func (k *Keeper) heed(excerpts Excerpts) {
 	old := k.known.Load()
 	r := old.Clone()
 	if r.Heed(excerpts); r.Encode() != old.Encode() {
@@ -262,10 +265,10 @@ func (k *Keeper) heed(excerpts []*trust.Excerpt) {
 
 // checkBackup returns the conditions that follow from the backup.
 func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
-	if c, missing := missingCA(r, *cmp.Or(k.backup.excerpts.Load(), new([]*trust.Excerpt))); missing {
+	if c, missing := missingCA(r, *cmp.Or(k.backup.excerpts.Load(), new(Excerpts))); missing {
 		found = append(found, c)
 	}
-	if foreign := r.Lacks(*cmp.Or(k.backup.unheeded.Load(), new([]*trust.Excerpt))); len(foreign) > 0 {
+	if foreign := r.Lacks(*cmp.Or(k.backup.unheeded.Load(), new(Excerpts))); len(foreign) > 0 {
 		found = append(found, condition.Condition{
 			Name: condition.BackupFailing,
 			Text: fmt.Sprintf("%s%s revokes a certificate, retires a CA or evicts a machine, and this server has not heard of that from its cluster. "+
