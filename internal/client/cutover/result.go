@@ -171,7 +171,7 @@ func (r *Result) String() string {
 		r.describeRefusal(&l)
 	case Aborted:
 		l.add("The cutover was canceled: %s", sentence(r.Error))
-		l.add("The source still owns the store, and the standby continues as before. You can run the command again.")
+		l.add("The source still owns the store. You can run the command again, unless 'keelson status' on the standby reports a problem.")
 	case Unknown:
 		l.add("It is unknown who owns the store. The cutover ended with: %s", sentence(r.Error))
 		l.add("No server of the standby has reported the outcome since. The servers finish or undo the cutover by themselves.")
