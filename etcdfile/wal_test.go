@@ -104,7 +104,7 @@ func TestReadWAL(t *testing.T) {
 			}
 		}
 		got, err := ReadWAL(dir)
-		if c.want == 0 && !errors.Is(err, ErrWAL) || c.want > 0 && (err != nil || got != WAL{Member: 7, Cluster: 0xc1, Last: c.want}) {
+		if c.want == 0 && !errors.Is(err, ErrWAL) || c.want > 0 && (err != nil || got != WAL{Member: 7, Cluster: 0xc1, Last: c.want, Term: 3}) {
 			t.Errorf("%s: got %+v, %v, want last index %d", name, got, err, c.want)
 		}
 	}

@@ -189,12 +189,13 @@ func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
 				kt.Equal(t, got.code, 0)
 				members = append(members, o)
 			}
+			var unseen int64
 			if later {
 				s, client = beginWith(t, old, flags...)
-				revision := kt.Create(t, client, "unseen", "v")
+				unseen = kt.Create(t, client, "unseen", "v")
 				await.Until(t, "the copy's timeline", func() bool {
 					listed, err := archive.List(t.Context(), backup.NewReadDir(place))
-					return err == nil && listed.Stores[0].Timelines[0].Lineage.Point().Tally.Revision == revision
+					return err == nil && listed.Stores[0].Timelines[0].Lineage.Point().Tally.Revision == unseen
 				})
 				kt.OK(t, s.Stop())
 			}
@@ -203,7 +204,7 @@ func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
 			kt.Equal(t, nt.AwaitBackup(t, place, revision).ID, store.ID)
 			log := a.Log.String() + b.Log.String()
 			kt.Equal(t, strings.Contains(log, "condition=buried_writes"), later)
-			kt.Equal(t, strings.Contains(log, "has revision 3, which this store lacks"), later)
+			kt.Equal(t, strings.Contains(log, fmt.Sprintf("has revision %d, which this store lacks", unseen)), later)
 		})
 	}
 }
