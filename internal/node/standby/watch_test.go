@@ -86,8 +86,8 @@ func TestBacklogIsBoundedInBytes(t *testing.T) {
 		fragments []bool
 	}{
 		"etcd":                          {product: productEtcd, fragments: []bool{false, true, false}},
-		"etcd has deleted many keys":    {product: productEtcd, deleted: 50_000, fragments: []bool{false, false}},
-		"etcd has many small keys more": {product: productEtcd, deleted: -50_000, fragments: []bool{false, false}},
+		"etcd has deleted many keys":    {product: productEtcd, deleted: 50_000, fragments: []bool{false, false, false}},
+		"etcd has many small keys more": {product: productEtcd, deleted: -50_000, fragments: []bool{false, false, false}},
 		"Keelson":                       {product: productKeelson, fragments: []bool{true}},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
