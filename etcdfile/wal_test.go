@@ -77,6 +77,7 @@ func TestReadWAL(t *testing.T) {
 	flipped := slices.Clone(intact)
 	flipped[whole-12] ^= 1
 	ahead := newWAL(first.crc, 7)
+	ahead.record(walState, numbers(3, 0, 105))
 	ahead.snapshot(900)
 	for name, c := range map[string]struct {
 		first, second []byte
