@@ -174,8 +174,11 @@ func TestPostgresGoesBack(t *testing.T) {
 
 	must(t, s[0].StartWith(t.Context(), append(s[0].flags, "--datastore="+standby.URL("postgres"))...))
 	kept := lost.fork(parted)
+	if kept.watched = s.revision(t); kept.watched <= lost.position() {
+		t.Fatalf("the new primary serves revision %d, and clients have seen %d", kept.watched, lost.position())
+	}
 	kept.follow(t, s)
-	last := kept.fill(t, s[0], 10, 100) // fewer than were lost, so the newest moment is not the highest revision
+	last := kept.fill(t, s[0], 10, 100)
 	eventually(t, "a second timeline", func(ctx context.Context) error { return reader.prove(ctx, kept, last) })
 
 	spans := reader.spans(t)
