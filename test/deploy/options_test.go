@@ -128,7 +128,9 @@ func TestSystemdAnalyze(t *testing.T) {
 	if err := os.WriteFile(path, []byte(strings.Replace(unit, start, "\nExecStart="+launch.Binary(t, "keelson")+"\n", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command(analyze, "verify", path).CombinedOutput(); err != nil || len(out) > 0 {
+	out, err := exec.Command(analyze, "verify", path).CombinedOutput()
+	installedUnit := regexp.MustCompile(`(?m)^(/usr)?/lib/systemd/.*\n`) // the tool also reads the machine's units, such as Pgpool-II's
+	if out = installedUnit.ReplaceAll(out, nil); err != nil || len(out) > 0 {
 		t.Errorf("systemd-analyze verify: error %v, output %s; want neither", err, out)
 	}
 }
