@@ -292,7 +292,7 @@ func (a *audit) snapshotRows(f *etcdfile.File) error {
 		if row.Tombstone {
 			kv.ModRevision = row.Main
 		}
-		if !row.Tombstone || row.Main != a.compacted {
+		if !row.Marker() && (!row.Tombstone || row.Main != a.compacted) {
 			got = append(got, kv)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -22,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 var damageTimes = flag.Int("times", 1, "multiplies the number of cases in TestDamage")
@@ -44,6 +46,7 @@ var outcomes = []string{outcomeRight, outcomeRefused, outcomeDataLoss, outcomeFe
 //
 //   - No answer is wrong. A request may fail only with DataLoss.
 //   - Writes are missing only after a kill, only at the end, and with a warning that names the last revision.
+//     If the server knows that they were committed, it raises its revision above them, and compacts.
 //   - A bad value fails only the requests that need it, and the error names the key. The key can be overwritten.
 //   - A refusal names the file and a remedy. Nothing panics or hangs.
 //   - keelson check calls no store sound that then fails.
@@ -280,6 +283,34 @@ func (c *trial) read(ctx context.Context, client *api) (failed []failedRequest) 
 
 var lastCertain = regexp.MustCompile(`may be missing.*"last-certain-revision":(\d+)`)
 
+var raisedTo = regexp.MustCompile(`its revision was raised.*"to":(\d+)`)
+
+// expectRaise waits until a server that has lost committed entries has raised its revision, and does the same to the possible truths.
+func (c *trial) expectRaise(ctx context.Context) error {
+	if !strings.Contains(c.logged("error"), "has lost committed entries") {
+		return nil
+	}
+	var raise []string
+	err := await.Poll(ctx, "the raise", func(context.Context) error {
+		if raise = raisedTo.FindStringSubmatch(c.logged("warn")); raise == nil && c.srv.Running() {
+			return errors.New("the server has not logged it")
+		}
+		return nil
+	})
+	if raise == nil {
+		return err
+	}
+	to, err := strconv.ParseInt(raise[1], 10, 64)
+	if seen := c.truths[len(c.truths)-1].rev; err != nil || to <= seen {
+		return fmt.Errorf("%w: the revision was raised to %s, and clients have seen %d", errWrong, raise[1], seen)
+	}
+	c.possible = slices.Clone(c.possible)
+	for i := range c.possible {
+		c.possible[i].rev, c.possible[i].compacted = to, to
+	}
+	return nil
+}
+
 func (c *trial) readWriteRead(ctx context.Context, client *api) []failedRequest {
 	all := c.possible[0]
 	loss := outcomeFewer
@@ -290,6 +321,9 @@ func (c *trial) readWriteRead(ctx context.Context, client *api) []failedRequest 
 		}
 	} else if c.traceless {
 		c.possible, loss = c.truths, outcomeTraceless
+	}
+	if err := c.expectRaise(ctx); err != nil {
+		return []failedRequest{{what: "the raise", err: err}}
 	}
 	failed := c.read(ctx, client)
 	if slices.ContainsFunc(failed, func(f failedRequest) bool { return errors.Is(f.err, errWrong) }) {
