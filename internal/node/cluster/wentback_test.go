@@ -283,6 +283,11 @@ func staticMajorityWentBack(t *testing.T) {
 	for _, dir := range s.Dir[:2] {
 		copyDir(t, dir+".image", dir)
 	}
+	for range 4 { // with a higher term the third member could win an election
+		start(0, 1)
+		headerOf(s, 0)
+		stop(0, 1)
+	}
 	start(0, 1)
 	s.Put(0, "unaware")
 	start(2)

@@ -37,10 +37,12 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	}
 	return func(_ context.Context, ix *mvcc.Index) (histories []raise.History) {
 		own, last := ix.Lineage(), lastOwn(all, ix)
+		judged := false // a mark also stands for the snapshots below it: one that has only a clone's raise gets none
 		for i, x := range all {
 			h := historyOf(x)
+			judged = judged || x.Mark != ""
 			// A wrong clock must hide no loss. So the time counts only for a snapshot that a server has judged, or that follows a restore.
-			h.Outlasted = last.After(x.Time) && (x.Mark != "" || x.Point.Restored > own.Point().Restored)
+			h.Outlasted = last.After(x.Time) && (judged || x.Point.Restored > own.Point().Restored)
 			if i == furthest {
 				h.Lineage, h.Lost = theirs, theirs == nil && own.Judge(x.Point).Lost()
 			}
