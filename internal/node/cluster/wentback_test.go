@@ -193,9 +193,7 @@ func onlySettingsAreLost(kind string, report condition.Name) func(*testing.T) {
 		s.putImagesBack()
 		s.Start(0)
 		s.AwaitCondition(report, 1, 0)
-		if now := headerOf(s.Site, 0); now.RaftTerm <= seen.RaftTerm {
-			t.Errorf("term %d follows %d", now.RaftTerm, seen.RaftTerm)
-		}
+		await.Until(t, "a term above those that clients have seen", func() bool { return headerOf(s.Site, 0).RaftTerm > seen.RaftTerm })
 		if next := s.Put(0, "next"); next != seen.Revision+1 {
 			t.Fatalf("revision %d follows %d, although no revision was lost", next, seen.Revision)
 		}

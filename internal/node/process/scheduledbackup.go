@@ -41,17 +41,17 @@ type scheduleSettings struct {
 // scheduledBackups makes the scheduled backups of a store.
 type scheduledBackups struct {
 	scheduleSettings
-	store      *store.Store
-	log        store.Log
-	loadedAt   time.Time     // when the store began to load
-	loaded     int64         // its revision then, before any raise
-	hasFiles   bool          // the log is a member's own
-	slots      chan struct{} // store.Shared.Snapshots; nil if there is no limit
-	conditions *condition.List
-	remedies   restore.Remedies
-	logger     *slog.Logger
-	runner     *backup.Runner // set by newRunner
-	recalled   atomic.Bool    // recall has listed the target
+	store          *store.Store
+	log            store.Log
+	loadedAt       time.Time     // when the store began to load
+	loaded         int64         // its revision then, before any raise
+	hasFiles       bool          // the log is a member's own
+	slots          chan struct{} // store.Shared.Snapshots; nil if there is no limit
+	conditions     *condition.List
+	remedies       restore.Remedies
+	logger         *slog.Logger
+	runner         *backup.Runner // set by newRunner
+	mayBeUnmounted atomic.Bool    // recall has found no snapshot, although the store is not new
 }
 
 // state describes the backups for the service Usage. The interval is the time from the newest backup until the next is due.

@@ -22,8 +22,7 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	if err != nil {
 		return nil, err
 	}
-	mayBeUnmounted := len(all) == 0 && b.loaded > 1
-	defer b.recalled.Store(!mayBeUnmounted)
+	b.mayBeUnmounted.Store(len(all) == 0 && b.loaded > 1)
 	own := b.store.Data.Index().Lineage()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
 		return x.Cluster != b.store.ClusterID() || x.Mark == "" && own.Judge(x.Point) == lineage.Unknown
@@ -70,7 +69,7 @@ func historyOf(b backup.Backup) raise.History {
 // learnOfBuried passes on a buried snapshot that recall has not seen. One with a lineage that appears after recall is a clone's.
 func (b *scheduledBackups) learnOfBuried(buried *backup.BuriedError) {
 	guessed := buried.Loss == lineage.Loss{}
-	if buried.Backup.Cluster == b.store.ClusterID() && (guessed || buried.Loss.Last > 0 && !b.recalled.Load()) {
+	if buried.Backup.Cluster == b.store.ClusterID() && (guessed || buried.Loss.Last > 0 && b.mayBeUnmounted.Load()) {
 		h := historyOf(buried.Backup)
 		h.Lost = true
 		b.store.Guard.Learn(raise.Of(h))
