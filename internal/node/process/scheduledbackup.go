@@ -51,7 +51,7 @@ type scheduledBackups struct {
 	remedies       restore.Remedies
 	logger         *slog.Logger
 	runner         *backup.Runner // set by newRunner
-	mayBeUnmounted atomic.Bool    // recall has found no snapshot, although the store is not new
+	mayBeUnmounted atomic.Bool    // recall has found no snapshot from before the start, although the store is not new
 }
 
 // state describes the backups for the service Usage. The interval is the time from the newest backup until the next is due.

@@ -22,7 +22,8 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.mayBeUnmounted.Store(len(all) == 0 && b.loaded > 1)
+	earlier := func(x backup.Backup) bool { return x.Time.UnixMilli() < b.loadedAt.UnixMilli() }
+	b.mayBeUnmounted.Store(b.loaded > 1 && !slices.ContainsFunc(all, earlier))
 	own := b.store.Data.Index().Lineage()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
 		return x.Cluster != b.store.ClusterID() || x.Mark == "" && own.Judge(x.Point) == lineage.Unknown
