@@ -23,7 +23,7 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 		return nil, err
 	}
 	earlier := func(x backup.Backup) bool { return x.Time.UnixMilli() < b.loadedAt.UnixMilli() }
-	b.mayBeUnmounted.Store(b.loaded > 1 && !slices.ContainsFunc(all, earlier))
+	b.mayBeUnmounted.Store(b.loaded > 1 && !slices.ContainsFunc(all, earlier)) // this run's first snapshot can precede the listing
 	own := b.store.Data.Index().Lineage()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
 		return x.Cluster != b.store.ClusterID() || x.Mark == "" && own.Judge(x.Point) == lineage.Unknown
@@ -36,7 +36,7 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 		theirs, _ = backup.ReadLineage(ctx, b.target, all[furthest]) // without it the snapshot's point decides
 	}
 	return func(_ context.Context, ix *mvcc.Index) (histories []raise.History) {
-		own, last := ix.Lineage(), lastOwn(all, ix)
+		own, last := ix.Lineage(), lastOwn(all, earlier, ix)
 		judged := false // a mark also stands for the snapshots below it: one that has only a clone's raise gets none
 		for i, x := range all {
 			h := historyOf(x)
@@ -52,11 +52,11 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	}, nil
 }
 
-// lastOwn returns the time of the last snapshot that is of the store's own history, or zero.
-func lastOwn(all []backup.Backup, ix *mvcc.Index) (last time.Time) {
+// lastOwn returns the time of the last earlier snapshot that is of the store's own history, or zero.
+func lastOwn(all []backup.Backup, earlier func(backup.Backup) bool, ix *mvcc.Index) (last time.Time) {
 	own := ix.Lineage()
 	for _, x := range all {
-		if x.Time.After(last) && x.Revision <= ix.Rev && own.Judge(x.Point) == lineage.Has {
+		if earlier(x) && x.Time.After(last) && x.Revision <= ix.Rev && own.Judge(x.Point) == lineage.Has {
 			last = x.Time
 		}
 	}
