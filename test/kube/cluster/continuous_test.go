@@ -39,9 +39,7 @@ func TestContinuousBackup(t *testing.T) {
 	h.place = "--backup-dir=" + filepath.Join(h.dir, "backup")
 	h.server = storage.Run(t, launch.Options{Dir: h.dir, Flags: []string{"--backup-continuous=500ms", h.place, "--restore-if-empty"}})
 	h.storage = []server{h.server}
-	// A restore and kube-apiserver's next attempt to connect take about ten seconds. By default the controllers exit after so long, and
-	// no kubelet would start them again here.
-	h.startAPI(t, Options{ControllerFlags: []string{"--leader-elect-lease-duration=3m", "--leader-elect-renew-deadline=2m"}})
+	h.startAPI(t, Options{ControllerFlags: outlastRestore})
 	if err := h.cluster.StartControllers(); err != nil {
 		t.Fatal(err)
 	}

@@ -72,7 +72,7 @@ func newHarness(t *testing.T, names ...string) *harness {
 		s := storage.Run(t, launch.Options{Dir: h.dir, StopAtEnd: true, Name: name, Flags: append(place.Flags(), "--history-retention=1h")})
 		h.storage = append(h.storage, s)
 	}
-	h.startAPI(t, Options{})
+	h.startAPI(t, Options{ControllerFlags: outlastRestore})
 	if err := h.cluster.StartControllers(); err != nil {
 		t.Fatal(err)
 	}

@@ -38,7 +38,9 @@ func TestRaftControlPlane(t *testing.T) {
 		}
 	}
 	h.leader = func(t *testing.T) int { return leader(t, hosts) }
-	h.startAPI(t, hosts[0].tlsOptions())
+	options := hosts[0].tlsOptions()
+	options.ControllerFlags = outlastRestore
+	h.startAPI(t, options)
 	if err := h.cluster.StartControllers(); err != nil {
 		t.Fatal(err)
 	}

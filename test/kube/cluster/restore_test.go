@@ -23,6 +23,10 @@ import (
 // bump is the value of --bump-revision. It must exceed the number of revisions written since the snapshot.
 const bump = 1_000_000_000
 
+// outlastRestore has the flags for controllers whose storage a test restores. A restore and kube-apiserver's next attempt to connect take
+// about ten seconds. By default the controllers exit after so long, and no kubelet would start them again here.
+var outlastRestore = []string{"--leader-elect-lease-duration=3m", "--leader-elect-renew-deadline=2m"}
+
 // restore kills all storage servers, deletes their data, and restarts them from a snapshot.
 func (h *harness) restore(t *testing.T, file string) {
 	t.Helper()
