@@ -12,7 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 func TestDirObjects(t *testing.T) {
@@ -29,10 +30,10 @@ func TestDirObjects(t *testing.T) {
 
 func TestDirObjectIsDurableAndPrivate(t *testing.T) {
 	root, err := filepath.EvalSymlinks(t.TempDir())
-	check(t, err)
+	assert.OK(t, err)
 	survives := standin.PowerCut(t)
 	// PowerCut sees only this goroutine, and PutObject starts another.
-	check(t, NewWriteDir(root+"/place").put(t.Context(), "a/b/1", []byte("x"), newWatchdog(objectStall)))
+	assert.OK(t, NewWriteDir(root+"/place").put(t.Context(), "a/b/1", []byte("x"), newWatchdog(objectStall)))
 	for _, name := range []string{"/place", "/place/a", "/place/a/b", "/place/a/b/1"} {
 		if info, err := os.Stat(root + name); err != nil || info.Mode().Perm()&0o077 != 0 || !survives(root+name) {
 			t.Errorf("%s is not private or not durable: %v, %v", name, info, err)
@@ -43,9 +44,9 @@ func TestDirObjectIsDurableAndPrivate(t *testing.T) {
 // A server was killed when it had made the folders of an object, and had not synced them.
 func TestDirSyncsTheFoldersOfAKilledUpload(t *testing.T) {
 	root, err := filepath.EvalSymlinks(t.TempDir())
-	check(t, errors.Join(err, os.MkdirAll(root+"/place/a/b", 0o700)))
+	assert.OK(t, errors.Join(err, os.MkdirAll(root+"/place/a/b", 0o700)))
 	survives := standin.PowerCut(t)
-	check(t, NewWriteDir(root+"/place").put(t.Context(), "a/b/1", []byte("x"), newWatchdog(objectStall)))
+	assert.OK(t, NewWriteDir(root+"/place").put(t.Context(), "a/b/1", []byte("x"), newWatchdog(objectStall)))
 	for _, name := range []string{"/place", "/place/a", "/place/a/b"} {
 		if !survives(root + name) {
 			t.Errorf("%s is not durable", name)
@@ -56,7 +57,7 @@ func TestDirSyncsTheFoldersOfAKilledUpload(t *testing.T) {
 // TestDirThatIsNoPlace checks that a place which cannot be read never looks empty.
 func TestDirThatIsNoPlace(t *testing.T) {
 	root := t.TempDir()
-	check(t, errors.Join(
+	assert.OK(t, errors.Join(
 		os.WriteFile(root+"/file", nil, 0o600), os.Symlink(root+"/unmounted", root+"/link"),
 		os.Mkdir(root+"/a", 0o700), os.WriteFile(root+"/a/c", nil, 0o600),
 		os.Mkdir(root+"/b", 0o700), os.Symlink(root+"/unmounted", root+"/b/c"),
@@ -83,13 +84,13 @@ func TestDirLeftovers(t *testing.T) {
 	d := NewWriteDir(path)
 	for _, folder := range []string{"old", "young", "locked"} {
 		f, err := d.createPart("c/" + folder + "/1")
-		check(t, err)
+		assert.OK(t, err)
 		defer f.Close()
 		if folder != "young" {
-			check(t, os.Chtimes(f.Name(), time.Time{}, time.Now().Add(-2*leftoverAge)))
+			assert.OK(t, os.Chtimes(f.Name(), time.Time{}, time.Now().Add(-2*leftoverAge)))
 		}
 		if folder != "locked" {
-			check(t, f.Close())
+			assert.OK(t, f.Close())
 		}
 	}
 	for _, c := range []struct {

@@ -6,8 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/standin"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/standin"
 )
 
 func TestNewDirIsDurable(t *testing.T) {
@@ -30,7 +31,7 @@ func TestContentOutlastsPowerCut(t *testing.T) {
 	} {
 		before := simdisk.New(t.TempDir(), 1)
 		defer before.Close()
-		check(t, put(NewWriteDir(filepath.Join(before.Dir(), "place"))))
+		assert.OK(t, put(NewWriteDir(filepath.Join(before.Dir(), "place"))))
 		after := before.Crash(simdisk.PowerCut, t.TempDir())
 		defer after.Close()
 		if got, err := os.ReadFile(filepath.Join(after.Dir(), "place", name)); err != nil || string(got) != content {

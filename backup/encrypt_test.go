@@ -10,13 +10,14 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func newKey(t *testing.T) *age.X25519Identity {
 	t.Helper()
 	key, err := age.GenerateX25519Identity()
-	check(t, err)
+	assert.OK(t, err)
 	return key
 }
 
@@ -24,7 +25,7 @@ func newKey(t *testing.T) *age.X25519Identity {
 func TestEncryptedBackup(t *testing.T) {
 	a, b := newKey(t), newKey(t)
 	quantum, err := age.GenerateHybridIdentity()
-	check(t, err)
+	assert.OK(t, err)
 	for recipients, keys := range map[string][]age.Identity{
 		a.Recipient().String() + "," + b.Recipient().String(): {a, b}, quantum.Recipient().String(): {quantum},
 	} {
@@ -32,13 +33,13 @@ func TestEncryptedBackup(t *testing.T) {
 			f, content := (&fake{}).with(7, "2026-11-25T02:00:00Z"), strings.Repeat("x", size)
 			m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Recipients: []string{recipients}, Now: fixed("2026-11-26T02:00:00Z")}
 			made, err := m.Make(t.Context(), snapshotOf(content, 42))
-			check(t, err)
+			assert.OK(t, err)
 			if all, _ := f.List(t.Context()); len(all) != 1 || all[0] != made.Backup || !strings.HasSuffix(made.Name(), "-42.db.age") {
 				t.Fatalf("got backups %+v, want only the new one, %+v", all, made)
 			}
 			for _, key := range keys {
 				r, err := age.Decrypt(bytes.NewReader(f.files[made.Name()]), key)
-				check(t, err)
+				assert.OK(t, err)
 				if got, err := io.ReadAll(r); err != nil || string(got) != content {
 					t.Errorf("%d bytes of %d came back: %v", len(got), size, err)
 				}
@@ -75,7 +76,7 @@ func TestRunnerFindsEncryptedBackup(t *testing.T) {
 			f := &fake{}
 			m := &Maker{Target: f, Cluster: 7, Recipients: recipients, Now: fixed("1999-12-31T23:00:00Z")}
 			old, err := m.Make(t.Context(), snapshotOf(strings.Repeat("x", 40*4096+32), 1))
-			check(t, err)
+			assert.OK(t, err)
 			f.files[old.Name()] = c.change(f.files[old.Name()])
 			b := run(t, f, func(o *Options) { o.Recipients, o.Vouch = recipients, func(io.Reader) error { return ErrAltered } })
 			synctest.Wait()

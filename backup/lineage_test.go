@@ -12,7 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // wrote returns the lineage after a new generation, in which clients took the store from one revision to another.
@@ -50,14 +51,14 @@ func (s *series) make(store State, keep Keep) *Made {
 	s.now = s.now.Add(day)
 	m := &Maker{Target: s.target, Cluster: store.Cluster, Keep: keep, Now: func() time.Time { return s.now }}
 	made, err := m.Make(s.t.Context(), snapshotAt(store))
-	check(s.t, err)
+	assert.OK(s.t, err)
 	return made
 }
 
 func (s *series) list() []Backup {
 	s.t.Helper()
 	all, err := s.target.List(s.t.Context())
-	check(s.t, err)
+	assert.OK(s.t, err)
 	Sort(all)
 	return all
 }
@@ -66,7 +67,7 @@ func (s *series) list() []Backup {
 func (s *series) loss(store State) *BuriedError {
 	s.t.Helper()
 	all := s.list()
-	check(s.t, store.Review(s.t.Context(), s.target, all))
+	assert.OK(s.t, store.Review(s.t.Context(), s.target, all))
 	return store.FindBuried(s.t.Context(), s.target, all)
 }
 
@@ -221,7 +222,7 @@ func TestAcceptedSnapshotSettlesItsClone(t *testing.T) {
 		"the clone is restored again": {State{8, 2*restored + 9, wrote(original.Restore(2*restored), 4, 2*restored, 2*restored+9)}, true},
 	} {
 		s := newSeries(t, (&fake{}).with(7))
-		check(t, PutMark(t.Context(), s.target, s.make(State{8, restored + 5, clone}, Keep{}).Backup, Accepted))
+		assert.OK(t, PutMark(t.Context(), s.target, s.make(State{8, restored + 5, clone}, Keep{}).Backup, Accepted))
 		later := s.make(c.later, Keep{})
 		if found := s.loss(State{7, 20, original}); (found != nil) != c.reported || c.reported && found.Backup != later.Backup {
 			t.Errorf("%s: got the loss %v, want one: %t", name, found, c.reported)
@@ -267,7 +268,7 @@ func TestDamagedLineageFile(t *testing.T) {
 		dir := t.TempDir()
 		s := newSeries(t, NewWriteDir(dir))
 		damaged := s.make(State{7, 20, original}, Keep{})
-		check(t, os.WriteFile(filepath.Join(dir, damaged.pointName()), content, 0o600))
+		assert.OK(t, os.WriteFile(filepath.Join(dir, damaged.pointName()), content, 0o600))
 		if l, err := ReadLineage(t.Context(), s.target, damaged.Backup); l != nil || err != nil {
 			t.Errorf("%s: ReadLineage() = %+v, %v; want neither", name, l, err)
 		}

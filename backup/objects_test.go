@@ -12,7 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // objects is what Dir and S3 have in common for a continuous backup.
@@ -21,13 +22,6 @@ type objects interface {
 	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
 	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
 	RemoveObject(ctx context.Context, name string) error
-}
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func objectNames(t *testing.T, place objects, prefix string) (names []string, err error) {
@@ -49,12 +43,12 @@ func testObjects(t *testing.T, place objects) {
 	large := strings.Repeat("0123456789", chunk/4)
 	content := map[string]string{"c/a/b/1": "0123456789", "c/a/empty": "", "c/large": large, "cc/1": "x"}
 	for name, data := range content {
-		check(t, place.PutObject(ctx, name, []byte(data)))
+		assert.OK(t, place.PutObject(ctx, name, []byte(data)))
 	}
 	wantObjects(t, place, "c/", "c/a/b/1", "c/a/empty", "c/large")
 	wantObjects(t, place, "c/a/b/", "c/a/b/1")
 	wantObjects(t, place, "c/l", "c/large")
-	check(t, place.ListObjects(ctx, "", func(name string, size int64) {
+	assert.OK(t, place.ListObjects(ctx, "", func(name string, size int64) {
 		if size != int64(len(content[name])) {
 			t.Errorf("%s is listed with %d bytes", name, size)
 		}
@@ -80,8 +74,8 @@ func testObjects(t *testing.T, place objects) {
 		}
 	}
 	for name := range content {
-		check(t, place.RemoveObject(ctx, name))
-		check(t, place.RemoveObject(ctx, name))
+		assert.OK(t, place.RemoveObject(ctx, name))
+		assert.OK(t, place.RemoveObject(ctx, name))
 		if _, err := place.ReadObject(ctx, name, 0, 1); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("reading a removed object: got %v, want fs.ErrNotExist", err)
 		}

@@ -16,7 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // bench is a Runner under test, for use inside simtime.Test. The fake clock starts at 2000-01-01T00:00Z.
@@ -553,7 +554,7 @@ func TestLateRemovalTakesNoCountedBackup(t *testing.T) {
 		discarded := b.target.has()
 		away.Store(false)
 		after(time.Minute)
-		check(t, b.target.Remove(t.Context(), discarded[0]))
+		assert.OK(t, b.target.Remove(t.Context(), discarded[0]))
 		if len(b.target.has()) == 0 {
 			t.Error("no backup is left")
 		}

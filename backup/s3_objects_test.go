@@ -13,8 +13,9 @@ import (
 	"testing/iotest"
 	"time"
 
-	"github.com/keelson-io/keelson/test/s3"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/s3"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // replies is a fake http.RoundTripper. It opens no connections.
@@ -37,7 +38,7 @@ func fakeBucket(t *testing.T, o S3Options, f http.RoundTripper) *S3 {
 		o.Region, o.Getenv = "here", env(s3.Environ()...)
 	}
 	s, err := OpenS3(o)
-	check(t, err)
+	assert.OK(t, err)
 	s.transport = func() (http.RoundTripper, error) { return f, nil }
 	return s
 }
@@ -131,7 +132,7 @@ func TestS3SlowLink(t *testing.T) {
 			}
 			return 200, slowly(strings.NewReader(stored.Load().(string)))
 		}))
-		check(t, s.PutObject(t.Context(), "c/1", []byte("0123456789")))
+		assert.OK(t, s.PutObject(t.Context(), "c/1", []byte("0123456789")))
 		if got, err := s.ReadObject(t.Context(), "c/1", 3, 5); err != nil || string(got) != "34567" {
 			t.Errorf("got %q and error %v, want 34567", got, err)
 		}
@@ -167,7 +168,7 @@ func TestS3RemembersRegionAndRole(t *testing.T) {
 			return 200, ""
 		}))
 		for range 60 {
-			check(t, s.PutObject(t.Context(), "c/1", []byte("x")))
+			assert.OK(t, s.PutObject(t.Context(), "c/1", []byte("x")))
 			time.Sleep(time.Minute)
 		}
 		if regions != 1 || roles != 2 {
@@ -195,9 +196,9 @@ func TestS3EncryptionHeaders(t *testing.T) {
 			}
 			return 200, "<Result><Bucket>backups</Bucket><UploadId>1</UploadId></Result>"
 		}))
-		check(t, s.PutObject(t.Context(), "c/1", []byte("x")))
+		assert.OK(t, s.PutObject(t.Context(), "c/1", []byte("x")))
 		for _, size := range []int64{1, 16<<20 + 1} {
-			check(t, s.Put(t.Context(), Backup{Size: size}, zeros(size)))
+			assert.OK(t, s.Put(t.Context(), Backup{Size: size}, zeros(size)))
 		}
 		if created != 3 {
 			t.Errorf("%d requests created an object, want 3", created)

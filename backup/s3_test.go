@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // env returns a Getenv function for a list of name=value pairs.

@@ -10,7 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // answers is a fake http.RoundTripper. It opens no connections.
@@ -203,7 +204,7 @@ func TestTokenService(t *testing.T) {
 		{"http://store.test:9000", "us-west-2", "http://store.test:9000"},
 	} {
 		s := &S3{o: S3Options{Bucket: "backups", Endpoint: c.endpoint, Getenv: env()}}
-		check(t, s.chooseEndpoint())
+		assert.OK(t, s.chooseEndpoint())
 		if got, _ := s.tokenService(c.profileRegion); got != c.want {
 			t.Errorf("%+v: got %s", c, got)
 		}

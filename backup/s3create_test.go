@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/s3"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/s3"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // decisive returns the error by which a caller of CreateObject or ReadSmallObject decides, or nil.
@@ -57,7 +58,7 @@ func TestS3CreateObject(t *testing.T) {
 // Google refuses its own headers in a request that has Amazon's.
 func TestS3CreateObjectAtGoogle(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "storage.googleapis.com", Region: "auto", Getenv: env(s3.Environ()...)})
-	check(t, err)
+	assert.OK(t, err)
 	var sent http.Header
 	s.transport = func() (http.RoundTripper, error) {
 		return answers(func(r *http.Request) (int, string) {
@@ -65,7 +66,7 @@ func TestS3CreateObjectAtGoogle(t *testing.T) {
 			return 200, ""
 		}), nil
 	}
-	check(t, s.CreateObject(t.Context(), "1", []byte("x")))
+	assert.OK(t, s.CreateObject(t.Context(), "1", []byte("x")))
 	if sent.Get("If-None-Match") != "*" || strings.Contains(fmt.Sprint(sent), "X-Goog-") {
 		t.Errorf("the request has the headers %v", sent)
 	}

@@ -16,7 +16,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func profileWith(section, id string) []byte {
@@ -49,7 +50,7 @@ func signer(t *testing.T, down *atomic.Bool, environ ...string) func(context.Con
 // awsHome returns a home directory with both files of AWS's tools, and the variables of a web identity.
 func awsHome(t *testing.T) (home string, identity []string) {
 	home = t.TempDir()
-	check(t, os.CopyFS(home, fstest.MapFS{
+	assert.OK(t, os.CopyFS(home, fstest.MapFS{
 		".aws/credentials": {Data: slices.Concat([]byte("\ufeff"), profileWith("default", "DEFAULT"), profileWith("prod", "PROD"))},
 		".aws/config":      {Data: append(profileWith("profile other", "CONFIG"), "[profile assumed]\nrole_arn = arn\ns3 =\n  max_queue_size = 1\n"...)},
 		"token":            {},
@@ -92,14 +93,14 @@ func TestFailingSourceKeepsValidCredentials(t *testing.T) {
 		expect(role, "ROLE", "")
 		expect(file, "DEFAULT", "")
 		down.Store(true)
-		check(t, os.Remove(home+"/.aws/credentials"))
+		assert.OK(t, os.Remove(home+"/.aws/credentials"))
 		time.Sleep(55 * time.Minute)
 		expect(role, "ROLE", "AWS_WEB_IDENTITY_TOKEN_FILE")
 		expect(file, "DEFAULT", ".aws/credentials")
 		time.Sleep(10 * time.Minute)
 		expect(role, "AWS_WEB_IDENTITY_TOKEN_FILE", "")
 		down.Store(false)
-		check(t, os.WriteFile(home+"/.aws/credentials", profileWith("default", "NEW"), 0o600))
+		assert.OK(t, os.WriteFile(home+"/.aws/credentials", profileWith("default", "NEW"), 0o600))
 		expect(role, "ROLE", "")
 		expect(file, "NEW", "")
 	})
@@ -131,7 +132,7 @@ func TestRoleWithoutSourceIsRefused(t *testing.T) {
 		"a container's role":     {config: "[default]\n" + role, variable: "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://role.test"},
 	} {
 		home := t.TempDir()
-		check(t, os.CopyFS(home, fstest.MapFS{".aws/credentials": {Data: []byte(c.credentials)}, ".aws/config": {Data: []byte(c.config)}}))
+		assert.OK(t, os.CopyFS(home, fstest.MapFS{".aws/credentials": {Data: []byte(c.credentials)}, ".aws/config": {Data: []byte(c.config)}}))
 		_, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "store.test", Getenv: env("HOME="+home, c.variable)})
 		if text := fmt.Sprint(err); !strings.Contains(text, "role_arn") || !strings.Contains(text, home) {
 			t.Errorf("%s: got %v", name, err)
@@ -142,7 +143,7 @@ func TestRoleWithoutSourceIsRefused(t *testing.T) {
 // Earlier releases work with these settings.
 func TestNamedCredentialsServeBesideRole(t *testing.T) {
 	home, identity := awsHome(t)
-	check(t, os.WriteFile(home+"/named", append(profileWith("default", "NAMED"), "role_arn = arn\n"...), 0o600))
+	assert.OK(t, os.WriteFile(home+"/named", append(profileWith("default", "NAMED"), "role_arn = arn\n"...), 0o600))
 	for want, environ := range map[string][]string{
 		"NAMED": {"AWS_SHARED_CREDENTIALS_FILE=" + home + "/named"},
 		"ROLE":  append(identity, "AWS_CONFIG_FILE="+home+"/.aws/config", "AWS_PROFILE=assumed"),
@@ -159,12 +160,12 @@ func TestCredentialProcess(t *testing.T) {
 	home := t.TempDir()
 	script := &fstest.MapFile{Mode: 0o700, Data: []byte("#!/bin/sh\n" +
 		`echo '{"Version": 1, "AccessKeyId": "ARGS'$#'", "SecretAccessKey": "s", "Expiration": "2999-01-01T00:00:00+00:00"}'`)}
-	check(t, os.CopyFS(home, fstest.MapFS{"keys": script, "my keys": script}))
+	assert.OK(t, os.CopyFS(home, fstest.MapFS{"keys": script, "my keys": script}))
 	for command, want := range map[string]string{
 		`~/keys`: "ARGS0", `"~/my keys"`: "ARGS0", `"~/my keys" --for='a b' "c d"`: "ARGS2", `"~/keys a"`: "ARGS1",
 		`false`: "credential_process: exit status 1", `echo secret`: "not the JSON", `""`: "no aws_access_key_id",
 	} {
-		check(t, os.WriteFile(home+"/config", []byte("[default]\ncredential_process = "+strings.ReplaceAll(command, "~", home)), 0o600))
+		assert.OK(t, os.WriteFile(home+"/config", []byte("[default]\ncredential_process = "+strings.ReplaceAll(command, "~", home)), 0o600))
 		if got := signer(t, new(atomic.Bool), "AWS_CONFIG_FILE="+home+"/config")(t.Context()); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", command, got, want)
 		}
@@ -196,7 +197,7 @@ func TestSlowSourceDeliversNewKeys(t *testing.T) {
 					}}, nil
 				}
 				put := func() error { return s.PutObject(t.Context(), "c/1", nil) }
-				check(t, put())
+				assert.OK(t, put())
 				issued.Store("NEW")
 				if refused {
 					accepted.Store("NEW")
@@ -205,7 +206,7 @@ func TestSlowSourceDeliversNewKeys(t *testing.T) {
 					}
 				} else {
 					time.Sleep(50 * time.Minute)
-					check(t, put())
+					assert.OK(t, put())
 					time.Sleep(takes)
 				}
 				if err := put(); err != nil || used.Load() != "NEW" {

@@ -13,8 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/s3"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/s3"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // roundTrip is a fake http.RoundTripper. It opens no connections.
@@ -119,7 +120,7 @@ func TestHungUploadIsRepeated(t *testing.T) {
 		}))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		check(t, s.PutObject(ctx, "c/1", []byte("x")))
+		assert.OK(t, s.PutObject(ctx, "c/1", []byte("x")))
 	})
 }
 
@@ -131,7 +132,7 @@ func TestDirectoryBucket(t *testing.T) {
 	} {
 		o.Getenv = env(s3.Environ()...)
 		s, err := OpenS3(o)
-		check(t, err)
+		assert.OK(t, err)
 		through(s, func(r *http.Request) (int, string) {
 			switch query := r.URL.Query(); {
 			case o.Bucket == bucket && !(strings.HasPrefix(r.URL.Host, bucket+"."+zone) && strings.Contains(r.Header.Get("Authorization"), "/s3express/")):
@@ -147,7 +148,7 @@ func TestDirectoryBucket(t *testing.T) {
 		if all, err := s.List(t.Context()); len(all) != 1 || err != nil {
 			t.Errorf("%+v: got %v and error %v", o, all, err)
 		}
-		check(t, s.Sweep(t.Context(), 7))
+		assert.OK(t, s.Sweep(t.Context(), 7))
 	}
 }
 

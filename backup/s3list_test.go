@@ -7,7 +7,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // flakyPages is a bucket with one name on each page.
@@ -43,7 +44,7 @@ func (b *flakyPages) answer(r *http.Request) (int, string) {
 // scan returns the names of a listing without patience, like a server's.
 func (b *flakyPages) scan(t *testing.T, skips map[string]string) (got []string) {
 	t.Helper()
-	check(t, fakeBucket(t, S3Options{}, answers(b.answer)).ScanObjects(t.Context(), "c/", func() func(string, int64) string {
+	assert.OK(t, fakeBucket(t, S3Options{}, answers(b.answer)).ScanObjects(t.Context(), "c/", func() func(string, int64) string {
 		got = nil
 		return func(name string, _ int64) string {
 			got = append(got, name)

@@ -15,7 +15,8 @@ import (
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func TestSecretIsReadAsWritten(t *testing.T) {
@@ -36,7 +37,7 @@ func TestSecretIsReadAsWritten(t *testing.T) {
 	}
 	file := t.TempDir() + "/credentials"
 	for line, want := range lines {
-		check(t, os.WriteFile(file, []byte("[default] # ours\n"+line+"\naws_access_key_id = ID\n"), 0o600))
+		assert.OK(t, os.WriteFile(file, []byte("[default] # ours\n"+line+"\naws_access_key_id = ID\n"), 0o600))
 		var got credentials.Value
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "store.test", CredentialsFile: file, Getenv: env()})
 		if err == nil {
@@ -110,7 +111,7 @@ func TestProfileAssumesRole(t *testing.T) {
 		{config: "credential_source = Environment", failure: "Environment has no credentials"},
 	} {
 		home, m := t.TempDir(), &mockSTS{t: t}
-		check(t, os.CopyFS(home, fstest.MapFS{
+		assert.OK(t, os.CopyFS(home, fstest.MapFS{
 			".aws/credentials": {Data: append(profileWith("default", "OWN"), profileWith("base", "BASE")...)},
 			".aws/config":      {Data: []byte("[default]\nrole_arn = a\n" + strings.ReplaceAll(c.config, "~", home))},
 			"token":            {Data: []byte("TOKEN\n")},
@@ -128,14 +129,14 @@ func TestProfileAssumesRole(t *testing.T) {
 func TestRoleIsRenewedFromTheFile(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		file, m := t.TempDir()+"/credentials", &mockSTS{t: t}
-		check(t, os.WriteFile(file, profileWith("default", "OWN"), 0o600))
+		assert.OK(t, os.WriteFile(file, profileWith("default", "OWN"), 0o600))
 		s, err := m.open(file, "AWS_ACCESS_KEY_ID=VARIABLE", "AWS_SECRET_ACCESS_KEY=s")
-		check(t, err)
-		check(t, s.PutObject(t.Context(), "1", nil))
+		assert.OK(t, err)
+		assert.OK(t, s.PutObject(t.Context(), "1", nil))
 		for i, role := range []string{"a", "b"} {
-			check(t, os.WriteFile(file, []byte("[default]\ncredential_source = Environment\nrole_arn = "+role), 0o600))
+			assert.OK(t, os.WriteFile(file, []byte("[default]\ncredential_source = Environment\nrole_arn = "+role), 0o600))
 			for range 2 {
-				check(t, s.PutObject(t.Context(), "1", nil))
+				assert.OK(t, s.PutObject(t.Context(), "1", nil))
 				time.Sleep(25 * time.Minute)
 			}
 			if m.uploader != "VARIABLE_"+role || m.assumed != i+1 {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // abroad is a bucket in eu-west-1 whose policy denies GetBucketLocation, and the object "denied".

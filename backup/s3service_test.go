@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // These tests open buckets with static keys, and only TestProfileNamesEndpointAndCA sends a request.
@@ -16,7 +18,7 @@ import (
 func TestOrderOfEndpoints(t *testing.T) {
 	home := t.TempDir()
 	keys := func(section string) string { return string(profileWith(section, "KEY")) }
-	check(t, os.CopyFS(home, fstest.MapFS{
+	assert.OK(t, os.CopyFS(home, fstest.MapFS{
 		".aws/credentials": {Data: []byte(keys("both") + "endpoint_url = https://credentials.test\n")},
 		".aws/config": {Data: []byte(keys("default") + "endpoint_url = https://profile.test\n" +
 			keys("profile split") + "endpoint_url = https://profile.test\nservices = own\n" +
@@ -43,7 +45,7 @@ func TestOrderOfEndpoints(t *testing.T) {
 	} {
 		getenv := env(append(strings.Fields(c.environ), "HOME="+home, "AWS_EC2_METADATA_DISABLED=true")...)
 		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: c.flag, CredentialsFile: c.file, Getenv: getenv})
-		check(t, err)
+		assert.OK(t, err)
 		if sts, _ := s.tokenService(""); s.endpoint.Host != c.want || c.sts != "" && sts != "https://"+c.sts {
 			t.Errorf("%+v: got %s and the STS %s", c, s.endpoint.Host, sts)
 		}
@@ -57,7 +59,7 @@ func TestProfileNamesEndpointAndCA(t *testing.T) {
 	profile := func(ca string) *fstest.MapFile {
 		return &fstest.MapFile{Data: fmt.Appendf(profileWith("default", "KEY"), "endpoint_url = %s\nca_bundle = %s/%s\n", server.URL, dir, ca)}
 	}
-	check(t, os.CopyFS(dir, fstest.MapFS{
+	assert.OK(t, os.CopyFS(dir, fstest.MapFS{
 		"ca":   {Data: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})},
 		"good": profile("ca"), "bad": profile("missing"),
 	}))
@@ -68,10 +70,10 @@ func TestProfileNamesEndpointAndCA(t *testing.T) {
 	} {
 		getenv := env("AWS_CONFIG_FILE="+dir+"/"+c.config, "AWS_CA_BUNDLE="+c.variable, "AWS_EC2_METADATA_DISABLED=true")
 		s, err := OpenS3(S3Options{Bucket: "backups", Region: "here", CAFile: c.flag, Getenv: getenv})
-		check(t, err)
+		assert.OK(t, err)
 		if s.endpoint.String() != server.URL {
 			t.Fatalf("%+v: the request would go to %s", c, s.endpoint)
 		}
-		check(t, s.PutObject(t.Context(), "c/1", nil))
+		assert.OK(t, s.PutObject(t.Context(), "c/1", nil))
 	}
 }

@@ -10,7 +10,8 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 func TestS3Objects(t *testing.T) {
@@ -31,7 +32,7 @@ func TestS3Objects(t *testing.T) {
 func TestS3ObjectsInPages(t *testing.T) {
 	s := bucketOf(t, versity(t), func(o *S3Options) { o.Prefix = "folder" })
 	for i := range 20 {
-		check(t, s.PutObject(t.Context(), fmt.Sprintf("c/%d/%d", i%4, i), []byte("x")))
+		assert.OK(t, s.PutObject(t.Context(), fmt.Sprintf("c/%d/%d", i%4, i), []byte("x")))
 	}
 	if found, err := s.list(t.Context(), minio.ListObjectsOptions{Prefix: "c/", Recursive: true, MaxKeys: 3}); err != nil || len(found) != 20 {
 		t.Errorf("got %v and error %v, want 20 objects", found, err)
@@ -41,14 +42,14 @@ func TestS3ObjectsInPages(t *testing.T) {
 func TestS3LockedObjects(t *testing.T) {
 	for _, versions := range []bool{true, false} {
 		server := versityWith(t, s3.Options{Versions: versions})
-		check(t, server.MakeLockedBucket(t.Context(), "locked"))
+		assert.OK(t, server.MakeLockedBucket(t.Context(), "locked"))
 		strict := server.Strict()
 		defer strict.Close()
 		s := bucketOf(t, server, func(o *S3Options) { o.Bucket, o.Endpoint = "locked", strict.URL })
-		check(t, s.PutObject(t.Context(), "c/1", []byte("x")))
+		assert.OK(t, s.PutObject(t.Context(), "c/1", []byte("x")))
 		// With versions a removal only hides the object.
 		if err := s.RemoveObject(t.Context(), "c/1"); versions {
-			check(t, err)
+			assert.OK(t, err)
 			wantObjects(t, s, "c/")
 			if _, err := s.ReadObject(t.Context(), "c/1", 0, 1); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("reading a hidden object: got %v, want fs.ErrNotExist", err)
@@ -64,7 +65,7 @@ func TestS3CreatesOnce(t *testing.T) {
 	if _, err := s.ReadSmallObject(ctx, "a/1", 10); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a missing object: %v", err)
 	}
-	check(t, s.CreateObject(ctx, "a/1", []byte("first")))
+	assert.OK(t, s.CreateObject(ctx, "a/1", []byte("first")))
 	if err := s.CreateObject(ctx, "a/1", []byte("second")); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("the second creation: %v", err)
 	}

@@ -16,9 +16,9 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/s3"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/s3"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // versity starts a real S3 server with a bucket.

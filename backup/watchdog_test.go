@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestHanging checks that a hanging Put is cancelled. If Put ignores the cancellation, no other operation may start until Put returns.

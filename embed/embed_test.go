@@ -20,10 +20,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/embed"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
@@ -32,9 +36,9 @@ func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	s, err := embed.Start(t.Context(), c)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { stop(t, s) })
-	return s, kt.Client(t, s.ClientConfig())
+	return s, etcdtest.Client(t, s.ClientConfig())
 }
 
 // stop closes the server and waits until the server has stopped. The first Close may time out on a slow machine, so that error is
@@ -42,7 +46,7 @@ func start(t *testing.T, c embed.Config) (*embed.Server, *clientv3.Client) {
 func stop(t *testing.T, s *embed.Server) {
 	_ = s.Close()
 	<-s.Done()
-	kt.OK(t, s.Close())
+	assert.OK(t, s.Close())
 }
 
 // listeners counts the listening sockets of this process.
@@ -67,43 +71,43 @@ func globals() string {
 
 func TestLifeCycle(t *testing.T) {
 	for name, config := range map[string]embed.Config{
-		"dir":      {Dir: kt.Dir(t) + "/new/db"},
-		"long dir": {Dir: kt.Dir(t) + "/" + strings.Repeat("d", 110)},
-		"odd dir":  {Dir: kt.Dir(t) + "/a b?c#d%"},
+		"dir":      {Dir: shortdir.New(t) + "/new/db"},
+		"long dir": {Dir: shortdir.New(t) + "/" + strings.Repeat("d", 110)},
+		"odd dir":  {Dir: shortdir.New(t) + "/a b?c#d%"},
 		"postgres": {Postgres: pg.Run(t, pg.Options{}).URL("postgres")},
 		"memory":   {Memory: true},
 		"port 0":   {Memory: true, Listen: "127.0.0.1:0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			scratch := kt.Dir(t)
+			scratch := shortdir.New(t)
 			t.Chdir(scratch)
 			t.Setenv("TMPDIR", scratch)
-			log, stray, registry := new(kt.Log), new(kt.Log), prometheus.NewPedanticRegistry()
+			log, stray, registry := new(testlog.Log), new(testlog.Log), prometheus.NewPedanticRegistry()
 			defer slog.SetDefault(slog.Default())
 			slog.SetDefault(stray.Logger())
 			config.Logger, config.Metrics = log.Logger(), registry
 			before, sockets, goroutines := globals(), listeners(), runtime.NumGoroutine()
 
 			s, c := start(t, config)
-			watch := c.Watch(kt.Context(t), "/a", clientv3.WithRev(kt.Create(t, c, "/a", "v")))
-			kt.Equal(t, len((<-watch).Events), 1)
-			_, err := c.MemberAdd(kt.Context(t), []string{"http://" + ports.Address(t)})
-			kt.Fails(t, err, "member")
-			kt.Equal(t, listeners(), sockets+1)
-			kt.Equal(t, globals(), before)
+			watch := c.Watch(await.Context(t), "/a", clientv3.WithRev(etcdtest.Create(t, c, "/a", "v")))
+			assert.Equal(t, len((<-watch).Events), 1)
+			_, err := c.MemberAdd(await.Context(t), []string{"http://" + ports.Address(t)})
+			assert.Fails(t, err, "member")
+			assert.Equal(t, listeners(), sockets+1)
+			assert.Equal(t, globals(), before)
 			await.Success(t, "the log to say that the server is ready", func(context.Context) error { return log.Has("ready to serve") })
 			metrics, err := registry.Gather()
-			kt.OK(t, err)
-			kt.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
+			assert.OK(t, err)
+			assert.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
 
 			stop(t, s) // the server must stop although a watch is still open
 			c.Close()
 			metrics, _ = registry.Gather()
 			left, _ := os.ReadDir(scratch)
-			kt.Equal(t, len(metrics), 0)
-			kt.Equal(t, fmt.Sprint(left), "[]")
-			kt.Equal(t, listeners(), sockets)
-			kt.Equal(t, stray.String(), "")
+			assert.Equal(t, len(metrics), 0)
+			assert.Equal(t, fmt.Sprint(left), "[]")
+			assert.Equal(t, listeners(), sockets)
+			assert.Equal(t, stray.String(), "")
 			stacks := make([]byte, 1<<16)
 			await.Success(t, "the server's goroutines to end", func(context.Context) error {
 				if runtime.NumGoroutine() > goroutines {
@@ -113,7 +117,7 @@ func TestLifeCycle(t *testing.T) {
 			})
 
 			_, c = start(t, config)
-			kt.Equal(t, kt.Get(t, c, "/a") == "v", !config.Memory)
+			assert.Equal(t, etcdtest.Get(t, c, "/a") == "v", !config.Memory)
 		})
 	}
 }
@@ -124,66 +128,66 @@ func TestSeveralServers(t *testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		config.Metrics = prometheus.WrapRegistererWith(prometheus.Labels{"store": name}, registry)
 		_, c := start(t, config)
-		kt.Equal(t, kt.Create(t, c, "/a", name), 2)
+		assert.Equal(t, etcdtest.Create(t, c, "/a", name), 2)
 	}
 	sockets := listeners()
 	_, err := embed.Start(t.Context(), config)
-	kt.Fails(t, err, "register the metrics")
-	kt.Equal(t, listeners(), sockets)
+	assert.Fails(t, err, "register the metrics")
+	assert.Equal(t, listeners(), sockets)
 	_, err = registry.Gather()
-	kt.OK(t, err)
+	assert.OK(t, err)
 }
 
 func TestContextEndsTheServer(t *testing.T) {
-	config := embed.Config{Dir: kt.Dir(t), Metrics: prometheus.DefaultRegisterer, Logger: slog.New(slog.DiscardHandler)}
+	config := embed.Config{Dir: shortdir.New(t), Metrics: prometheus.DefaultRegisterer, Logger: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithCancel(t.Context())
 	s, err := embed.Start(ctx, config)
 	cancel()
-	kt.OK(t, err)
+	assert.OK(t, err)
 	_, c := start(t, config) // start a second server while the first one may still be stopping
 	<-s.Done()
-	kt.Create(t, c, "/a", "v")
+	etcdtest.Create(t, c, "/a", "v")
 	_, err = embed.Start(ctx, config)
-	kt.Equal(t, errors.Is(err, context.Canceled), true)
+	assert.Equal(t, errors.Is(err, context.Canceled), true)
 }
 
 func TestTakesOverKine(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		for i := range int64(2) {
 			s, c := start(t, embed.Config{Dir: strings.TrimSuffix(d.File, "state.db"), Postgres: d.URL})
-			kt.Equal(t, kt.Get(t, c, "/3"), "v")
-			kt.Equal(t, kt.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
+			assert.Equal(t, etcdtest.Get(t, c, "/3"), "v")
+			assert.Equal(t, etcdtest.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
 			stop(t, s)
 		}
 		// If it is unclear which store to use, Start must fail. It must not serve an empty store.
 		c, refusal := embed.Config{Postgres: d.URL + "&search_path=a"}, "--datastore-name"
 		if d.File != "" {
 			c, refusal = embed.Config{Dir: filepath.Dir(d.File)}, "two stores"
-			kt.OK(t, os.CopyFS(c.Dir, os.DirFS(d.File+".keelson")))
+			assert.OK(t, os.CopyFS(c.Dir, os.DirFS(d.File+".keelson")))
 		}
-		_, err := embed.Start(kt.Context(t), c)
-		kt.Fails(t, err, refusal)
+		_, err := embed.Start(await.Context(t), c)
+		assert.Fails(t, err, refusal)
 	})
 }
 
 func TestTLS(t *testing.T) {
-	cert, key := kt.Certificate(t)
+	cert, key := kinetest.Certificate(t)
 	for _, address := range []string{"", "127.0.0.1:0"} {
 		s, c := start(t, embed.Config{Memory: true, Listen: address, TLS: embed.TLS{CertFile: cert, KeyFile: key, CAFile: cert, ClientCertFile: cert, ClientKeyFile: key}})
-		kt.Create(t, c, "/a", "v")
+		etcdtest.Create(t, c, "/a", "v")
 		if config := s.ClientConfig(); address != "" {
 			config.TLS.Certificates, config.TLS.GetClientCertificate = nil, nil
 			_, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: config.TLS}}).Get(config.Endpoints[0] + "/version")
-			kt.Fails(t, err, "https://")
+			assert.Fails(t, err, "https://")
 		}
 	}
 }
 
 func TestBadConfigs(t *testing.T) {
 	t.Chdir(t.TempDir())
-	cert, _ := kt.Certificate(t)
-	d := kt.File(t)
+	cert, _ := kinetest.Certificate(t)
+	d := kinetest.File(t)
 	d.Fill(t, 1)
 	dir, peer := filepath.Dir(d.File), "http://"+ports.Address(t)
 	for _, c := range []struct {
@@ -208,9 +212,9 @@ func TestBadConfigs(t *testing.T) {
 		{embed.Config{Dir: dir, Flags: []string{"--backup-schedule=1h", "--backup-s3-bucket=backups", "--backup-s3-endpoint=" + peer}}, "S3"},
 		{embed.Config{Dir: dir, TLS: embed.TLS{CAFile: cert, CertFile: cert, KeyFile: "missing"}}, "missing"},
 	} {
-		_, err := embed.Start(kt.Context(t), c.Config)
-		kt.Fails(t, err, c.want)
-		kt.Equal(t, strings.Contains(fmt.Sprint(err), "SECRET"), false)
+		_, err := embed.Start(await.Context(t), c.Config)
+		assert.Fails(t, err, c.want)
+		assert.Equal(t, strings.Contains(fmt.Sprint(err), "SECRET"), false)
 		d.Query(t, "UPDATE kine SET lease = 0") // kine's table must still be writable
 	}
 }

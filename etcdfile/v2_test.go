@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/etcd34"
+	"github.com/keelson-io/keelson/test/kit/etcd34"
 )
 
 // V2Keys must return exactly the keys that the real etcd listed before it stopped.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/etcd34"
+	"github.com/keelson-io/keelson/test/kit/etcd34"
 )
 
 func toSnapshot(t *testing.T, from Place) Options {

@@ -15,10 +15,12 @@ import (
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // liveSource is a source that takes writes. write creates a key, and returns the revision.
@@ -28,16 +30,16 @@ type liveSource struct {
 }
 
 func liveServer(t *testing.T, p Place, c *clientv3.Client) liveSource {
-	return liveSource{p, func(key string) int64 { return kt.Create(t, c, key, "v") }}
+	return liveSource{p, func(key string) int64 { return etcdtest.Create(t, c, key, "v") }}
 }
 
-func liveKine(t *testing.T, d kt.Database) liveSource {
+func liveKine(t *testing.T, d kinetest.Database) liveSource {
 	d.Fill(t, 0)
 	p, id := Place{Kind: Kine, Dialect: kine.Postgres, Where: d.File + d.URL}, int64(1)
 	if d.File != "" {
 		p.Dialect = kine.SQLite
 		held, err := kinetable.Open(t.Context(), kinetable.SQLite, d.File) // keeps the WAL, as a running kine does
-		kt.OK(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() { held.Close() })
 	}
 	return liveSource{p, func(key string) int64 {
@@ -54,8 +56,8 @@ func TestLaterWrites(t *testing.T) {
 	for name, source := range map[string]liveSource{
 		"server":           liveServer(t, Place{Kind: Endpoint, Where: "http://" + node.Address()}, client),
 		"Postgres":         liveServer(t, Place{Kind: Datastore, Where: url}, client),
-		"kine on SQLite":   liveKine(t, kt.File(t)),
-		"kine on Postgres": liveKine(t, kt.Database{URL: url}),
+		"kine on SQLite":   liveKine(t, kinetest.File(t)),
+		"kine on Postgres": liveKine(t, kinetest.Database{URL: url}),
 	} {
 		source.write("/a/" + name)
 		for i, c := range []struct {
@@ -100,26 +102,26 @@ func TestLaterWrites(t *testing.T) {
 func TestLaterChangesUnderPrefix(t *testing.T) {
 	t.Parallel()
 	address := nodetest.ServeNode(t)
-	client := kt.Client(t, clientv3.Config{Endpoints: []string{address}})
-	kt.Create(t, client, "/a/k", "v")
+	client := etcdtest.Client(t, clientv3.Config{Endpoints: []string{address}})
+	etcdtest.Create(t, client, "/a/k", "v")
 	for _, op := range []clientv3.Op{clientv3.OpPut("/a/k", "w"), clientv3.OpDelete("/a/k")} {
 		o, said := toSnapshot(t, Place{Kind: Endpoint, Where: "http://" + address}), ""
 		o.Prefix, o.Accept, o.Lost = "/a/", true, func(text string) { said = text }
 		o.Plan = func(Plan) { nodetest.Must[clientv3.OpResponse](t)(client.Do(t.Context(), op)) }
 		mustRun(t, o)
-		kt.Equal(t, strings.Contains(said, "has advanced to"), true)
+		assert.Equal(t, strings.Contains(said, "has advanced to"), true)
 	}
 }
 
 func TestSlowWriterIsNoticed(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		source := liveKine(t, kt.File(t))
+		source := liveKine(t, kinetest.File(t))
 		source.write("/first")
 		defer time.AfterFunc(2*time.Second, func() { source.write("/lease") }).Stop()
 		o := toSnapshot(t, source.Place)
 		o.QuietTime = 3 * time.Second
 		_, err := Run(t.Context(), o)
-		kt.Fails(t, err, "advanced to revision 3")
+		assert.Fails(t, err, "advanced to revision 3")
 	})
 }
 
@@ -132,6 +134,6 @@ func TestDirectoryChangesMeanwhile(t *testing.T) {
 	o := toSnapshot(t, dir)
 	o.Member, o.Plan = member, func(Plan) { mark(t, dir.Where) }
 	_, err := Run(t.Context(), o)
-	kt.Fails(t, err, "advanced")
-	kt.Equal(t, errors.Is(err, ErrLoss), true)
+	assert.Fails(t, err, "advanced")
+	assert.Equal(t, errors.Is(err, ErrLoss), true)
 }

@@ -6,22 +6,24 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/migrate/kine"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 // A table that Keelson has taken over is out of date. After a drop it must not pass for an empty store.
 func TestSourceWasTakenOver(t *testing.T) {
-	d := kt.File(t)
+	d := kinetest.File(t)
 	d.Fill(t, 3)
 	table := takeover.Options{File: d.File, Logger: quiet()}
-	_, err := takeover.Run(kt.Context(t), table)
-	kt.OK(t, err)
+	_, err := takeover.Run(await.Context(t), table)
+	assert.OK(t, err)
 	o, lost := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: d.File}), ""
 	o.DryRun, o.Plan = true, func(p Plan) { lost = strings.Join(p.Lost, "; ") }
-	_, err = Run(kt.Context(t), o)
-	kt.OK(t, err)
-	kt.Equal(t, strings.Contains(lost, "lacks all later writes"), true)
-	kt.OK(t, takeover.Drop(kt.Context(t), table))
-	_, err = Run(kt.Context(t), o)
-	kt.Fails(t, err, "keelson kine drop")
+	_, err = Run(await.Context(t), o)
+	assert.OK(t, err)
+	assert.Equal(t, strings.Contains(lost, "lacks all later writes"), true)
+	assert.OK(t, takeover.Drop(await.Context(t), table))
+	_, err = Run(await.Context(t), o)
+	assert.Fails(t, err, "keelson kine drop")
 }

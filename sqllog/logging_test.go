@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestFailuresAreLoggedAgain: while storage reads or writes keep failing, the current error is logged once a minute.

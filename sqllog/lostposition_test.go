@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // Readers have seen a position, which a failover then loses. The commit loop waits for it at most once, and not for readers that are gone.

@@ -23,8 +23,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // card is a single server on a simulated disk.

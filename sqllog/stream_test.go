@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestStreamDoesNotBlockPrune: a blocked RangeStream does not delay Prune. The compaction ends the stream.

@@ -56,19 +56,19 @@ $(patsubst %,$(BIN)/keelson-%,$(sort $(RELEASED) d69cb284)): $(BIN)/keelson-%:
 	test/tools/released $* $@
 
 .PHONY: clock-server
-clock-server: tools ## Build keelson with a clock that tests can set: see test/clock.
-	$(GO) build -tags $(TAGS) -overlay test/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
+clock-server: tools ## Build keelson with a clock that tests can set: see test/kit/clock.
+	$(GO) build -tags $(TAGS) -overlay test/kit/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
 
 .PHONY: clock-etcd
 clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluster on etcd.
-	cd test/peers/etcd && $(GO) build -overlay ../../clock/etcd.json -ldflags=-checklinkname=0 -o $(BIN)/etcd-clock ./withclock
+	cd test/peers/etcd && $(GO) build -overlay ../../kit/clock/etcd.json -ldflags=-checklinkname=0 -o $(BIN)/etcd-clock ./withclock
 
 .PHONY: hosted-etcd
 hosted-etcd: build ## Build hosted-etcd, which takes etcd's flags and serves a hosted store.
 	$(GO) build -tags $(TAGS) -o $(BIN)/ ./test/hosted/cmd/hosted-etcd
 
-$(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go test/await/*.go test/child/*.go test/testcert/*.go)
-	$(GO) build -tags $(TAGS) -o $@ ./test/pg/cmd/pg
+$(BIN)/pg: $(wildcard test/kit/pg/*.go test/kit/pg/cmd/pg/*.go test/kit/await/*.go test/kit/child/*.go test/kit/testcert/*.go)
+	$(GO) build -tags $(TAGS) -o $@ ./test/kit/pg/cmd/pg
 
 .PHONY: peers
 peers: tools $(BIN)/etcd $(BIN)/etcdctl $(BIN)/etcdutl $(BIN)/kine $(BIN)/versitygw ## Build the pinned peers: etcd, etcdctl, etcdutl, kine, and versitygw, an S3 server.

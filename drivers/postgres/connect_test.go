@@ -14,9 +14,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // A log notices other servers' appends by itself: through notifications if they work, and otherwise by polling.
@@ -33,11 +34,11 @@ func TestSignals(t *testing.T) {
 		"polling instead": b.URL("postgres"),
 	} {
 		t.Run(says, func(t *testing.T) {
-			var log lockedBuffer
+			var log testlog.Log
 			o := place(t)
 			o.URL, o.Logger = url, slog.New(slog.NewTextHandler(&log, nil))
 			a := open(t, o)
-			log.await(t, says)
+			log.Await(t, says)
 			other := open(t, o)
 			for i := range sweep.Count(20) {
 				seen := end(t, a)
@@ -173,9 +174,9 @@ func TestCheckCanBeEnded(t *testing.T) {
 			o := place(t)
 			l := open(t, o)
 			locker, err := pgconn.Connect(t.Context(), o.URL)
-			kt.OK(t, err)
+			assert.OK(t, err)
 			defer locker.Close(t.Context())
-			kt.OK(t, locker.Exec(t.Context(), "BEGIN; LOCK TABLE "+o.Name+".log").Close())
+			assert.OK(t, locker.Exec(t.Context(), "BEGIN; LOCK TABLE "+o.Name+".log").Close())
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			checked := make(chan error, 1)
@@ -232,10 +233,10 @@ func TestCheck(t *testing.T) {
 // Defragment releases most of the space of scrubbed entries.
 func TestDefragment(t *testing.T) {
 	o := place(t)
-	var log lockedBuffer
+	var log testlog.Log
 	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	l := open(t, o)
-	log.await(t, "listening to")
+	log.Await(t, "listening to")
 	var after drivers.End
 	for i := range 40 {
 		b := &drivers.Batch{ID: drivers.BatchID{byte(i + 1)}, Time: time.Now()}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // running is a log whose Run method is active.

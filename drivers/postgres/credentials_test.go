@@ -10,7 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // install copies a client's TLS files into dir.
@@ -50,7 +51,7 @@ func TestRenewedCertificates(t *testing.T) {
 	install(t, dir, s.TLSFiles())
 	files := url.Values{"sslrootcert": {dir + "/ca.crt"}, "sslcert": {dir + "/client.crt"}, "sslkey": {dir + "/client.key"}}.Encode()
 	host, port, _ := strings.Cut(s.Address(), ":")
-	var log lockedBuffer
+	var log testlog.Log
 	logger := slog.New(slog.NewTextHandler(&log, nil))
 	var logs []*running
 	for name, url := range map[string]string{

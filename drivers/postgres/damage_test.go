@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // sql runs statements as the superuser. {s} stands for the log's schema.
 func sql(t *testing.T, o Options, statements string) string {
 	t.Helper()
 	out, err := sharedServer(t).Query(t.Context(), strings.ReplaceAll(statements, "{s}", o.Name))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return out
 }
 
@@ -25,8 +25,8 @@ func sql(t *testing.T, o Options, statements string) string {
 func idle(t *testing.T, o Options) *Log {
 	t.Helper()
 	l, err := Open(t.Context(), o)
-	kt.OK(t, err)
-	t.Cleanup(func() { kt.OK(t, l.Close()) })
+	assert.OK(t, err)
+	t.Cleanup(func() { assert.OK(t, l.Close()) })
 	return l
 }
 
@@ -42,7 +42,7 @@ func addPairs(t *testing.T, l *Log, batches int) {
 	t.Helper()
 	for at := end(t, l); batches > 0; batches-- {
 		next := pairEnd(at.Position + 2)
-		kt.OK(t, l.Append(t.Context(), at, &drivers.Batch{ID: next.Batch, Time: time.Now(), Server: 7, Entries: []drivers.Entry{
+		assert.OK(t, l.Append(t.Context(), at, &drivers.Batch{ID: next.Batch, Time: time.Now(), Server: 7, Entries: []drivers.Entry{
 			{Kind: 1, Meta: []byte("a"), Value: []byte(valueAt(at.Position + 1))}, {Kind: 2, Meta: []byte("b"), Value: []byte(valueAt(next.Position))},
 		}}))
 		at = next
@@ -55,7 +55,7 @@ func holed(t *testing.T) (Options, *Log) {
 	o := place(t)
 	l := idle(t, o)
 	addPairs(t, l, 6)
-	kt.OK(t, l.Scrub(t.Context(), []int64{3, 5}))
+	assert.OK(t, l.Scrub(t.Context(), []int64{3, 5}))
 	return o, l
 }
 
@@ -64,7 +64,7 @@ func ignore([]drivers.Entry) error { return nil }
 func findings(t *testing.T, l *Log) string {
 	t.Helper()
 	var all []string
-	kt.OK(t, l.Check(t.Context(), func(f string) { all = append(all, f) }))
+	assert.OK(t, l.Check(t.Context(), func(f string) { all = append(all, f) }))
 	return strings.Join(all, "\n")
 }
 
@@ -114,14 +114,14 @@ func TestDamagedRow(t *testing.T) {
 				for _, values := range []bool{false, true} {
 					wantCorrupt(t, "Scan", l.Scan(ctx, drivers.ScanOptions{Values: values, Damaged: true}, ignore))
 					wantCorrupt(t, "Scan of the row", l.Scan(ctx, drivers.ScanOptions{After: at - 1, UpTo: at, Values: values}, ignore))
-					kt.OK(t, l.Scan(ctx, drivers.ScanOptions{UpTo: at - 1, Values: values}, ignore))
+					assert.OK(t, l.Scan(ctx, drivers.ScanOptions{UpTo: at - 1, Values: values}, ignore))
 					_, err := l.Load(ctx, values, ignore)
 					wantCorrupt(t, "Load", err)
 				}
 				if at == 10 {
 					reached, err := follow(t, l, 6, 12)
 					wantCorrupt(t, "Follow", err)
-					kt.Equal(t, reached, 8)
+					assert.Equal(t, reached, 8)
 					_, err = follow(t, l, 10, 12)
 					wantCorrupt(t, "Follow from the row", err)
 				}
@@ -132,8 +132,8 @@ func TestDamagedRow(t *testing.T) {
 					t.Errorf("Check found %q", found)
 				}
 				addPairs(t, l, 1)
-				kt.OK(t, l.Scrub(ctx, []int64{3, at}))
-				kt.Equal(t, findings(t, l), "")
+				assert.OK(t, l.Scrub(ctx, []int64{3, at}))
+				assert.Equal(t, findings(t, l), "")
 			})
 		}
 	}
@@ -151,8 +151,8 @@ func TestDamagedValue(t *testing.T) {
 			addPairs(t, writer, 2)
 			sql(t, o, damage+" WHERE position IN (4, 16)")
 			valuesAreDamaged(t, l)
-			kt.OK(t, l.Scrub(ctx, []int64{4, 16}))
-			kt.Equal(t, findings(t, l), "")
+			assert.OK(t, l.Scrub(ctx, []int64{4, 16}))
+			assert.Equal(t, findings(t, l), "")
 		})
 	}
 }
@@ -173,9 +173,9 @@ func TestUnreadableValue(t *testing.T) {
 	sql(t, o, loseLargeValues)
 	valuesAreDamaged(t, l)
 	o.ReadOnly = true
-	kt.Equal(t, strings.Contains(findings(t, idle(t, o)), "the value at position 4"), true)
-	kt.OK(t, l.Scrub(t.Context(), []int64{4, 16}))
-	kt.Equal(t, findings(t, l), "")
+	assert.Equal(t, strings.Contains(findings(t, idle(t, o)), "the value at position 4"), true)
+	assert.OK(t, l.Scrub(t.Context(), []int64{4, 16}))
+	assert.Equal(t, findings(t, l), "")
 }
 
 // valuesAreDamaged checks a log of 16 positions, in which the values at 4 and 16 are damaged. It appends a batch.
@@ -183,38 +183,38 @@ func valuesAreDamaged(t *testing.T, l *Log) {
 	t.Helper()
 	ctx := t.Context()
 	turn, err := l.Hold(ctx)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	turn.Release()
-	kt.Equal(t, end(t, l), pairEnd(16))
+	assert.Equal(t, end(t, l), pairEnd(16))
 	reached, err := follow(t, l, 12, 16)
 	wantDamaged(t, "Follow", err, 16)
-	kt.Equal(t, reached, 14)
+	assert.Equal(t, reached, 14)
 
 	dst := make([][]byte, 4)
 	wantDamaged(t, "Values", l.Values(ctx, []int64{16, 2, 4, 16}, dst), 4, 16)
-	kt.Equal(t, fmt.Sprintf("%s", dst), "[ value 2  ]")
-	kt.Equal(t, errors.Is(l.Values(ctx, []int64{3, 4}, dst[:2]), drivers.ErrScrubbed), true)
+	assert.Equal(t, fmt.Sprintf("%s", dst), "[ value 2  ]")
+	assert.Equal(t, errors.Is(l.Values(ctx, []int64{3, 4}, dst[:2]), drivers.ErrScrubbed), true)
 	wantDamaged(t, "Scan", l.Scan(ctx, drivers.ScanOptions{Values: true}, ignore), 4, 16)
 	_, err = l.Load(ctx, true, ignore)
 	wantDamaged(t, "Load", err, 4, 16)
 	_, err = l.Load(ctx, false, ignore)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	var damaged []int64
 	note := func(entries []drivers.Entry) error {
 		for _, e := range entries {
 			if e.Damaged && e.Value == nil {
 				damaged = append(damaged, e.Position)
 			} else {
-				kt.Equal(t, string(e.Value), valueAt(e.Position))
+				assert.Equal(t, string(e.Value), valueAt(e.Position))
 			}
 		}
 		return nil
 	}
-	kt.OK(t, l.Scan(ctx, drivers.ScanOptions{Values: true, Damaged: true}, note))
+	assert.OK(t, l.Scan(ctx, drivers.ScanOptions{Values: true, Damaged: true}, note))
 	_, err = l.LoadDamaged(ctx, note)
-	kt.OK(t, err)
-	kt.Equal(t, fmt.Sprint(damaged), "[4 16 4 16]")
-	kt.Equal(t, strings.Contains(findings(t, l), "the value at position 4"), true)
+	assert.OK(t, err)
+	assert.Equal(t, fmt.Sprint(damaged), "[4 16 4 16]")
+	assert.Equal(t, strings.Contains(findings(t, l), "the value at position 4"), true)
 	addPairs(t, l, 1)
 }
 
@@ -240,13 +240,13 @@ func TestDamagedBookkeeping(t *testing.T) {
 			sql(t, o, damage)
 			_, err := l.Load(t.Context(), false, ignore)
 			wantCorrupt(t, "Load", err)
-			kt.Fails(t, err, o.Name+"."+table)
+			assert.Fails(t, err, o.Name+"."+table)
 			wantCorrupt(t, "Scan", l.Scan(t.Context(), drivers.ScanOptions{}, ignore))
 			if table != "ledger" {
 				_, err = l.ReadIndex(t.Context())
 				wantCorrupt(t, "ReadIndex", err)
 			}
-			kt.Equal(t, strings.Contains(findings(t, l), o.Name+"."+table), true)
+			assert.Equal(t, strings.Contains(findings(t, l), o.Name+"."+table), true)
 		})
 	}
 }
@@ -255,7 +255,7 @@ func TestDamagedBookkeeping(t *testing.T) {
 func TestRowComesBack(t *testing.T) {
 	o, l := holed(t)
 	sql(t, o, "CREATE TABLE {s}.saved AS SELECT * FROM {s}.log WHERE position = 2")
-	kt.OK(t, l.Scrub(t.Context(), []int64{2}))
+	assert.OK(t, l.Scrub(t.Context(), []int64{2}))
 	sql(t, o, "INSERT INTO {s}.log SELECT * FROM {s}.saved")
 	var positions []int64
 	_, err := l.Load(t.Context(), true, func(entries []drivers.Entry) error {
@@ -264,10 +264,10 @@ func TestRowComesBack(t *testing.T) {
 		}
 		return nil
 	})
-	kt.OK(t, err)
-	kt.Equal(t, fmt.Sprint(positions), "[1 4 6 7 8 9 10 11 12]")
-	kt.Equal(t, errors.Is(l.Values(t.Context(), []int64{2}, make([][]byte, 1)), drivers.ErrScrubbed), true)
-	kt.Equal(t, strings.Contains(findings(t, l), "position 2 was scrubbed"), true)
+	assert.OK(t, err)
+	assert.Equal(t, fmt.Sprint(positions), "[1 4 6 7 8 9 10 11 12]")
+	assert.Equal(t, errors.Is(l.Values(t.Context(), []int64{2}, make([][]byte, 1)), drivers.ErrScrubbed), true)
+	assert.Equal(t, strings.Contains(findings(t, l), "position 2 was scrubbed"), true)
 }
 
 // The head row learns where the log ends, so that the next start notices the loss of the last batch.

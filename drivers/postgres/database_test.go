@@ -8,7 +8,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // host opens and runs a Database.
@@ -32,22 +33,22 @@ func host(t *testing.T, o Options) *Database {
 // A restore works with the fewest connections.
 func TestDraftInDatabase(t *testing.T) {
 	t.Parallel()
-	o, ctx := place(t), kt.Context(t)
+	o, ctx := place(t), await.Context(t)
 	o.Connections = leastShared
 	in := Options{Database: host(t, o), Name: o.Name, MustExist: true}
 	d, err := NewDraft(ctx, in)
-	kt.OK(t, err)
-	defer func() { kt.OK(t, d.Discard()) }()
+	assert.OK(t, err)
+	defer func() { assert.OK(t, d.Discard()) }()
 	l, err := d.Open(ctx, false)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	want := put(t, l, 1)
-	kt.OK(t, l.Close())
+	assert.OK(t, l.Close())
 	l, err = d.Open(ctx, true)
-	kt.OK(t, err)
-	kt.OK(t, l.Check(ctx, func(finding string) { t.Error(finding) }))
-	kt.OK(t, l.Close())
-	kt.OK(t, d.Publish(ctx))
-	kt.Equal(t, end(t, open(t, in)), want)
+	assert.OK(t, err)
+	assert.OK(t, l.Check(ctx, func(finding string) { t.Error(finding) }))
+	assert.OK(t, l.Close())
+	assert.OK(t, d.Publish(ctx))
+	assert.Equal(t, end(t, open(t, in)), want)
 }
 
 // A panic in a log's own goroutine reaches the handler of its store, and frees the connection.
@@ -56,12 +57,12 @@ func TestPanicInDatabase(t *testing.T) {
 	o := place(t)
 	db, panics := host(t, o), make(chan error, 1)
 	l, err := Open(contain.With(t.Context(), func(err error) { panics <- err }), Options{Database: db, Name: o.Name})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	l.head.Store(nil)
 	if _, err := l.ReadIndex(t.Context()); !errors.As(err, new(*contain.Panic)) || len(panics) != 1 {
 		t.Errorf("got %v and %d panics, want one", err, len(panics))
 	}
-	kt.Equal(t, len(l.tenancy.places[laneQuick]), 0)
+	assert.Equal(t, len(l.tenancy.places[laneQuick]), 0)
 }
 
 func TestDrop(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // A rewrite waits for another server's vacuum, and lets appends pass meanwhile.
@@ -25,9 +25,9 @@ func TestRewriteTakesTurns(t *testing.T) {
 			l := idle(t, o)
 			measured := sql(t, o, l.q(fileSQL))
 			other, err := pgconn.Connect(ctx, o.URL)
-			kt.OK(t, err)
+			assert.OK(t, err)
 			defer other.Close(ctx)
-			kt.OK(t, run(ctx, other, l.q("BEGIN; LOCK {schema}.log IN SHARE UPDATE EXCLUSIVE MODE")))
+			assert.OK(t, run(ctx, other, l.q("BEGIN; LOCK {schema}.log IN SHARE UPDATE EXCLUSIVE MODE")))
 
 			done := make(chan error, 1)
 			go func() { done <- l.rewrite(ctx, measured) }()
@@ -36,9 +36,9 @@ func TestRewriteTakesTurns(t *testing.T) {
 			})
 			put(t, l, 1)
 			left, err := queryRow(ctx, other, l.q(c.other+"; "+fileSQL))
-			kt.OK(t, err)
-			kt.OK(t, run(ctx, other, commitSQL))
-			kt.OK(t, await.Value(t, "the rewrite", done))
+			assert.OK(t, err)
+			assert.OK(t, run(ctx, other, commitSQL))
+			assert.OK(t, await.Value(t, "the rewrite", done))
 			if got := sql(t, o, l.q(fileSQL)) != left[0]; got != c.rewrites {
 				t.Errorf("rewritten: got %v, want %v", got, c.rewrites)
 			}

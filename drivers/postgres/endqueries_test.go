@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // lateConn calls a function before it passes on any response.
@@ -31,7 +31,7 @@ func (c lateConn) Read(b []byte) (int, error) {
 func TestOverlappingReadIndex(t *testing.T) {
 	t.Parallel()
 	bouncer, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolSize: 1})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer bouncer.Close()
 	for name, target := range map[string]pg.Target{"direct": sharedServer(t), "pgbouncer": bouncer} {
 		t.Run(name, func(t *testing.T) {
@@ -58,8 +58,8 @@ func overlapQueries(t *testing.T, o Options) {
 		}}, err
 	}
 	l, err := Open(t.Context(), o) // without Run, which has queries of its own
-	kt.OK(t, err)
-	t.Cleanup(func() { kt.OK(t, l.Close()) })
+	assert.OK(t, err)
+	t.Cleanup(func() { assert.OK(t, l.Close()) })
 	l.pace.Forget()
 	l.pace.Trip(10 * time.Millisecond)
 
@@ -79,14 +79,14 @@ func overlapQueries(t *testing.T, o Options) {
 		release := await.Value(t, "a query that sees the write", held)
 		finish = append(finish, func() {
 			release()
-			kt.OK(t, await.Value(t, "ReadIndex", done))
-			kt.Equal(t, got.End, written)
+			assert.OK(t, await.Value(t, "ReadIndex", done))
+			assert.Equal(t, got.End, written)
 		})
 	}
-	kt.Equal(t, l.Reading(), 0)
+	assert.Equal(t, l.Reading(), 0)
 	for _, f := range slices.Backward(finish) {
 		f()
-		kt.Equal(t, l.cache.knownEnd(), newest)
+		assert.Equal(t, l.cache.knownEnd(), newest)
 	}
 	awaitIdle(t, l)
 }
@@ -97,10 +97,10 @@ func TestReadIndexCachesNewsDuringAppend(t *testing.T) {
 	o := place(t)
 	other := open(t, o)
 	l, err := Open(t.Context(), o) // without Run, no notification announces the entries
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer l.Close()
-	kt.OK(t, other.Append(t.Context(), drivers.End{}, batch(1)))
+	assert.OK(t, other.Append(t.Context(), drivers.End{}, batch(1)))
 	l.appending <- struct{}{}
 	defer func() { <-l.appending }()
-	kt.Equal(t, l.cache.lacks(end(t, l)), false)
+	assert.Equal(t, l.cache.lacks(end(t, l)), false)
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // ScrubIn detects a promoted standby that has every append but lacks the last scrub.

@@ -16,13 +16,14 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // Only two codes mean damage. The driver retries after a pooler's errors.
 func TestPoolerErrorsAreNoDamage(t *testing.T) {
 	for code, damage := range map[string]bool{"XX000": false, "58000": false, "08P01": false, "XX001": true, "XX002": true} {
-		var log lockedBuffer
+		var log testlog.Log
 		o := place(t)
 		o.URL, o.Patience = pg.RunRefuser(t, sharedServer(t), code, "no").URL("postgres"), 20*time.Millisecond
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,14 +10,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // open opens and runs a log until the test ends.
@@ -110,7 +109,7 @@ func TestRestarts(t *testing.T) {
 // During a long outage, calls fail in bounded time. They work again when the database is back.
 func TestLongOutage(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
-	var log lockedBuffer
+	var log testlog.Log
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 300 * time.Millisecond, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	before := put(t, l, 1)
 	if err := s.Stop(t.Context()); err != nil {
@@ -454,32 +453,4 @@ func TestConnections(t *testing.T) {
 			t.Error(err)
 		}
 	}
-}
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.Write(p)
-}
-
-// await waits until the buffer contains the given text.
-func (b *lockedBuffer) await(t *testing.T, text string) {
-	t.Helper()
-	await.Success(t, strconv.Quote(text), func(context.Context) error {
-		if log := b.String(); !strings.Contains(log, text) {
-			return fmt.Errorf("the log has:\n%s", log)
-		}
-		return nil
-	})
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.b.String()
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // hookedConn calls a function before each write.
@@ -44,11 +44,11 @@ func forked(t *testing.T, lost, kept int) (o Options, common drivers.End, failOv
 		common = put(t, l, 1)
 		b := batch(byte(2 + i))
 		b.Entries = slices.Repeat(b.Entries, []int{lost, kept}[i])
-		kt.OK(t, errors.Join(l.Append(t.Context(), common, b), l.Close()))
+		assert.OK(t, errors.Join(l.Append(t.Context(), common, b), l.Close()))
 	}
 	return o, common, func() {
 		_, err := sharedServer(t).Query(t.Context(), fmt.Sprintf("DROP SCHEMA %[1]s CASCADE; ALTER SCHEMA %[2]s RENAME TO %[1]s", o.Name, other.Name))
-		kt.OK(t, err)
+		assert.OK(t, err)
 	}
 }
 
@@ -70,13 +70,13 @@ func TestFailoverWithinABatch(t *testing.T) {
 				}}, err
 			}
 			l, err := Open(t.Context(), o)
-			kt.OK(t, err)
+			assert.OK(t, err)
 			defer l.Close()
 			slicesLeft = 2
 			b, err := firstAfter(t.Context(), l, common)
-			kt.OK(t, err)
-			kt.Equal(t, len(b.Entries), kept)
-			kt.Equal(t, slices.ContainsFunc(b.Entries, func(e drivers.Entry) bool { return e.Meta[0] != 3 }), false)
+			assert.OK(t, err)
+			assert.Equal(t, len(b.Entries), kept)
+			assert.Equal(t, slices.ContainsFunc(b.Entries, func(e drivers.Entry) bool { return e.Meta[0] != 3 }), false)
 		})
 	}
 }
@@ -86,13 +86,13 @@ func TestFollowForgetsALostBatch(t *testing.T) {
 	t.Parallel()
 	o, common, failOver := forked(t, 1, 5)
 	l, err := Open(t.Context(), o)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer l.Close()
 	failOver()
 	if _, err := firstAfter(t.Context(), l, drivers.End{Position: 2, Batch: drivers.BatchID{2}}); !errors.Is(err, drivers.ErrDiverged) {
 		t.Fatalf("got %v, want ErrDiverged", err)
 	}
 	b, err := firstAfter(t.Context(), l, common)
-	kt.OK(t, err)
-	kt.Equal(t, b.ID, drivers.BatchID{3})
+	assert.OK(t, err)
+	assert.Equal(t, b.ID, drivers.BatchID{3})
 }

@@ -7,7 +7,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // refuseFunction makes a built-in function fail with the given code, in one database.
@@ -57,7 +58,7 @@ func TestRefusedTimeline(t *testing.T) {
 // The driver warns of fsync = off, except on Neon.
 func TestFsyncWarning(t *testing.T) {
 	for params, want := range map[string]bool{"": true, "&neon.timeline_id=1": false} {
-		var log lockedBuffer
+		var log testlog.Log
 		o := place(t)
 		o.URL, o.Logger = o.URL+params, slog.New(slog.NewTextHandler(&log, nil))
 		open(t, o)

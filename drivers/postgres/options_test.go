@@ -4,11 +4,13 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // The driver names the parameters that it ignores or refuses, without their values.
 func TestUnsupportedParameters(t *testing.T) {
-	var log lockedBuffer
+	var log testlog.Log
 	o := place(t)
 	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	o.URL += "&keepalives_idle=30&gssencmode=prefer&sslcompression=0&oauth_client_secret=xyzzy"

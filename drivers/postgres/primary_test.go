@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // A read that a pooler sends to a standby fails. It never returns the standby's state, not even an empty result.
@@ -24,7 +24,7 @@ func TestReadsProveThePrimary(t *testing.T) {
 
 	o.dial = balancer.Dial
 	l, err := Open(ctx, o)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer l.Close()
 
 	discard := func([]drivers.Entry) error { return nil }
@@ -55,7 +55,7 @@ func TestReadsProveThePrimary(t *testing.T) {
 	if err := openAndClose(ctx, o); !errors.Is(err, drivers.ErrReadOnly) {
 		t.Errorf("an inspection of the primary: got %v, want ErrReadOnly", err)
 	}
-	kt.Equal(t, end(t, open(t, Options{URL: balancer.Standby.URL("postgres"), ReadOnly: true})), first)
+	assert.Equal(t, end(t, open(t, Options{URL: balancer.Standby.URL("postgres"), ReadOnly: true})), first)
 }
 
 func openAndClose(ctx context.Context, o Options) error {

@@ -6,7 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // A search path does not select a log. So it keeps a log with the default name from being created, and an existing one gets a warning.
@@ -27,7 +28,7 @@ func TestSearchPath(t *testing.T) {
 		open(t, o)
 	}
 	warns := func(params string) bool {
-		var log lockedBuffer
+		var log testlog.Log
 		_ = open(t, Options{URL: url + params, Logger: slog.New(slog.NewTextHandler(&log, nil))}).Close()
 		return strings.Contains(log.String(), "search_path does not select a store")
 	}

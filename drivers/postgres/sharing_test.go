@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // tap is a dialer that counts the connections, and records the round trips.
@@ -75,7 +75,7 @@ func each(t *testing.T, logs []*running, fn func(l *running) error) {
 	for _, l := range logs {
 		g.Go(func() error { return fn(l) })
 	}
-	kt.OK(t, g.Wait())
+	assert.OK(t, g.Wait())
 }
 
 func announce(ctx context.Context, l drivers.Shared, id byte) error {
@@ -104,7 +104,7 @@ func announceAtOnce(t *testing.T, db *Database, logs []*running) []error {
 		defer q.mu.Unlock()
 		return len(q.queue) == len(logs)
 	})
-	kt.OK(t, db.own.begin(t.Context()))
+	assert.OK(t, db.own.begin(t.Context()))
 	go db.announceAll()
 	wg.Wait()
 	return errs
@@ -126,21 +126,21 @@ func TestManyLogs(t *testing.T) {
 	each(t, logs, func(l *running) error { return l.Append(ctx, drivers.End{}, batch(1)) })
 
 	wire.reset()
-	kt.OK(t, errors.Join(announceAtOnce(t, db, logs)...))
-	kt.Equal(t, wire.count(".servers"), n/togetherLogs)
+	assert.OK(t, errors.Join(announceAtOnce(t, db, logs)...))
+	assert.Equal(t, wire.count(".servers"), n/togetherLogs)
 
 	for _, l := range logs {
 		await.Until(t, "the first poll", func() bool { return l.tenancy.polledAt.Load() > 0 && !l.tenancy.pollsAlone.Load() })
 	}
 	last := logs[n-1]
-	kt.OK(t, last.Close())
+	assert.OK(t, last.Close())
 	awaitRounds := func(rounds int) {
 		wire.reset()
 		await.Until(t, "the poll", func() bool { return wire.count("pg_walfile_name") >= rounds })
 	}
 	awaitRounds(2)
 	awaitRounds(3 * n / togetherLogs)
-	kt.Equal(t, wire.count(last.quoted), 0)
+	assert.Equal(t, wire.count(last.quoted), 0)
 	for _, l := range logs[:n-1] {
 		if wire.count(l.quoted+".log") == 0 {
 			t.Errorf("%s was not polled", l.quoted)
@@ -159,7 +159,7 @@ func TestManyLogs(t *testing.T) {
 	for i := range rounds {
 		var err error
 		rounds[i], err = db.own.enter(ctx, laneRounds)
-		kt.OK(t, err)
+		assert.OK(t, err)
 	}
 	db.polled.Store(new(time.Now().Add(-time.Hour)))
 	wire.reset()
@@ -175,7 +175,7 @@ func TestManyLogs(t *testing.T) {
 		l.tenancy.busyUntil = time.Now().Add(time.Hour)
 		l.tenancy.mu.Unlock()
 		l.cache.signal(drivers.End{Position: largeLog})
-		kt.OK(t, l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		assert.OK(t, l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			if err := query(ctx, c, l.checkStatement(drivers.End{}), nil); err != nil {
 				return err
 			}
@@ -218,14 +218,14 @@ func TestLanes(t *testing.T) {
 			return places
 		}
 		total := fill(laneReads, 1)
-		kt.Equal(t, total, min(2, 1+n-leastShared))
+		assert.Equal(t, total, min(2, 1+n-leastShared))
 		for k := laneCount - 1; k >= 0; k-- {
 			total += fill(k, n/4)
 			if len(db.lanes.reserved[k]) == 0 {
 				t.Errorf("%d connections: lane %d got none", n, k)
 			}
 		}
-		kt.Equal(t, total, n-1)
+		assert.Equal(t, total, n-1)
 	}
 }
 
@@ -238,9 +238,9 @@ func TestLockedNeighbours(t *testing.T) {
 	quiet := open(t, Options{Database: db, Name: o.Name})
 	connect := func(sql string) *pgconn.PgConn {
 		c, err := pgconn.Connect(ctx, o.URL)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() { _ = c.Close(context.Background()) })
-		kt.OK(t, run(ctx, c, sql))
+		assert.OK(t, run(ctx, c, sql))
 		return c
 	}
 	// The holders first wait for the gate. So they do not count as stopped yet.
@@ -268,12 +268,12 @@ func TestLockedNeighbours(t *testing.T) {
 	for _, l := range locked {
 		await.Until(t, "the move to the lane for waits", func() bool { return len(l.tenancy.places[laneWaits]) == 1 })
 	}
-	kt.Equal(t, len(db.lanes.all[laneWrites]), 0)
+	assert.Equal(t, len(db.lanes.all[laneWrites]), 0)
 	put(t, quiet, 1)
-	kt.OK(t, announce(ctx, quiet, 1))
-	kt.OK(t, run(ctx, gate, "SELECT pg_advisory_unlock(7)"))
+	assert.OK(t, announce(ctx, quiet, 1))
+	assert.OK(t, run(ctx, gate, "SELECT pg_advisory_unlock(7)"))
 	holders.Wait()
-	kt.OK(t, writers.Wait())
+	assert.OK(t, writers.Wait())
 }
 
 // A dropped schema and a locked table concern only their own logs, also behind a pooler.
@@ -281,7 +281,7 @@ func TestBrokenNeighbours(t *testing.T) {
 	t.Parallel()
 	s, ctx := sharedServer(t), t.Context()
 	bouncer, err := pg.StartBouncer(ctx, s, pg.BouncerOptions{PoolMode: "transaction"})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { _ = bouncer.Close() })
 	for _, url := range []string{s.URL("postgres"), bouncer.URL("postgres")} {
 		o := place(t)
@@ -291,11 +291,11 @@ func TestBrokenNeighbours(t *testing.T) {
 		dropped, locked := open(t, Options{Database: db, Name: place(t).Name}), open(t, Options{Database: db, Name: place(t).Name})
 		sound := open(t, Options{Database: db, Name: o.Name, MustExist: true})
 		epoch := sound.Epoch()
-		kt.OK(t, db.Drop(ctx, dropped.opts.Name))
+		assert.OK(t, db.Drop(ctx, dropped.opts.Name))
 		c, err := pgconn.Connect(ctx, s.URL("postgres"))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() { _ = c.Close(context.Background()) })
-		kt.OK(t, run(ctx, c, locked.q("BEGIN; LOCK TABLE {schema}.log")))
+		assert.OK(t, run(ctx, c, locked.q("BEGIN; LOCK TABLE {schema}.log")))
 
 		for _, l := range []*running{dropped, locked} {
 			await.Until(t, "the log's own poll", l.tenancy.pollsAlone.Load)
@@ -304,15 +304,15 @@ func TestBrokenNeighbours(t *testing.T) {
 			t.Error("Polled vouches for a dropped log")
 		}
 		errs := announceAtOnce(t, db, []*running{dropped, sound})
-		kt.Equal(t, code(errs[0]), codeUndefinedTable)
-		kt.OK(t, errs[1])
+		assert.Equal(t, code(errs[0]), codeUndefinedTable)
+		assert.OK(t, errs[1])
 		put(t, plain, 1)
-		kt.OK(t, sound.Moved(kt.Context(t), drivers.End{}))
+		assert.OK(t, sound.Moved(await.Context(t), drivers.End{}))
 		put(t, sound, 2)
-		kt.Equal(t, sound.Epoch(), epoch)
+		assert.Equal(t, sound.Epoch(), epoch)
 
-		kt.Equal(t, locked.Locked(ctx), true)
-		kt.OK(t, run(ctx, c, "ROLLBACK"))
+		assert.Equal(t, locked.Locked(ctx), true)
+		assert.OK(t, run(ctx, c, "ROLLBACK"))
 		await.Until(t, "the return to the shared poll", func() bool { _, at := locked.Polled(); return !at.IsZero() })
 	}
 }
@@ -321,19 +321,19 @@ func TestBrokenNeighbours(t *testing.T) {
 func TestHostBesidePlainServer(t *testing.T) {
 	t.Parallel()
 	proxy, err := pg.StartProxy(sharedServer(t))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { _ = proxy.Close() })
-	o, ctx := place(t), kt.Context(t)
+	o, ctx := place(t), await.Context(t)
 	o.PollListening, o.PollAlone = time.Hour, time.Hour
 	plain := open(t, o)
 	// The host greets a new peer only once. So the plain server must listen, and must have found itself alone, before the host starts.
 	await.Until(t, "the plain server's notifications", plain.privateSessions.Load)
-	kt.OK(t, announce(ctx, plain, 1))
+	assert.OK(t, announce(ctx, plain, 1))
 	o.URL = proxy.URL("postgres")
 	db := host(t, o)
 	hosted := open(t, Options{Database: db, Name: o.Name, MustExist: true})
 	await.Until(t, "the host's notifications", db.privateSessions.Load)
-	kt.OK(t, announce(ctx, hosted, 2))
+	assert.OK(t, announce(ctx, hosted, 2))
 	await.Until(t, "the host's greeting", plain.hasPeers.Load)
 
 	var at drivers.End
@@ -341,7 +341,7 @@ func TestHostBesidePlainServer(t *testing.T) {
 		t.Helper()
 		before := at
 		at = put(t, from, id)
-		kt.OK(t, to.Moved(ctx, before))
+		assert.OK(t, to.Moved(ctx, before))
 	}
 	pass(plain, hosted, 1)
 	pass(hosted, plain, 2)
@@ -352,9 +352,9 @@ func TestHostBesidePlainServer(t *testing.T) {
 	pass(plain, hosted, 5)
 
 	alive, err := hosted.Announce(ctx, drivers.Server{ID: 2, Instance: drivers.BatchID{2}, Leaving: true})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	for _, s := range alive {
-		kt.Equal(t, s.ID, 1)
+		assert.Equal(t, s.ID, 1)
 	}
 }
 
@@ -382,8 +382,8 @@ func TestSlowLoad(t *testing.T) {
 		for len(b.Entries) < n {
 			b.Entries = append(b.Entries, b.Entries[0])
 		}
-		kt.OK(t, l.Append(ctx, drivers.End{}, b))
-		kt.OK(t, l.Scrub(ctx, []int64{1, sliceRows + 10}))
+		assert.OK(t, l.Append(ctx, drivers.End{}, b))
+		assert.OK(t, l.Scrub(ctx, []int64{1, sliceRows + 10}))
 		read := 0
 		bounds, err := l.Load(ctx, true, func(entries []drivers.Entry) error {
 			if read += len(entries); read > len(entries) {

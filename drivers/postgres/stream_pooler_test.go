@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func TestStreamBehindPooler(t *testing.T) {
@@ -35,12 +35,12 @@ func TestCutBehindPooler(t *testing.T) {
 
 func cutBehindPooler(t *testing.T, via route, failAt string) {
 	r := newStreamRig(t, place(t), via)
-	kt.Equal(t, r.direct.Load(), false)
+	assert.Equal(t, r.direct.Load(), false)
 	r.addFailures()
 	_, err := sharedServer(t).Query(t.Context(), r.q(`CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql AS
 $$ BEGIN PERFORM pg_sleep(0.1); RETURN NULL; END $$;
 CREATE TRIGGER slow BEFORE INSERT ON {schema}.log EXECUTE FUNCTION {schema}.slow()`))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	batches := r.batches(5)
 	batches[0].Entries[0] = drivers.Entry{Kind: 1, Meta: []byte(failAt), Value: []byte("53100")}
 	s := r.submitAll(end(t, r), batches)
@@ -50,9 +50,9 @@ CREATE TRIGGER slow BEFORE INSERT ON {schema}.log EXECUTE FUNCTION {schema}.slow
 	}
 	for i := range 15 {
 		c, err := pgconn.Connect(t.Context(), r.opts.URL)
-		kt.OK(t, err)
-		got, err := c.Exec(kt.Context(t), fmt.Sprintf("SELECT %d, pg_sleep(0.02)", i)).ReadAll()
-		kt.OK(t, errors.Join(err, c.Close(t.Context())))
+		assert.OK(t, err)
+		got, err := c.Exec(await.Context(t), fmt.Sprintf("SELECT %d, pg_sleep(0.02)", i)).ReadAll()
+		assert.OK(t, errors.Join(err, c.Close(t.Context())))
 		if len(got) != 1 || len(got[0].Rows) != 1 || string(got[0].Rows[0][0]) != strconv.Itoa(i) {
 			t.Fatalf("another client has received %d results that are not its own", len(got))
 		}
@@ -101,9 +101,9 @@ func TestWindowCloses(t *testing.T) {
 			l.privateSessions.Store(true)
 			later := time.Now().Add(time.Hour)
 			l.streaming.current = &stream{log: l, until: later, pending: []time.Time{later}, sizeClass: l.sizeClass()}
-			kt.Equal(t, l.Window().Depth > 1, true)
+			assert.Equal(t, l.Window().Depth > 1, true)
 			change(l)
-			kt.Equal(t, l.Window().Depth, 1)
+			assert.Equal(t, l.Window().Depth, 1)
 		})
 	}
 }

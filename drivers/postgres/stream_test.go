@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // route is a way to the database.
@@ -49,8 +49,8 @@ func newStreamRig(t *testing.T, o Options, via route) *streamRig {
 	r := &streamRig{t: t, via: via, corked: make(chan *corkedConn, 1)}
 	if via.pool > 0 {
 		b, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolSize: via.pool, PoolMode: via.mode})
-		kt.OK(t, err)
-		t.Cleanup(func() { kt.OK(t, b.Close()) })
+		assert.OK(t, err)
+		t.Cleanup(func() { assert.OK(t, b.Close()) })
 		o.URL = b.URL("postgres")
 	}
 	o.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -71,7 +71,7 @@ func newStreamRig(t *testing.T, o Options, via route) *streamRig {
 	if via.large {
 		first.Entries = slices.Repeat(first.Entries, largeLog)
 	}
-	kt.OK(t, r.Append(t.Context(), drivers.End{}, first))
+	assert.OK(t, r.Append(t.Context(), drivers.End{}, first))
 	return r
 }
 
@@ -118,7 +118,7 @@ func (r *streamRig) submitCorked(batches []*drivers.Batch) (submitted, *corkedCo
 	r.t.Cleanup(func() { _ = c.Conn.Close() })
 	writes := c.writes
 	c.writes = nil
-	kt.Equal(r.t, len(writes), len(batches))
+	assert.Equal(r.t, len(writes), len(batches))
 	return s, c, writes
 }
 
@@ -152,8 +152,8 @@ func (r *streamRig) settle(s submitted) int {
 func (r *streamRig) checkUsable() {
 	r.t.Helper()
 	s := r.submitAll(end(r.t, r), r.batches(2))
-	kt.OK(r.t, errors.Join(s.wait()...))
-	kt.Equal(r.t, r.settle(s), 2)
+	assert.OK(r.t, errors.Join(s.wait()...))
+	assert.Equal(r.t, r.settle(s), 2)
 	awaitIdle(r.t, r.Log)
 }
 
@@ -220,7 +220,7 @@ func (c *corkedConn) lose() {
 func (c *corkedConn) deliver(t *testing.T, writes ...[]byte) {
 	t.Helper()
 	_, err := c.Conn.Write(slices.Concat(writes...))
-	kt.OK(t, err)
+	assert.OK(t, err)
 }
 
 // execute delivers appends on a lost connection, and drops the responses.
@@ -228,7 +228,7 @@ func (c *corkedConn) execute(t *testing.T, writes [][]byte) {
 	t.Helper()
 	for _, w := range writes {
 		c.deliver(t, w)
-		kt.OK(t, awaitReady(c.Conn))
+		assert.OK(t, awaitReady(c.Conn))
 	}
 }
 
@@ -262,12 +262,12 @@ func streamSuccess(t *testing.T, r *streamRig) {
 	inParts(batches[2])
 	s := r.submitAll(end(t, r), batches)
 	if r.via.pool == 0 {
-		kt.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && (!r.via.hosted || r.via.large))
+		assert.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && (!r.via.hosted || r.via.large))
 	}
-	kt.OK(t, errors.Join(s.wait()...))
-	kt.Equal(t, r.settle(s), len(batches))
+	assert.OK(t, errors.Join(s.wait()...))
+	assert.Equal(t, r.settle(s), len(batches))
 	errDone := errors.New("done")
-	err := r.Follow(kt.Context(t), s.ends[0], func(got *drivers.Batch) error {
+	err := r.Follow(await.Context(t), s.ends[0], func(got *drivers.Batch) error {
 		same := func(a, b drivers.Entry) bool { return bytes.Equal(a.Meta, b.Meta) && bytes.Equal(a.Value, b.Value) }
 		if got.ID != batches[0].ID || !slices.EqualFunc(got.Entries, batches[0].Entries, same) {
 			return fmt.Errorf("batch %v has changed", batches[0].ID)
@@ -314,7 +314,7 @@ func streamConflict(t *testing.T, r *streamRig) {
 				t.Errorf("batch %d: got %v, want ErrConflict", i+1, err)
 			}
 		}
-		kt.Equal(t, end(t, r), rival)
+		assert.Equal(t, end(t, r), rival)
 		r.checkUsable()
 	}
 }
@@ -326,7 +326,7 @@ func (r *streamRig) addFailures() {
 $$ BEGIN RAISE 'injected' USING ERRCODE = encode(NEW.value, 'escape'); END $$;
 CREATE TRIGGER early AFTER INSERT ON {schema}.log FOR EACH ROW WHEN (NEW.meta = 'INSERT') EXECUTE FUNCTION {schema}.fail();
 CREATE CONSTRAINT TRIGGER late AFTER INSERT ON {schema}.log INITIALLY DEFERRED FOR EACH ROW WHEN (NEW.meta = 'COMMIT') EXECUTE FUNCTION {schema}.fail()`))
-	kt.OK(t, err)
+	assert.OK(t, err)
 }
 
 // The second of four appends fails in its last part, or in its COMMIT.
@@ -350,7 +350,7 @@ func streamErrors(t *testing.T, r *streamRig) {
 		if errs[0] != nil || !errors.Is(errs[1], c.want) || errors.Is(errs[3], drivers.ErrUncertain) != errors.Is(c.want, drivers.ErrUncertain) {
 			t.Errorf("%s at %s: the outcomes are %v", c.code, c.at, errs)
 		}
-		kt.Equal(t, r.settle(s), 1)
+		assert.Equal(t, r.settle(s), 1)
 		r.checkUsable()
 	}
 }
@@ -361,9 +361,9 @@ func streamCuts(t *testing.T, r *streamRig) {
 	for _, c := range []struct{ missing, landed int }{{1 << 20, 1}, {100, 1}, {executeBytes + syncBytes, 1}, {syncBytes, 2}, {0, 2}} {
 		s, conn, writes := r.submitCorked(r.batches(3))
 		conn.deliver(t, writes[0])
-		kt.OK(t, s.outcomes[0]())
+		assert.OK(t, s.outcomes[0]())
 		conn.deliver(t, writes[1][:max(len(writes[1])-c.missing, 0)])
-		kt.OK(t, conn.Conn.(*net.TCPConn).CloseWrite())
+		assert.OK(t, conn.Conn.(*net.TCPConn).CloseWrite())
 		if got := r.settle(s); got != c.landed {
 			t.Errorf("without the last %d bytes: %d batches are in the log, want %d", c.missing, got, c.landed)
 		}
@@ -377,10 +377,10 @@ func streamLate(t *testing.T, r *streamRig) {
 		s, conn, writes := r.submitCorked(r.batches(4))
 		conn.lose()
 		conn.execute(t, writes[:n])
-		kt.Equal(t, r.settle(s), n)
+		assert.Equal(t, r.settle(s), n)
 		conn.execute(t, writes[n:])
-		kt.OK(t, conn.Conn.Close())
-		kt.Equal(t, r.settle(s), n)
+		assert.OK(t, conn.Conn.Close())
+		assert.Equal(t, r.settle(s), n)
 		r.checkUsable()
 	}
 }
@@ -395,12 +395,12 @@ func streamClose(t *testing.T, r *streamRig) {
 		t.Errorf("got %v, want ErrClosed", err)
 	}
 	conn.deliver(t, writes...)
-	kt.OK(t, s.outcomes[0]())
-	kt.Equal(t, len(closed), 0)
-	kt.OK(t, errors.Join(s.wait()...))
-	kt.OK(t, await.Value(t, "Close", closed))
+	assert.OK(t, s.outcomes[0]())
+	assert.Equal(t, len(closed), 0)
+	assert.OK(t, errors.Join(s.wait()...))
+	assert.OK(t, await.Value(t, "Close", closed))
 	awaitIdle(t, r.Log)
-	kt.Equal(t, end(t, open(t, Options{URL: sharedServer(t).URL("postgres"), Name: r.opts.Name})), s.ends[3])
+	assert.Equal(t, end(t, open(t, Options{URL: sharedServer(t).URL("postgres"), Name: r.opts.Name})), s.ends[3])
 }
 
 // A Database prepares statements only for busy logs. So each append of a stream must count as a call.
@@ -410,6 +410,6 @@ func TestStreamMakesLogBusy(t *testing.T) {
 	r.tenancy.mu.Lock()
 	r.tenancy.calls, r.tenancy.counted = 0, time.Now().Add(time.Hour) // the count does not start again
 	r.tenancy.mu.Unlock()
-	kt.Equal(t, r.settle(r.submitAll(end(t, r), r.batches(busyCalls))), busyCalls)
+	assert.Equal(t, r.settle(r.submitAll(end(t, r), r.batches(busyCalls))), busyCalls)
 	streamSuccess(t, r)
 }

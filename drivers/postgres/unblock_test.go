@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // stopping is a dialer that simulates a frozen process. By default it freezes in the middle of the first large write. If the field

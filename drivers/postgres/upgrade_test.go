@@ -15,8 +15,9 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // oldPlace returns the options of an empty log as an older server creates it.
@@ -57,8 +58,8 @@ func trySwitch(ctx context.Context, l *Log, supports func(drivers.Server) bool) 
 func upgrade(t *testing.T, o Options, l *Log) {
 	t.Helper()
 	announced(t, o, 99, "new")
-	l.Upgrade(kt.Context(t), isNew)
-	kt.Equal(t, sql(t, o, "SELECT version FROM {s}.head"), "2")
+	l.Upgrade(await.Context(t), isNew)
+	assert.Equal(t, sql(t, o, "SELECT version FROM {s}.head"), "2")
 	sql(t, o, "DELETE FROM {s}.servers")
 }
 
@@ -67,20 +68,20 @@ func wantEntries(t *testing.T, l *Log, want int) {
 	t.Helper()
 	_, err := l.Load(t.Context(), true, func(entries []drivers.Entry) error {
 		for _, e := range entries {
-			kt.Equal(t, string(e.Value), valueAt(e.Position))
+			assert.Equal(t, string(e.Value), valueAt(e.Position))
 		}
 		want -= len(entries)
 		return nil
 	})
-	kt.OK(t, err)
-	kt.Equal(t, want, 0)
-	kt.Equal(t, findings(t, l), "")
+	assert.OK(t, err)
+	assert.Equal(t, want, 0)
+	assert.Equal(t, findings(t, l), "")
 }
 
 func awaitChecked(t *testing.T, o Options, l drivers.Checksummed) {
 	t.Helper()
 	await.Until(t, "all checksums", func() bool { return l.Integrity().Unchecked == 0 })
-	kt.Equal(t, sql(t, o, "SELECT count(*) FROM {s}.log WHERE sums IS NULL"), "0")
+	assert.Equal(t, sql(t, o, "SELECT count(*) FROM {s}.log WHERE sums IS NULL"), "0")
 }
 
 // A log goes to schema 2, back, and there again, with writes of an older server in between.
@@ -94,40 +95,40 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 		t.Helper()
 		l := idle(t, inspect)
 		wantEntries(t, l, want)
-		kt.OK(t, l.Close())
+		assert.OK(t, l.Close())
 	}
 	inspected(4999)
 
 	l := idle(t, o)
 	addPairs(t, l, 1)
 	oldRows(t, o, 5003, 5004)
-	kt.OK(t, l.Scrub(ctx, []int64{7}))
+	assert.OK(t, l.Scrub(ctx, []int64{7}))
 	oldScrub(t, o, 8)
 	wantEntries(t, l, 5001)
-	kt.Equal(t, end(t, l).Position, l.Integrity().Unchecked)
+	assert.Equal(t, end(t, l).Position, l.Integrity().Unchecked)
 	sql(t, o, "UPDATE {s}.log SET value = 'x' WHERE position = 5001")
 	wantDamaged(t, "a checked row in schema 1", l.Values(ctx, []int64{5001}, make([][]byte, 1)), 5001)
-	kt.OK(t, l.Scrub(ctx, []int64{5001}))
+	assert.OK(t, l.Scrub(ctx, []int64{5001}))
 
 	upgrade(t, o, l)
-	kt.Equal(t, l.Integrity().Unchecked, 5004)
+	assert.Equal(t, l.Integrity().Unchecked, 5004)
 	_, err := sharedServer(t).Query(ctx, "SELECT FROM "+o.Name+".head WHERE id = 1")
-	kt.Fails(t, err, "does not exist")
+	assert.Fails(t, err, "does not exist")
 	inspected(5000)
 	first, second := open(t, o), open(t, o)
-	kt.OK(t, l.Scrub(ctx, []int64{9}))
+	assert.OK(t, l.Scrub(ctx, []int64{9}))
 	awaitChecked(t, o, first)
 	awaitChecked(t, o, second)
-	kt.OK(t, errors.Join(first.Close(), second.Close()))
+	assert.OK(t, errors.Join(first.Close(), second.Close()))
 
 	announced(t, o, 1, "new")
-	kt.Equal(t, errors.Is(Downgrade(ctx, o), drivers.ErrLocked), true)
+	assert.Equal(t, errors.Is(Downgrade(ctx, o), drivers.ErrLocked), true)
 	sql(t, o, "DELETE FROM {s}.servers; DELETE FROM {s}.log WHERE position = 10")
-	kt.Equal(t, errors.Is(Downgrade(ctx, o), drivers.ErrCorrupt), true)
-	kt.OK(t, l.Scrub(ctx, []int64{10}))
-	kt.OK(t, Downgrade(ctx, o))
-	kt.OK(t, Downgrade(ctx, o))
-	kt.Equal(t, sql(t, o, "SELECT version FROM {s}.head"), "1")
+	assert.Equal(t, errors.Is(Downgrade(ctx, o), drivers.ErrCorrupt), true)
+	assert.OK(t, l.Scrub(ctx, []int64{10}))
+	assert.OK(t, Downgrade(ctx, o))
+	assert.OK(t, Downgrade(ctx, o))
+	assert.Equal(t, sql(t, o, "SELECT version FROM {s}.head"), "1")
 	oldRows(t, o, 5005, 5006)
 	oldScrub(t, o, 11)
 	inspected(4999)
@@ -136,7 +137,7 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 	upgrade(t, o, again.Log)
 	awaitChecked(t, o, again)
 	wantEntries(t, again.Log, 4999)
-	kt.Equal(t, errors.Is(Downgrade(ctx, place(t)), drivers.ErrForeign), true)
+	assert.Equal(t, errors.Is(Downgrade(ctx, place(t)), drivers.ErrForeign), true)
 }
 
 // The switch waits for older servers, and for a list of servers that can be trusted.
@@ -174,14 +175,14 @@ CREATE TRIGGER scrub AFTER INSERT ON {s}.ledger EXECUTE FUNCTION {s}.scrub()`)
 func TestUpgradeWaitsForDump(t *testing.T) {
 	o := oldPlace(t)
 	dump, err := pgconn.Connect(t.Context(), o.URL)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer dump.Close(context.Background())
-	kt.OK(t, run(t.Context(), dump, "BEGIN; LOCK TABLE "+o.Name+".head IN ACCESS SHARE MODE"))
+	assert.OK(t, run(t.Context(), dump, "BEGIN; LOCK TABLE "+o.Name+".head IN ACCESS SHARE MODE"))
 	l := open(t, o)
 	addPairs(t, l.Log, 2)
-	kt.OK(t, l.Scrub(t.Context(), []int64{1}))
-	kt.Equal(t, l.Integrity().Unchecked, 4)
-	kt.OK(t, run(t.Context(), dump, "COMMIT"))
+	assert.OK(t, l.Scrub(t.Context(), []int64{1}))
+	assert.Equal(t, l.Integrity().Unchecked, 4)
+	assert.OK(t, run(t.Context(), dump, "COMMIT"))
 	upgrade(t, o, l.Log)
 	awaitChecked(t, o, l)
 	wantEntries(t, l.Log, 3)
@@ -192,25 +193,25 @@ func TestUpgradeWithoutOwnership(t *testing.T) {
 	o, ctx := oldPlace(t), t.Context()
 	sql(t, o, `CREATE ROLE {s} LOGIN PASSWORD 'pw'; GRANT USAGE ON SCHEMA {s} TO {s};
 GRANT SELECT, INSERT, DELETE ON {s}.log TO {s}; GRANT SELECT, INSERT, UPDATE, DELETE ON {s}.head, {s}.servers TO {s}`)
-	var log lockedBuffer
+	var log testlog.Log
 	guest := o
 	guest.URL = fmt.Sprintf("postgres://%s:pw@%s/postgres?sslmode=disable", o.Name, sharedServer(t).Address())
 	guest.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	appends, scrubs, loads, holds := idle(t, guest), idle(t, guest), idle(t, guest), idle(t, guest)
-	log.await(t, "make it the owner")
+	log.Await(t, "make it the owner")
 	addPairs(t, appends, 2)
-	kt.OK(t, scrubs.Scrub(ctx, []int64{1}))
+	assert.OK(t, scrubs.Scrub(ctx, []int64{1}))
 	wantEntries(t, loads, 3)
-	kt.Equal(t, appends.Integrity().Unchecked, 4)
+	assert.Equal(t, appends.Integrity().Unchecked, 4)
 
 	owner := open(t, o)
 	upgrade(t, o, owner.Log)
 	awaitChecked(t, o, owner)
-	kt.OK(t, appends.Append(ctx, pairEnd(4), &drivers.Batch{ID: drivers.BatchID{9}, Entries: []drivers.Entry{{Meta: []byte("m"), Value: []byte(valueAt(5))}}}))
-	kt.OK(t, scrubs.Scrub(ctx, []int64{2}))
+	assert.OK(t, appends.Append(ctx, pairEnd(4), &drivers.Batch{ID: drivers.BatchID{9}, Entries: []drivers.Entry{{Meta: []byte("m"), Value: []byte(valueAt(5))}}}))
+	assert.OK(t, scrubs.Scrub(ctx, []int64{2}))
 	wantEntries(t, loads, 3)
 	turn, err := holds.Hold(ctx)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	turn.Release()
 	wantEntries(t, idle(t, guest), 3)
 }
@@ -228,7 +229,7 @@ func TestBackfillIsCut(t *testing.T) {
 		await.Until(t, "the cut", func() bool { return l.backfill(t.Context()) != nil && f.next.Load() == nil })
 		wantEntries(t, l, rows)
 	}
-	kt.Equal(t, sql(t, o, "SELECT unchecked FROM {s}.head"), fmt.Sprint(rows-backfillRows))
+	assert.Equal(t, sql(t, o, "SELECT unchecked FROM {s}.head"), fmt.Sprint(rows-backfillRows))
 	awaitChecked(t, o, open(t, o))
 	wantEntries(t, l, rows)
 }
@@ -243,14 +244,14 @@ func TestBackfillPassesUnreadableValue(t *testing.T) {
 	l := idle(t, o)
 	upgrade(t, o, l)
 	wantDamaged(t, "the backfill", l.backfill(ctx), 3, 5)
-	kt.Equal(t, sql(t, o, "SELECT count(*) FROM {s}.log WHERE sums IS NULL"), "2")
+	assert.Equal(t, sql(t, o, "SELECT count(*) FROM {s}.log WHERE sums IS NULL"), "2")
 	wantDamaged(t, "Scan", l.Scan(ctx, drivers.ScanOptions{Values: true}, ignore), 3, 5)
-	kt.Equal(t, l.Integrity().Unchecked, 5)
+	assert.Equal(t, l.Integrity().Unchecked, 5)
 
 	sql(t, o, writeLarge)
-	kt.OK(t, l.backfill(ctx))
+	assert.OK(t, l.backfill(ctx))
 	awaitChecked(t, o, l)
-	kt.Equal(t, findings(t, l), "")
+	assert.Equal(t, findings(t, l), "")
 }
 
 // Reads see no damage while the log is upgraded, appended to and scrubbed.
@@ -280,5 +281,5 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	upgrade(t, o, l.Log)
 	addPairs(t, reader.Log, 5)
 	awaitChecked(t, o, l)
-	kt.Equal(t, findings(t, l.Log), "")
+	assert.Equal(t, findings(t, l.Log), "")
 }

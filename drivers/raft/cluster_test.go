@@ -13,8 +13,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/livecopy"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // Every member gets every batch. That includes a leader that was stopped and restarted.

@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // Batches stay in memory (Log.tail) while the database is being replaced.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/livecopy"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
 )
 
 // copied returns a copy of a directory. For an idle server, the copy equals the state after a kill.

@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // While the Raft loop is blocked, the inbox stays within its limits and never blocks a sender. The member recovers afterwards.

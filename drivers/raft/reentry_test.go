@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // A watcher that catches up asks the log for its end from within a scan. A copy that arrives meanwhile must not wait for that scan.

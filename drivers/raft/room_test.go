@@ -5,9 +5,9 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A server that reaches its disk's reserve saves the database and cuts the Raft log, although another program is copying the directory.

@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // useSlowDisk puts a member on a disk that sleeps in every operation.

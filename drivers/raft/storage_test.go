@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // If the disk fails when a member needs a copy of the database, Snapshot returns an error that Raft tolerates.

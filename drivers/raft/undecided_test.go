@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // A member that is killed right after a write may have its batch without knowing of the commit. So a batch that the log lacks after

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // sampleEnd is the last position of sampleLog. Every third position below sampleMark is scrubbed, and so is sampleMark.
@@ -36,19 +37,12 @@ func sampleLog(t *testing.T) (path string, rows []Row) {
 				scrubbed = append(scrubbed, p+i)
 			}
 		}
-		must(t, l.AppendAll(t.Context(), l.Bounds().End, []Marked{{Batch: b, Mark: Mark{byte(p)}}}))
+		assert.OK(t, l.AppendAll(t.Context(), l.Bounds().End, []Marked{{Batch: b, Mark: Mark{byte(p)}}}))
 	}
-	must(t, l.Scrub(t.Context(), scrubbed))
+	assert.OK(t, l.Scrub(t.Context(), scrubbed))
 	rows, err := allRows(t, l)
-	must(t, err, l.Close())
+	assert.OK(t, err, l.Close())
 	return l.Path(), rows
-}
-
-func must(t *testing.T, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
 }
 
 func allRows(t *testing.T, l *Log) (rows []Row, err error) {
@@ -67,8 +61,8 @@ func wantRows(t *testing.T, l *Log, want []Row) {
 func openDamaged(t *testing.T, path string) *Log {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, Lazy: true, Logger: slog.New(slog.DiscardHandler)})
-	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
+	assert.OK(t, err)
+	t.Cleanup(func() { assert.OK(t, l.Close()) })
 	return l
 }
 
@@ -76,8 +70,8 @@ func openDamaged(t *testing.T, path string) *Log {
 func runSQL(t *testing.T, path, sql string) {
 	t.Helper()
 	c, err := connect(connOptions{path: path, cache: 1 << 20, vfs: "unix-excl"})
-	must(t, err)
-	must(t, c.exec(sql), c.close())
+	assert.OK(t, err)
+	assert.OK(t, c.exec(sql), c.close())
 }
 
 func scanError(t *testing.T, l *Log, opts drivers.ScanOptions) error {
@@ -100,7 +94,7 @@ func breakChain(t *testing.T, path string) {
 		at++
 	}
 	data[at] = 0x7f // the first byte of the number of the value's next page
-	must(t, os.WriteFile(path, data, 0o600))
+	assert.OK(t, os.WriteFile(path, data, 0o600))
 }
 
 func TestDamagedValueStaysSmall(t *testing.T) {
@@ -120,13 +114,13 @@ func TestDamagedValueStaysSmall(t *testing.T) {
 			if string(values[0]) != "value 101;" || values[1] != nil || string(values[2]) != "value 1;" {
 				t.Errorf("got the values %q", values)
 			}
-			must(t, scanError(t, l, drivers.ScanOptions{}), scanError(t, l, drivers.ScanOptions{Values: true, After: 100}))
+			assert.OK(t, scanError(t, l, drivers.ScanOptions{}), scanError(t, l, drivers.ScanOptions{Values: true, After: 100}))
 			wantDamagedValues(t, scanError(t, l, drivers.ScanOptions{Values: true}), 100)
 			i := slices.IndexFunc(rows, func(r Row) bool { return r.Position == 100 })
 			wantDamagedValues(t, l.Follow(t.Context(), drivers.End{Position: 96, Batch: closingOf(rows[i-4].Closing).id}, nil), 100)
 			rows[i].Value, rows[i].Damaged = nil, true
 			var got []drivers.Entry
-			must(t, l.Scan(t.Context(), drivers.ScanOptions{Values: true, Damaged: true}, func(es []drivers.Entry) error {
+			assert.OK(t, l.Scan(t.Context(), drivers.ScanOptions{Values: true, Damaged: true}, func(es []drivers.Entry) error {
 				got = append(got, es...)
 				return nil
 			}))
@@ -136,14 +130,14 @@ func TestDamagedValueStaysSmall(t *testing.T) {
 
 			// Neither a copy nor the way back makes the value sound.
 			c, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
-			must(t, err)
-			must(t, l.Rows(t.Context(), 0, sampleEnd, c.Write), c.Finish(sampleMark, l.Bounds().End), l.Close())
+			assert.OK(t, err)
+			assert.OK(t, l.Rows(t.Context(), 0, sampleEnd, c.Write), c.Finish(sampleMark, l.Bounds().End), l.Close())
 			wantRows(t, openDamaged(t, c.path), rows)
 			wantDamagedValues(t, Downgrade(t.Context(), Options{Path: path}), 100)
 
 			// A scrub ends the damage.
 			l = openDamaged(t, path)
-			must(t, l.Scrub(t.Context(), []int64{99, 100, 101}), l.Close())
+			assert.OK(t, l.Scrub(t.Context(), []int64{99, 100, 101}), l.Close())
 			wantRows(t, openDamaged(t, path), slices.Delete(rows, i-1, i+2))
 		})
 	}
@@ -189,7 +183,7 @@ func TestLargeDamageIsNoticed(t *testing.T) {
 func TestScrubbedRowStaysAway(t *testing.T) {
 	path, rows := sampleLog(t)
 	l := openDamaged(t, path)
-	must(t, l.Scrub(t.Context(), []int64{1}), l.transact(func(w *writer) error { return errors.Join(w.inserter.put(rows[0]), w.inserter.flush()) }))
+	assert.OK(t, l.Scrub(t.Context(), []int64{1}), l.transact(func(w *writer) error { return errors.Join(w.inserter.put(rows[0]), w.inserter.flush()) }))
 	wantRows(t, l, rows[1:])
 	if err := l.Values(t.Context(), []int64{1}, make([][]byte, 1)); !errors.Is(err, drivers.ErrScrubbed) || len(findings(t, l)) != 1 {
 		t.Errorf("Values returns %v, and Check finds %q", err, findings(t, l))
@@ -200,12 +194,12 @@ func TestHealing(t *testing.T) {
 	for _, sql := range append([]string{"UPDATE log SET value = x'39' WHERE position = 41"}, largeDamage...) {
 		path, rows := sampleLog(t)
 		other := filepath.Join(t.TempDir(), "other.db")
-		must(t, os.WriteFile(other, []byte(readFile(t, path)), 0o600))
+		assert.OK(t, os.WriteFile(other, []byte(readFile(t, path)), 0o600))
 		runSQL(t, path, sql)
 		l, source, lies := openDamaged(t, path), openDamaged(t, other), true
 		l.HealFrom(func(ctx context.Context, positions []int64) []Row {
 			rows, err := source.SoundRows(ctx, positions)
-			if must(t, err); lies {
+			if assert.OK(t, err); lies {
 				rows[0].Value = []byte("wrong")
 			}
 			return rows
@@ -222,7 +216,7 @@ func TestHealing(t *testing.T) {
 		if healed := l.Integrity().Healed; healed != 1 {
 			t.Errorf("%s: %d rows were healed", sql, healed)
 		}
-		must(t, l.Close())
+		assert.OK(t, l.Close())
 		wantRows(t, openDamaged(t, path), rows)
 	}
 }
@@ -232,10 +226,10 @@ func TestDamageBeforeTheFile(t *testing.T) {
 	l, m := openLog(t, Options{}), Marked{Batch: newBatch(1, []byte("replicas=1"))}
 	m.Seal(0)
 	m.Batch.Entries[0].Value[9] = '9'
-	must(t, l.AppendAll(t.Context(), drivers.End{}, []Marked{m}))
+	assert.OK(t, l.AppendAll(t.Context(), drivers.End{}, []Marked{m}))
 	wantDamagedValues(t, l.Values(t.Context(), []int64{1}, make([][]byte, 1)), 1)
 	c, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
-	must(t, err)
+	assert.OK(t, err)
 	if err := errors.Join(c.Write(m.Rows(0)), c.Abort()); !errors.Is(err, drivers.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
@@ -253,7 +247,7 @@ func TestFlippedBits(t *testing.T) {
 		}
 		data := bytes.Clone(whole)
 		data[at] ^= 1 << r.IntN(8)
-		must(t, os.WriteFile(path, data, 0o600))
+		assert.OK(t, os.WriteFile(path, data, 0o600))
 		l, err := Open(t.Context(), Options{Path: path, ReadOnly: true, Readers: 1})
 		if err != nil {
 			noticed++
@@ -272,7 +266,7 @@ func TestFlippedBits(t *testing.T) {
 				t.Errorf("after a flip in byte %d, position %d has %q, %v", at, row.Position, value[0], err)
 			}
 		}
-		must(t, l.Close())
+		assert.OK(t, l.Close())
 	}
 	if noticed < sweep.Count(300) {
 		t.Errorf("only %d flips have hit something", noticed)
@@ -284,7 +278,7 @@ func TestFill(t *testing.T) {
 	for _, older := range []bool{false, true} {
 		path, rows := sampleLog(t)
 		if older {
-			must(t, Downgrade(t.Context(), Options{Path: path}))
+			assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
 		} else {
 			runSQL(t, path, "UPDATE log SET value = CAST('value 9;' AS BLOB) WHERE position = 1")
 		}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 // useFiles takes a new log through all code that creates, locks or renames files. It also checks that the locks exclude other users.

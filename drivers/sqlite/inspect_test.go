@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // leaveWAL creates the files that an older Keelson version leaves behind when it is killed. The last entries are in a -wal file.
@@ -30,7 +31,7 @@ func leaveWAL(t *testing.T, path string) *model {
 	for range 10 {
 		appendTo(func(b []Marked) error { return l.AppendAll(t.Context(), g.end, b) })
 	}
-	must(t, l.Close(), Downgrade(t.Context(), Options{Path: made, PageSize: 1024}))
+	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: made, PageSize: 1024}))
 	c, err := connect(connOptions{path: made, cache: 1 << 20, vfs: "unix-excl"})
 	if err != nil {
 		t.Fatal(err)
@@ -41,11 +42,11 @@ func leaveWAL(t *testing.T, path string) *model {
 	}
 	for range 3 {
 		appendTo(func(b []Marked) error {
-			must(t, w.beginClean())
+			assert.OK(t, w.beginClean())
 			first := b[0].Rows(g.end.Position)
 			for _, row := range append(first, b[1].Rows(g.end.Position+int64(len(first)))...) {
 				row.Checked = false
-				must(t, w.inserter.put(row))
+				assert.OK(t, w.inserter.put(row))
 			}
 			return errors.Join(w.inserter.flush(), w.commit.run())
 		})

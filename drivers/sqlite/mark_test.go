@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func markOf(b *drivers.Batch) (m Mark) {
@@ -216,7 +217,7 @@ func schema1(t *testing.T) (path string, want *model) {
 		}
 		want.append(b)
 	}
-	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path}))
+	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path}))
 	runSQL(t, path, "PRAGMA user_version=1") // no batch has a Mark, so only this number differs from schema 2
 	return path, want
 }

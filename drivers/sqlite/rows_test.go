@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A damaged row has no value. Its checksums alone would let it pass if it has none, or if the value was empty.
@@ -59,7 +60,7 @@ func TestScanMarksADamagedValue(t *testing.T) {
 	path, _ := sampleLog(t)
 	runSQL(t, path, "UPDATE log SET value = x'39' WHERE position = 100")
 	var damaged []int64
-	must(t, openDamaged(t, path).Scan(t.Context(), drivers.ScanOptions{Values: true, Damaged: true}, func(entries []drivers.Entry) error {
+	assert.OK(t, openDamaged(t, path).Scan(t.Context(), drivers.ScanOptions{Values: true, Damaged: true}, func(entries []drivers.Entry) error {
 		for _, e := range entries {
 			if e.Damaged {
 				damaged = append(damaged, e.Position)

@@ -9,12 +9,13 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestDowngradeAndUpgrade(t *testing.T) {
 	path, rows := sampleLog(t)
-	must(t, os.Chmod(path, 0o640))
-	must(t, os.WriteFile(path+downgradeSuffix, []byte("of a killed downgrade"), 0o600))
+	assert.OK(t, os.Chmod(path, 0o640))
+	assert.OK(t, os.WriteFile(path+downgradeSuffix, []byte("of a killed downgrade"), 0o600))
 	l := openDamaged(t, path)
 	if _, err := os.Stat(path + downgradeSuffix); err == nil {
 		t.Error("Open has left an unfinished downgrade")
@@ -22,7 +23,7 @@ func TestDowngradeAndUpgrade(t *testing.T) {
 	if err := Downgrade(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrLocked) {
 		t.Errorf("while the log is open: got %v, want ErrLocked", err)
 	}
-	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path}), Downgrade(t.Context(), Options{Path: path}))
+	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path}), Downgrade(t.Context(), Options{Path: path}))
 	files, _ := filepath.Glob(path + "*")
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o640 || version(t, path) != 2 || len(files) != 1 {
 		t.Fatalf("got schema %d in the files %q, with %v, %v", version(t, path), files, info.Mode(), err)
@@ -36,7 +37,7 @@ func TestDowngradeAndUpgrade(t *testing.T) {
 		t.Errorf("a row without checksums counts as sound, or: %v", err)
 	}
 	l.sealer(t.Context())
-	must(t, l.Close())
+	assert.OK(t, l.Close())
 	l = openLog(t, Options{Path: path})
 	wantRows(t, l, rows)
 	if got := l.Integrity().Unchecked; got != 0 {
@@ -50,19 +51,19 @@ func TestSealingInSteps(t *testing.T) {
 	path, want := l.Path(), &model{}
 	for range 30 {
 		b := newBatch(100, make([]byte, 400))
-		must(t, l.Append(t.Context(), want.end, b))
+		assert.OK(t, l.Append(t.Context(), want.end, b))
 		want.append(b)
 	}
-	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path, PageSize: 1024}))
+	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path, PageSize: 1024}))
 	before, steps := fileSize(t, path), int64(0)
 	for unchecked := want.end.Position; unchecked > 0; steps++ {
 		l = openLog(t, Options{Path: path, Lazy: true})
 		b, scrubbed := newBatch(2, nil), []int64{10 + steps, 2000 + steps, want.end.Position - 1}
-		must(t, l.Append(t.Context(), want.end, b), l.Scrub(t.Context(), scrubbed), l.sealRun(t.Context()))
+		assert.OK(t, l.Append(t.Context(), want.end, b), l.Scrub(t.Context(), scrubbed), l.sealRun(t.Context()))
 		want.append(b)
 		want.scrub(scrubbed)
 		unchecked = l.Integrity().Unchecked
-		must(t, want.compare(l), l.Close())
+		assert.OK(t, want.compare(l), l.Close())
 	}
 	l = openLog(t, Options{Path: path})
 	if _, inUse, err := l.Size(t.Context()); err != nil || inUse > before*11/10 || steps < 4 {
@@ -73,9 +74,9 @@ func TestSealingInSteps(t *testing.T) {
 // A row that vanishes before it has checksums is noticed, and is not forgotten when the others get theirs.
 func TestSealingHidesNothing(t *testing.T) {
 	path, _ := sampleLog(t)
-	must(t, Downgrade(t.Context(), Options{Path: path}))
+	assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
 	l := openDamaged(t, path)
-	must(t, l.transact(func(w *writer) error { return w.deleteOne.run(int64(41)) }))
+	assert.OK(t, l.transact(func(w *writer) error { return w.deleteOne.run(int64(41)) }))
 	if err := l.sealRun(t.Context()); !errors.Is(err, drivers.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
@@ -86,11 +87,11 @@ func TestSealingHidesNothing(t *testing.T) {
 func TestUpgradeRefusesAnImpossibleScrubMark(t *testing.T) {
 	for _, mark := range []int64{-1, sampleEnd, math.MaxInt64} {
 		path, _ := sampleLog(t)
-		must(t, Downgrade(t.Context(), Options{Path: path}))
+		assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
 		runSQL(t, path, fmt.Sprintf("UPDATE head SET scrubbed = %d", mark))
 		l, err := Open(t.Context(), Options{Path: path})
 		if err == nil {
-			must(t, l.Close())
+			assert.OK(t, l.Close())
 		}
 		if schema := version(t, path); !errors.Is(err, drivers.ErrCorrupt) || schema != 2 {
 			t.Errorf("the mark %d: got %v and schema %d, want ErrCorrupt and schema 2", mark, err, schema)

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // The WAL stays bounded under constant reads and writes, even with slow readers.

@@ -15,11 +15,12 @@ import (
 
 	"github.com/keelson-io/keelson/embed"
 	_ "github.com/keelson-io/keelson/embed/tracing"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/collector"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/collector"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 const put = "etcdserverpb.KV/Put put"
@@ -39,7 +40,7 @@ func inOrder(t *testing.T, spans ...collector.Span) {
 }
 
 func tracedPut(t *testing.T, client *clientv3.Client, key string) (trace string) {
-	ctx, trace := collector.Traced(kt.Context(t))
+	ctx, trace := collector.Traced(await.Context(t))
 	if _, err := client.Put(ctx, key, "v"); err != nil {
 		t.Error(err)
 	}
@@ -53,58 +54,58 @@ func TestEveryWriteOfABatchGetsItsSpans(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range traces {
 		wg.Go(func() { traces[i] = tracedPut(t, client, fmt.Sprint(i)) })
-		wg.Go(func() { _, _ = client.Put(kt.Context(t), "unsampled", "v") })
+		wg.Go(func() { _, _ = client.Put(await.Context(t), "unsampled", "v") })
 	}
 	wg.Wait()
 	for i, trace := range traces {
 		s := c.Await(t, trace, put, "", "wait", "evaluate", "commit", "sync", "publish")
 		inOrder(t, s...)
-		kt.Equal(t, s[0].Attribute("key").GetStringValue(), fmt.Sprint(i))
-		kt.Equal(t, s[0].Attribute("service.name").GetStringValue(), "etcd")
-		kt.Equal(t, s[0].Attribute("service.instance.id"), nil)
-		kt.Equal(t, s[3].Attribute("batch_requests").GetIntValue() > 0, true)
-		kt.Equal(t, len(c.Tree(trace)), 7) // a single server does not replicate
+		assert.Equal(t, s[0].Attribute("key").GetStringValue(), fmt.Sprint(i))
+		assert.Equal(t, s[0].Attribute("service.name").GetStringValue(), "etcd")
+		assert.Equal(t, s[0].Attribute("service.instance.id"), nil)
+		assert.Equal(t, s[3].Attribute("batch_requests").GetIntValue() > 0, true)
+		assert.Equal(t, len(c.Tree(trace)), 7) // a single server does not replicate
 	}
-	kt.Equal(t, len(c.Spans()), 7*len(traces))
+	assert.Equal(t, len(c.Spans()), 7*len(traces))
 }
 
 func TestReadsAndStreams(t *testing.T) {
 	c := collector.Start(t, nil)
 	address := nt.ServeNode(t, flags(c)...)
 	client := nt.ClientAs(t, "", address)
-	ctx, watch := collector.Traced(kt.Context(t))
+	ctx, watch := collector.Traced(await.Context(t))
 	events := client.Watch(ctx, "k", clientv3.WithCreatedNotify())
 	<-events
 	for range 20 {
-		nt.Must[*clientv3.PutResponse](t)(client.Put(kt.Context(t), "k", "v"))
+		nt.Must[*clientv3.PutResponse](t)(client.Put(await.Context(t), "k", "v"))
 	}
 	for n := 0; n < 20; {
 		r, open := <-events
-		kt.Equal(t, open, true)
+		assert.Equal(t, open, true)
 		n += len(r.Events)
 	}
 
-	ctx, get := collector.Traced(kt.Context(t))
+	ctx, get := collector.Traced(await.Context(t))
 	nt.Must[*clientv3.GetResponse](t)(client.Get(ctx, "k"))
 	inOrder(t, c.Await(t, get, "etcdserverpb.KV/Range range", "", "read_index", "evaluate")...)
 
-	ctx, list := collector.Traced(kt.Context(t))
+	ctx, list := collector.Traced(await.Context(t))
 	stream, err := pb.NewKVClient(nt.PlainConn(t, address)).RangeStream(ctx, &pb.RangeRequest{Key: []byte("k")})
 	for err == nil {
 		_, err = stream.Recv()
 	}
-	kt.Equal(t, err, io.EOF)
+	assert.Equal(t, err, io.EOF)
 	c.Await(t, list, "etcdserverpb.KV/RangeStream range_streaming", "read_index")
 
 	// The watch is still open.
-	kt.Equal(t, c.Await(t, watch, "etcdserverpb.Watch/Watch", "watch")[0].Attribute("key").GetStringValue(), "k")
-	kt.Equal(t, len(c.Tree(watch)), 2)
+	assert.Equal(t, c.Await(t, watch, "etcdserverpb.Watch/Watch", "watch")[0].Attribute("key").GetStringValue(), "k")
+	assert.Equal(t, len(c.Tree(watch)), 2)
 }
 
 func TestSamplingAndSecrets(t *testing.T) {
 	c := collector.Start(t, nil)
 	client := nt.ClientAs(t, "", nt.ServeNode(t, flags(c, "--distributed-tracing-sampling-rate=1000000")...))
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	unsampled := metadata.AppendToOutgoingContext(ctx, "traceparent", "00-000000000000000000000000000000bb-00000000000000aa-00")
 	nt.Must[*clientv3.PutResponse](t)(client.Put(unsampled, "unsampled", "v"))
 	nt.Must[*clientv3.AuthUserAddResponse](t)(client.UserAdd(ctx, "ann", "hunter2"))
@@ -139,15 +140,15 @@ func TestForwardedWriteIsOneTrace(t *testing.T) {
 	there := c.Await(t, trace, put+" etcdserverpb.KV/Put", "", "wait", "evaluate", "commit", "replicate", "sync", "publish")
 	inOrder(t, here...)
 	inOrder(t, there...)
-	kt.Equal(t, here[0].Attribute("service.instance.id").GetStringValue(), m.Names[follower])
-	kt.Equal(t, there[0].Attribute("service.instance.id").GetStringValue() != m.Names[follower], true)
+	assert.Equal(t, here[0].Attribute("service.instance.id").GetStringValue(), m.Names[follower])
+	assert.Equal(t, there[0].Attribute("service.instance.id").GetStringValue() != m.Names[follower], true)
 }
 
 func TestPostgres(t *testing.T) {
 	c := collector.Start(t, nil)
 	db := pg.Run(t, pg.Options{})
 	_, client := nt.StartEqual(t, db.URL("postgres"), flags(c)...)
-	nt.Must[string](t)(db.Query(kt.Context(t), `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.05); RETURN NEW; END $$;
+	nt.Must[string](t)(db.Query(await.Context(t), `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.05); RETURN NEW; END $$;
 		CREATE TRIGGER slow BEFORE INSERT ON keelson.log FOR EACH ROW EXECUTE FUNCTION slow()`))
 	s := c.Await(t, tracedPut(t, client, "k"), put, "", "wait", "evaluate", "commit", "publish")
 	inOrder(t, s...)
@@ -178,8 +179,8 @@ func TestEmbeddedSetsNoGlobals(t *testing.T) {
 	c := collector.Start(t, nil)
 	provider, propagator, handler := otel.GetTracerProvider(), otel.GetTextMapPropagator(), otel.GetErrorHandler()
 	s, err := embed.Start(t.Context(), embed.Config{Memory: true, Flags: flags(c)})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer s.Close()
-	c.Await(t, tracedPut(t, kt.Client(t, s.ClientConfig()), "k"), put, "commit")
-	kt.Equal(t, otel.GetTracerProvider() == provider && otel.GetTextMapPropagator() == propagator && otel.GetErrorHandler() == handler, true)
+	c.Await(t, tracedPut(t, etcdtest.Client(t, s.ClientConfig()), "k"), put, "commit")
+	assert.Equal(t, otel.GetTracerProvider() == provider && otel.GetTextMapPropagator() == propagator && otel.GetErrorHandler() == handler, true)
 }

@@ -15,9 +15,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // sender sends each write to a channel.
@@ -190,8 +190,8 @@ func TestAtEndsAtHangup(t *testing.T) {
 	_, flags, _ := startAt(t, nil, "--snapshot", snapshotFile(t, 3, plain()))
 	dir := filepath.Dir(strings.TrimPrefix(flags[0], "--endpoints=unix://"))
 	_, err := os.Stat(dir)
-	kt.OK(t, err)
-	kt.OK(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))
+	assert.OK(t, err)
+	assert.OK(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))
 	await.Until(t, "the private directory is removed", func() bool {
 		_, err := os.Stat(dir)
 		return os.IsNotExist(err)

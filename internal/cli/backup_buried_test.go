@@ -8,9 +8,11 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
@@ -22,7 +24,7 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 	lost := nt.Must[[]backup.Backup](t)(backup.NewReadDir(place).List(t.Context()))[0]
 	for range 2 {
 		lost.Revision++
-		kt.OK(t, os.WriteFile(filepath.Join(place, lost.Name()), nil, 0o600))
+		assert.OK(t, os.WriteFile(filepath.Join(place, lost.Name()), nil, 0o600))
 	}
 	var remedy string
 	for i := range 4 { // the store passes their revisions
@@ -30,19 +32,19 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 		if _, remedy, _ = strings.Cut(got.stderr, "run: keelson "); got.code != 1 || !strings.Contains(remedy, lost.Name()) {
 			t.Fatalf("backup %d: %+v", i, got)
 		}
-		kt.Create(t, c, fmt.Sprint(i), "v")
+		etcdtest.Create(t, c, fmt.Sprint(i), "v")
 	}
-	kt.Equal(t, strings.Count(run(t, nil, "backup", "list", "--backup-dir", place).stdout, ", buried\n"), 2)
-	kt.Equal(t, run(t, nil, "backup", "accept", "--backup-dir", place, "--snapshot", "other.db").code, 1)
+	assert.Equal(t, strings.Count(run(t, nil, "backup", "list", "--backup-dir", place).stdout, ", buried\n"), 2)
+	assert.Equal(t, run(t, nil, "backup", "accept", "--backup-dir", place, "--snapshot", "other.db").code, 1)
 	mustRun(t, nil, remedy)
 	mustRun(t, nil, line)
-	kt.Equal(t, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 2) // a snapshot and its lineage
+	assert.Equal(t, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 2) // a snapshot and its lineage
 }
 
 func TestBackupCommandKeepsEncryption(t *testing.T) {
 	t.Parallel()
 	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
-	recipient, _ := kt.AgeKey(t)
+	recipient, _ := agetest.Key(t)
 	line := "backup --backup-dir " + t.TempDir() + " --endpoints " + c.Endpoints()[0]
 	mustRun(t, nil, line+" --backup-recipient "+recipient)
 	if got := run(t, nil, strings.Fields(line)...); got.code != 1 || !strings.Contains(got.stderr, "--backup-unencrypted") {
@@ -64,21 +66,21 @@ func TestSecondKindKeepsEncryption(t *testing.T) {
 			t.Parallel()
 			place, dir := t.TempDir(), t.TempDir()
 			plain := func() bool { return len(nt.Must[[]string](t)(filepath.Glob(filepath.Join(place, c.plain)))) > 0 }
-			recipient, _ := kt.AgeKey(t)
+			recipient, _ := agetest.Key(t)
 			s, client := beginWith(t, dir, "--backup-to", place, c.first, "--backup-recipient", recipient)
-			if revision := kt.Create(t, client, "secret", "v"); c.first == continuous {
+			if revision := etcdtest.Create(t, client, "secret", "v"); c.first == continuous {
 				nt.AwaitBackup(t, place, revision)
 			} else {
 				await.Until(t, "a snapshot", func() bool { return len(snapshotsIn(t, place)) > 0 })
 			}
-			kt.OK(t, s.Stop())
+			assert.OK(t, s.Stop())
 
 			s, client = beginWith(t, dir, "--backup-to", place, c.second)
 			if got := run(t, nil, "backup", "--backup-to", place, "--endpoints", client.Endpoints()[0]); !strings.Contains(got.stderr, "--backup-unencrypted") {
 				t.Errorf("keelson backup without the key: %+v", got)
 			}
 			await.Until(t, "the condition", func() bool { return s.Log.Has("condition="+c.condition) == nil || plain() })
-			if kt.OK(t, s.Stop()); plain() {
+			if assert.OK(t, s.Stop()); plain() {
 				t.Fatal("the destination has a plain backup")
 			}
 			beginWith(t, dir, "--backup-to", place, c.second, "--backup-unencrypted")
@@ -90,12 +92,12 @@ func TestSecondKindKeepsEncryption(t *testing.T) {
 func TestOtherStoreDecidesNoEncryption(t *testing.T) {
 	t.Parallel()
 	place, dir := t.TempDir(), t.TempDir()
-	recipient, _ := kt.AgeKey(t)
+	recipient, _ := agetest.Key(t)
 	for dir, flag := range map[string]string{t.TempDir(): "--backup-recipient=" + recipient, dir: "--backup-unencrypted"} {
 		s, c := beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", flag)
-		kt.Create(t, c, "k", "v")
+		etcdtest.Create(t, c, "k", "v")
 		await.Until(t, "a timeline", func() bool { return s.Log.Has("has begun a timeline") == nil })
-		kt.OK(t, s.Stop())
+		assert.OK(t, s.Stop())
 	}
 	beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", "--backup-schedule=@every 1s")
 	await.Until(t, "a snapshot", func() bool { return len(snapshotsIn(t, place)) > 0 })

@@ -19,10 +19,11 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/proof"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/livecopy"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // expectOutput runs a command, which must end with the code and print each text.
@@ -72,7 +73,7 @@ func (s *shipped) put(pairs ...string) {
 // frozen returns a copy of the place, which the server does not change. The place must have too few objects for a merge.
 func (s *shipped) frozen() string {
 	dir := s.t.TempDir()
-	kt.OK(s.t, livecopy.CopyFS(dir, os.DirFS(s.place)))
+	assert.OK(s.t, livecopy.CopyFS(dir, os.DirFS(s.place)))
 	return dir
 }
 
@@ -160,7 +161,7 @@ func TestVerifyWaitsBeforeItCompares(t *testing.T) {
 	newer := s.frozen()
 	// The command reads the password after its first listing, and a pipe holds it there.
 	pipe := filepath.Join(t.TempDir(), "password")
-	kt.OK(t, syscall.Mkfifo(pipe, 0o600))
+	assert.OK(t, syscall.Mkfifo(pipe, 0o600))
 	uploaded := make(chan error, 1)
 	go func() {
 		f, err := os.OpenFile(pipe, os.O_WRONLY, 0)
@@ -172,7 +173,7 @@ func TestVerifyWaitsBeforeItCompares(t *testing.T) {
 	}()
 	expectOutput(t, 0, "backup verify --from="+dir+" --endpoints="+s.endpoint+" --user=root --password-file="+pipe,
 		"1 key is equal at revision 2", " to revision 2 (")
-	kt.OK(t, <-uploaded)
+	assert.OK(t, <-uploaded)
 }
 
 // TestListShowsSpans lists empty files, because a listing reads only names.
@@ -262,7 +263,7 @@ func TestRepairFromContinuousBackup(t *testing.T) {
 func TestVerifyChecksSnapshots(t *testing.T) {
 	t.Parallel()
 	s := newShipped(t)
-	recipient, identity := kt.AgeKey(t)
+	recipient, identity := agetest.Key(t)
 	for _, c := range [][2]string{{}, {" --backup-recipient " + recipient, " --backup-identity-file " + identity}} {
 		place := s.frozen()
 		file := strings.Fields(expectOutput(t, 0, "backup --backup-dir "+place+" --endpoints "+s.endpoint+c[0]).stdout)[0]
@@ -272,7 +273,7 @@ func TestVerifyChecksSnapshots(t *testing.T) {
 		flipped := bytes.Clone(whole)
 		flipped[len(whole)/2] ^= 1
 		for _, data := range [][]byte{flipped, nil, whole[:len(whole)-100]} {
-			kt.OK(t, os.WriteFile(file, data, 0o600))
+			assert.OK(t, os.WriteFile(file, data, 0o600))
 			expectOutput(t, 1, verify+c[1], filepath.Base(file)+" was cut off or altered", "NOT PROVED")
 		}
 		expectOutput(t, 1, verify+" --checksums-only", "was cut off")

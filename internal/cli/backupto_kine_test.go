@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 func TestKineReadsBackupTo(t *testing.T) {
 	place := t.TempDir()
-	line := "kine --metrics-bind-address=0 --endpoint=" + kt.File(t).Endpoint() + " --listen-address=unix://" + kt.Dir(t) + "/s"
+	line := "kine --metrics-bind-address=0 --endpoint=" + kinetest.File(t).Endpoint() + " --listen-address=unix://" + shortdir.New(t) + "/s"
 	environ := []string{"KEELSON_BACKUP_CONTINUOUS=10ms", "KEELSON_BACKUP_TO=" + place}
 	wantOutput(t, append(environ, "KEELSON_BACKUP_DIR="+place), line, 1, "cannot be used together")
 	ended := make(chan int)

@@ -6,16 +6,17 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 func TestCheckReportsLostWrites(t *testing.T) {
 	t.Parallel()
 	url := pg.Run(t, pg.Options{}).URL("postgres")
-	kt.Equal(t, restoreWith(t, backupOfThreeKeys(t), "--datastore", url, "--new-revision=10").code, 0)
-	log := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: url, Logger: new(kt.Log).Logger()}))
+	assert.Equal(t, restoreWith(t, backupOfThreeKeys(t), "--datastore", url, "--new-revision=10").code, 0)
+	log := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: url, Logger: new(testlog.Log).Logger()}))
 	defer log.Close()
 	nt.Must[int64](t)(loss.NewDetector(log, loss.Seen{Revision: 20}).Testify(t.Context()))
 	wantPreview(t, nil, "datastore accept --datastore "+url, "has revision 10", "have seen 20")

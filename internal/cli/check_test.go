@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
-	"github.com/keelson-io/keelson/test/livecopy"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
 )
 
 // output is the result of one run of the program.

@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // board is a machine whose clock has no battery. It runs a server and the commands.
@@ -102,7 +102,7 @@ func TestBoardRefusesATimeInDoubt(t *testing.T) {
 		b.want("rewind /app/ --apply --to "+before, 1, "candidates are 2 to 4")
 		time.Sleep(5 * time.Minute)
 		b.want("reclaim", 0, "")
-		kt.Equal(t, b.node.Data.Index().Compact, 3) // revision 4 has an unknown age
+		assert.Equal(t, b.node.Data.Index().Compact, 3) // revision 4 has an unknown age
 	})
 }
 
@@ -129,7 +129,7 @@ func TestBoardKnowsItsUptime(t *testing.T) {
 		b.boot(unsetClock)
 		b.setClock()
 		o, err := usagepb.NewUsageClient(b.node.Client(t)).Overview(t.Context(), new(usagepb.OverviewRequest))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		if up := time.Since(time.UnixMilli(o.GetResponder().GetStartedUnixMs())); up.Abs() > time.Minute {
 			t.Errorf("the server claims to be up for %v", up)
 		}
@@ -154,10 +154,10 @@ func TestBoardNamesItsNewestSnapshot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		place, newest := t.TempDir(), backup.Backup{Cluster: 1, Revision: 9, Time: unsetClock}
 		for _, b := range []backup.Backup{newest, {Cluster: 1, Revision: 5, Time: time.Now()}} {
-			kt.OK(t, os.WriteFile(filepath.Join(place, b.Name()), []byte("data"), 0o600))
+			assert.OK(t, os.WriteFile(filepath.Join(place, b.Name()), []byte("data"), 0o600))
 		}
 		opts, err := nt.NewMembers(t, 1).Options(0, config.ClusterStateNew, nt.RestoreIfEmptyFlags(place)...)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		nt.Begin(t, opts).Waits(t, newest.Name())
 	})
 }

@@ -11,10 +11,10 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/client/cutover"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // move is a source with the key /a, and a standby of three members that has copied it. It runs on simulated time.
@@ -64,10 +64,10 @@ func (m *move) await(endpoint, line string) {
 func (m *move) watch(endpoint string) (stop func()) {
 	ctx, stop := context.WithCancel(m.Context())
 	stream, err := pb.NewWatchClient(nt.PlainConn(m.T, strings.TrimPrefix(endpoint, "http://"))).Watch(ctx)
-	kt.OK(m.T, err)
-	kt.OK(m.T, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("/a")}}}))
+	assert.OK(m.T, err)
+	assert.OK(m.T, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("/a")}}}))
 	_, err = stream.Recv()
-	kt.OK(m.T, err)
+	assert.OK(m.T, err)
 	return stop
 }
 

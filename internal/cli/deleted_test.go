@@ -9,9 +9,10 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestNoWriteIsAcknowledgedIntoDeletedFiles(t *testing.T) {
@@ -22,14 +23,14 @@ func TestNoWriteIsAcknowledgedIntoDeletedFiles(t *testing.T) {
 			dir := t.TempDir()
 			o, _, err := config.Load(config.Input{Args: []string{"--data-dir=" + dir + "/data", "--wal-dir=" + dir + "/wal",
 				"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1"}})
-			kt.OK(t, err)
+			assert.OK(t, err)
 			address := nt.Begin(t, o).Ready(t).Address()
 			c := nt.ClientAs(t, "", address)
-			kt.Create(t, c, "before", "v")
+			etcdtest.Create(t, c, "before", "v")
 			lost, aside := filepath.Join(dir, lost), filepath.Join(t.TempDir(), "aside")
-			kt.OK(t, os.Rename(lost, aside))
-			_, err = c.Put(kt.Context(t), "after", "v")
-			kt.Equal(t, err != nil, true)
+			assert.OK(t, os.Rename(lost, aside))
+			_, err = c.Put(await.Context(t), "after", "v")
+			assert.Equal(t, err != nil, true)
 			await.Until(t, "/readyz to fail", func() bool {
 				answer := nt.Must[*http.Response](t)(http.Get("http://" + address + "/readyz"))
 				defer answer.Body.Close()
@@ -37,7 +38,7 @@ func TestNoWriteIsAcknowledgedIntoDeletedFiles(t *testing.T) {
 			})
 			mustRun(t, nil, "snapshot save "+t.TempDir()+"/db --endpoints "+address)
 
-			kt.OK(t, errors.Join(os.RemoveAll(lost), os.Rename(aside, lost)))
+			assert.OK(t, errors.Join(os.RemoveAll(lost), os.Rename(aside, lost)))
 			await.Success(t, "a write", func(ctx context.Context) error {
 				_, err := c.Put(ctx, "again", "v")
 				return err

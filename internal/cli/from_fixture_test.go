@@ -16,9 +16,10 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/livecopy"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // runLine runs a command line, and checks its exit code and a part of its output.
@@ -31,7 +32,7 @@ func newPath(t *testing.T) string { return filepath.Join(t.TempDir(), "new") }
 
 func copyOfDir(t *testing.T, dir string) string {
 	to := t.TempDir()
-	kt.OK(t, livecopy.CopyFS(to, os.DirFS(dir)))
+	assert.OK(t, livecopy.CopyFS(to, os.DirFS(dir)))
 	return to
 }
 
@@ -41,20 +42,20 @@ func gzipOf(t *testing.T, path string) []byte {
 
 // addScheduled puts a snapshot into a place, later than those that are there, and returns its path.
 func addScheduled(t *testing.T, place string, b backup.Backup, data []byte) string {
-	kt.OK(t, os.MkdirAll(place, 0o700))
+	assert.OK(t, os.MkdirAll(place, 0o700))
 	b.Time = time.Date(2026, 1, 1, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 0, 0, 0, time.UTC)
 	path := filepath.Join(place, b.Name())
-	kt.OK(t, os.WriteFile(path, data, 0o600))
+	assert.OK(t, os.WriteFile(path, data, 0o600))
 	if b.Mark != "" {
-		kt.OK(t, os.WriteFile(path+string(b.Mark), nil, 0o600))
+		assert.OK(t, os.WriteFile(path+string(b.Mark), nil, 0o600))
 	}
 	return path
 }
 
 // serveWith runs "keelson serve" until the test ends. It returns the endpoint and the log.
-func serveWith(t *testing.T, flags string) (string, *kt.Log) {
+func serveWith(t *testing.T, flags string) (string, *testlog.Log) {
 	t.Helper()
-	url, log, ended := nt.FreeURL(t), new(kt.Log), make(chan struct{})
+	url, log, ended := nt.FreeURL(t), new(testlog.Log), make(chan struct{})
 	ready := make(chan struct{})
 	line := fmt.Sprintf("serve --data-dir=%s --listen-client-urls=%s --advertise-client-urls=%[2]s --listen-peer-urls=%s %s", newPath(t), url, nt.FreeURL(t), flags)
 	watcher := &stopAt{text: "ready to serve client requests", stop: func() { close(ready) }}

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // TestSecondRestoreRaisesAgain restores from places that show an earlier restore. Its clients have seen revisions above 1000000000.
@@ -19,8 +19,8 @@ func TestSecondRestoreRaisesAgain(t *testing.T) {
 	later := backup.Backup{Revision: seen, Mark: backup.Accepted}
 	addScheduled(t, place, later, nil)
 	link := newPath(t)
-	kt.OK(t, os.Symlink(first, link))
-	kt.OK(t, os.WriteFile(first+".gz", gzipOf(t, first), 0o600))
+	assert.OK(t, os.Symlink(first, link))
+	assert.OK(t, os.WriteFile(first+".gz", gzipOf(t, first), 0o600))
 	object := "s3://bucket/shop/" + filepath.Base(first)
 	for _, from := range []string{first, link, first + ".gz", place, place + " --to 3", place + " --timeline 1", object + serveAsBucket(t, place, "shop/keelson-")} {
 		wantOutput(t, nil, "restore -w json --data-dir "+newPath(t)+" --from "+from, 0, raised)

@@ -14,8 +14,9 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // everySource returns the flags for each kind of source, and a snapshot. All have the same store, with a lease, a user and a quota.
@@ -26,11 +27,11 @@ func everySource(t *testing.T) (sources map[string]string, file string) {
 	nt.AwaitBackup(t, place, 1)
 	lease := nt.Must[*clientv3.LeaseGrantResponse](t)(c.Grant(t.Context(), 3600))
 	_, err := c.UserAddWithOptions(t.Context(), "alice", "", &clientv3.UserAddOptions{NoPassword: true})
-	kt.OK(t, err)
-	kt.Create(t, c, "app/web", "replicas=1", clientv3.WithLease(lease.ID))
+	assert.OK(t, err)
+	etcdtest.Create(t, c, "app/web", "replicas=1", clientv3.WithLease(lease.ID))
 	mustRun(t, endpointEnviron(c.Endpoints()[0]), "quota set app/ --keys 77", "put app/old v", "del app/old", "snapshot save "+file)
 	nt.AwaitBackup(t, place, 4)
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 
 	key, identity := keyFile(t)
 	sealed := filtered(t, contents(t, file), func(w io.Writer) io.WriteCloser { return nt.Must[io.WriteCloser](t)(age.Encrypt(w, key.Recipient())) })
@@ -54,17 +55,17 @@ func wantWholeStore(t *testing.T, flags, quotas string) int64 {
 	t.Helper()
 	flags += " --dial-timeout=1m"
 	conn, _, err := client(t, nil, strings.Fields(flags)...).Connect(t.Context())
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer conn.Close()
 	r := nt.Must[*pb.RangeResponse](t)(pb.NewKVClient(conn).Range(t.Context(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}))
 	if len(r.Kvs) != 1 || string(r.Kvs[0].Value) != "replicas=1" || r.Kvs[0].ModRevision != 2 {
 		t.Fatalf("the store has %v", r)
 	}
 	lease, err := pb.NewLeaseClient(conn).LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: r.Kvs[0].Lease})
-	kt.OK(t, err)
-	kt.Equal(t, lease.GrantedTTL, 3600)
+	assert.OK(t, err)
+	assert.Equal(t, lease.GrantedTTL, 3600)
 	_, err = pb.NewAuthClient(conn).UserGet(t.Context(), &pb.AuthUserGetRequest{Name: "alice"})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	runLine(t, 0, quotas, "quota list %s", flags)
 	return r.Header.Revision
 }
@@ -88,16 +89,16 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 			dir := newPath(t)
 			expectOutput(t, 0, "restore --dry-run --data-dir "+dir+" --from "+from, "would restore revision 4", "1 key, 1 lease", "revision 1000000004")
 			_, err := os.Stat(dir)
-			kt.Equal(t, os.IsNotExist(err), true)
+			assert.Equal(t, os.IsNotExist(err), true)
 			runLine(t, 0, "Restored revision 4", "restore --data-dir %s --from %s", dir, from)
-			kt.Equal(t, revisionIn(t, dir), 4+headroom.Revisions)
+			assert.Equal(t, revisionIn(t, dir), 4+headroom.Revisions)
 		},
 		"at": func(t *testing.T, from string) {
 			_, flags, _ := startAt(t, nil, strings.Fields("--from "+from)...)
-			kt.Equal(t, wantWholeStore(t, strings.Join(flags, " "), "no quotas"), 4) // at lifts them
+			assert.Equal(t, wantWholeStore(t, strings.Join(flags, " "), "no quotas"), 4) // at lifts them
 		},
 		"history": func(t *testing.T, from string) {
-			kt.Equal(t, len(lines(runLine(t, 0, "app/old", "history app/ -w json --from %s", from).stdout)), 3)
+			assert.Equal(t, len(lines(runLine(t, 0, "app/old", "history app/ -w json --from %s", from).stdout)), 3)
 		},
 		"rewind": func(t *testing.T, from string) {
 			mustRun(t, endpointEnviron(url), "del app/ --prefix", "rewind app/ --to 3 --apply --from "+from)
@@ -111,7 +112,7 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 		"migrate": func(t *testing.T, from string) {
 			dir := newPath(t)
 			runLine(t, 0, "equal", "migrate --to dir:%s --from %s", dir, from)
-			kt.Equal(t, revisionIn(t, dir), 4)
+			assert.Equal(t, revisionIn(t, dir), 4)
 		},
 		"store restore": func(t *testing.T, from string) {
 			runLine(t, 0, "1 key, 1 lease", "store restore red --dial-timeout=1m --data-dir %s --from %s", host.dir, from)
@@ -200,5 +201,5 @@ func TestCredentialsListOnlyTheContinuousBackup(t *testing.T) {
 	runLine(t, 0, warning, "restore --data-dir %s --from %s", newPath(t), place)
 	url, log := serveWith(t, "--restore-if-empty --backup-to "+place)
 	wantKeys(t, endpointEnviron(url), "k4", "k4 v")
-	kt.Equal(t, strings.Contains(log.String(), warning), true)
+	assert.Equal(t, strings.Contains(log.String(), warning), true)
 }

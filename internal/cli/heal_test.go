@@ -13,10 +13,12 @@ import (
 
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 // sickStore is a store as its operator sees it.
@@ -42,10 +44,11 @@ func (s sickStore) condition() (text, command string, answered bool) {
 		Error      string
 		Conditions []struct{ Name, Text, Remedy, Command string }
 	}
-	kt.OK(s.t, json.Unmarshal([]byte(o.stdout), &status))
+	assert.OK(s.t, json.Unmarshal([]byte(o.stdout), &status))
 	for _, c := range status.Conditions {
 		if c.Name == "damaged_value" {
-			kt.Equal(s.t, o.code, 1)
+			sighting.Record(s.t, c.Name)
+			assert.Equal(s.t, o.code, 1)
 			return c.Text + ". " + c.Remedy, c.Command, true
 		}
 	}
@@ -110,7 +113,7 @@ func damagedAfter(t *testing.T, count int, sound func(sickStore), flags ...strin
 	m := damagedMembers(t, count)
 	for _, dir := range m.Dir {
 		path := nt.Must[string](t)(server.DatabasePath(dir))
-		kt.OK(t, os.WriteFile(path, bytes.ReplaceAll(contents(t, path), []byte("replicas=9"), []byte("replicas=1")), 0o600))
+		assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(contents(t, path), []byte("replicas=9"), []byte("replicas=1")), 0o600))
 	}
 	s, stop := startSick(t, m, flags...)
 	sound(s)
@@ -125,7 +128,7 @@ const currentWeb = `the current value of key "app/web" at revision 3`
 
 func TestHealFromOwnBackup(t *testing.T) {
 	t.Parallel()
-	recipient, key := kt.AgeKey(t)
+	recipient, key := agetest.Key(t)
 	for name, c := range map[string]struct {
 		members int
 		flags   []string
@@ -147,18 +150,19 @@ func TestHealFromOwnBackup(t *testing.T) {
 }
 
 func TestHealRefusesUselessKey(t *testing.T) {
-	recipient, _ := kt.AgeKey(t)
-	_, other := kt.AgeKey(t)
+	recipient, _ := agetest.Key(t)
+	_, other := agetest.Key(t)
 	for file, text := range map[string]string{other: "has no secret key", other + "x": "no such file", t.TempDir(): "regular file"} {
 		flags := append(continuousIn(t.TempDir()), "--backup-recipient="+recipient, "--backup-identity-file="+file)
 		_, err := nt.NewMembers(t, 1).Open(t, 0, config.ClusterStateNew, flags...)
-		kt.Fails(t, err, text)
+		assert.Fails(t, err, text)
 	}
 }
 
 func TestHealWithoutKey(t *testing.T) {
+	sighting.Demand(t, "damaged_value")
 	t.Parallel()
-	recipient, key := kt.AgeKey(t)
+	recipient, key := agetest.Key(t)
 	place := t.TempDir()
 	flags := append(continuousIn(place), "--backup-recipient="+recipient)
 	m := damagedAfter(t, 1, func(sickStore) { nt.AwaitBackup(t, place, 4) }, flags...)
@@ -247,7 +251,7 @@ func TestHealOnPostgres(t *testing.T) {
 		s.want(0, "put app/web replicas=2")
 		nt.AwaitBackup(t, place, 3)
 		stop()
-		recipient, key := kt.AgeKey(t) // a new key makes a new base
+		recipient, key := agetest.Key(t) // a new key makes a new base
 		flags := append(continuousIn(place), "--backup-recipient="+recipient, "--backup-identity-file="+key)
 		s, stop = start(t, "old", flags...)
 		s.want(0, "put app/db replicas=3")

@@ -12,9 +12,9 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // staleSurvivor returns a cluster whose third member has stopped after the key "first". The other two have written "later", at the
@@ -144,7 +144,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			mount := t.TempDir()
 			s, _ := staleSurvivor(t, continuousIn(filepath.Join(mount, "backups"))...)
 			s.Stop(0, 1)
-			kt.OK(t, os.RemoveAll(mount))
+			assert.OK(t, os.RemoveAll(mount))
 			loseMajority(s)
 			refusal(t, s, "it cannot be read", "--accept-loss")
 		},
@@ -154,7 +154,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			revision := s.Put(0, "first")
 			nt.AwaitBackup(t, place, revision)
 			s.WantKeys("first", 2)
-			kt.OK(t, os.WriteFile(filepath.Join(place, backup.Backup{Cluster: 1, Revision: 1000}.Name()), nil, 0o600)) // of another cluster
+			assert.OK(t, os.WriteFile(filepath.Join(place, backup.Backup{Cluster: 1, Revision: 1000}.Name()), nil, 0o600)) // of another cluster
 			s.Stop(s.All()...)
 			loseMajority(s)
 			recovers(t, s)
@@ -169,7 +169,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 func saveInto(t *testing.T, s *nt.Site, place string, revision int64) string {
 	var cluster uint64
 	_, err := fmt.Sscanf(regexp.MustCompile(`cluster_id=(\w+)`).FindStringSubmatch(s.Logs[0].String())[1], "%x", &cluster)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	path := filepath.Join(place, backup.Backup{Cluster: cluster, Revision: revision}.Name())
 	if o := run(t, nil, "snapshot", "save", path, "--endpoints="+s.Clients[0]); o.code != 0 {
 		t.Fatalf("got %+v", o)

@@ -13,8 +13,11 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 // These tests must not be parallel: rule OW1 holds for the whole process while any command runs.
@@ -31,7 +34,7 @@ func handOver(t *testing.T, dir string) string {
 		t.Skip("only root can create files for another user")
 	}
 	for _, path := range namesBelow(t, dir) {
-		kt.OK(t, os.Lchown(path, serviceUser, serviceGroup))
+		assert.OK(t, os.Lchown(path, serviceUser, serviceGroup))
 	}
 	return dir
 }
@@ -103,14 +106,14 @@ func TestRootMaintainsAStoreOfTheService(t *testing.T) {
 
 	handOver(t, dir)
 	asRoot(t, "check --data-dir "+dir, dir)
-	kt.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft")))
+	assert.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft")))
 	asRoot(t, "repair --apply --data-dir "+dir, dir, dir+"/member/raft")
 	asRoot(t, "downgrade --data-dir "+dir, dir)
 
 	dir = serviceDir(t)
 	asRoot(t, "snapshot restore "+own+"/mine.db --data-dir "+dir, dir)
 	path, content := databaseOf(t, dir)
-	kt.OK(t, os.WriteFile(path, bytes.ReplaceAll(content, []byte("replicas=1"), []byte("##########")), 0o600))
+	assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(content, []byte("replicas=1"), []byte("##########")), 0o600))
 	runLine(t, 1, "", "check --data-dir %s", dir)
 	asRoot(t, "repair --apply --from "+own+"/mine.db --data-dir "+dir, dir)
 }
@@ -119,10 +122,10 @@ func TestRootRepairsForANewWALDir(t *testing.T) {
 	dir, disk := serviceDir(t), filepath.Join(t.TempDir(), "disk")
 	flags := " --data-dir " + dir + " --wal-dir " + disk + "/wal"
 	c, stop := serveBackedUp(t, dir, t.TempDir(), "--wal-dir", disk+"/wal")
-	kt.Create(t, c, "k", "v")
-	kt.OK(t, stop())
+	etcdtest.Create(t, c, "k", "v")
+	assert.OK(t, stop())
 	handOver(t, dir)
-	kt.OK(t, os.RemoveAll(disk))
+	assert.OK(t, os.RemoveAll(disk))
 	asRoot(t, "repair --apply"+flags, dir, disk)
 }
 
@@ -147,12 +150,12 @@ func TestRootOrdersAServerOfTheService(t *testing.T) {
 func TestRootReleasesKineOfTheService(t *testing.T) {
 	serviceDir(t)
 	for _, verb := range []string{"release", "drop --yes"} {
-		table := kt.File(t)
+		table := kinetest.File(t)
 		ctx, stop := context.WithCancel(t.Context())
-		line := "kine --metrics-bind-address=0 --endpoint=" + table.Endpoint() + " --listen-address=unix://" + kt.Dir(t) + "/s"
+		line := "kine --metrics-bind-address=0 --endpoint=" + table.Endpoint() + " --listen-address=unix://" + shortdir.New(t) + "/s"
 		p := &command.Program{Args: strings.Fields(line), Stderr: &stopAt{text: "ready to serve client requests", stop: stop}}
-		kt.Equal(t, Run(ctx, p), 0)
-		kt.OK(t, os.Remove(table.File+".keelson.lock"))
+		assert.Equal(t, Run(ctx, p), 0)
+		assert.OK(t, os.Remove(table.File+".keelson.lock"))
 		dir := handOver(t, filepath.Dir(table.File))
 		asRoot(t, "kine "+verb+" --endpoint="+table.Endpoint(), dir)
 	}

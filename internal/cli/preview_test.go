@@ -20,10 +20,10 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // wantPreview runs a command with --dry-run, once for text and once for JSON.
@@ -42,7 +42,7 @@ func wantPreview(t *testing.T, environ []string, args string, parts ...string) {
 
 // hashFiles returns the names and hashes of all files below dir.
 func hashFiles(t *testing.T, dir string) (text string) {
-	kt.OK(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+	assert.OK(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.Type().IsRegular() {
 			text += fmt.Sprintf("%s %x\n", path, sha256.Sum256(contents(t, path)))
 		}
@@ -62,7 +62,7 @@ func TestPreviewOfKeysAndQuotas(t *testing.T) {
 	for _, args := range []string{"/a", "/a/b", "/a/ --exact"} {
 		wantOutput(t, env, "quota remove --dry-run "+args, 1, "there is no quota")
 	}
-	kt.Equal(t, run(t, env, "quota", "list", "--json"), before)
+	assert.Equal(t, run(t, env, "quota", "list", "--json"), before)
 }
 
 func TestPreviewOfMembers(t *testing.T) {
@@ -86,7 +86,7 @@ func TestPreviewIsNoOrder(t *testing.T) {
 		"recover": datadir.Recover, "recover --accept-loss": datadir.RecoverWithLoss, "accept": datadir.Accept,
 	} {
 		dir := t.TempDir()
-		kt.OK(t, os.Mkdir(filepath.Join(dir, "member"), 0o700))
+		assert.OK(t, os.Mkdir(filepath.Join(dir, "member"), 0o700))
 		args = "member " + args + " --dry-run --data-dir " + dir
 		wantOutput(t, nil, args+" --timeout 1ms", 1, "older version")
 		done := make(chan output, 1)
@@ -97,18 +97,18 @@ func TestPreviewIsNoOrder(t *testing.T) {
 			if len(files) == 0 {
 				return false
 			}
-			kt.Equal(t, strings.HasPrefix(files[0].Name(), "preview-v1."), true)
+			assert.Equal(t, strings.HasPrefix(files[0].Name(), "preview-v1."), true)
 			taken = datadir.TakeOrder(dir)
 			return taken != datadir.NoOrder
 		})
 		if order, preview := taken.Previewed(); order != want || !preview {
 			t.Errorf("%s: the server took %v", args, taken)
 		}
-		kt.OK(t, datadir.AnswerPreview(dir, "revision 7", nil))
+		assert.OK(t, datadir.AnswerPreview(dir, "revision 7", nil))
 		if got := <-done; got.code != 0 || !hasAll(got.stdout, "revision 7", "Nothing was changed.\n") {
 			t.Errorf("%s: got %+v", args, got)
 		}
-		kt.Equal(t, hashFiles(t, dir), "")
+		assert.Equal(t, hashFiles(t, dir), "")
 	}
 }
 
@@ -126,7 +126,7 @@ func TestPreviewOfStores(t *testing.T) {
 	env := []string{"KEELSON_ADMIN_SOCKET=" + dir + "/admin.sock", "ETCDCTL_DIAL_TIMEOUT=1m"}
 	mustRun(t, env, "store create red --client-name red", "store create blue --client-name blue", "store delete blue", "store create lost --client-name lost")
 	lost := nt.Must[*catalog.Listing](t)(entries.Read(t.Context(), 0)).Stores["lost"]
-	kt.OK(t, service.NoteLoss(t.Context(), lost.Name, lost.Location, 7))
+	assert.OK(t, service.NoteLoss(t.Context(), lost.Name, lost.Location, 7))
 	before := hashFiles(t, dir)
 	wantPreview(t, env, "store delete red", "after a day", "3 connections")
 	wantPreview(t, env, "store delete red --purge", "permanently")
@@ -135,14 +135,14 @@ func TestPreviewOfStores(t *testing.T) {
 	wantPreview(t, env, "store accept lost", "writes_lost", "revision 7")
 	wantOutput(t, env, "store delete red --forget --dry-run", 1, "nothing to forget")
 	wantOutput(t, env, "store delete green --dry-run", 1, "there is no store")
-	kt.Equal(t, hashFiles(t, dir), before)
+	assert.Equal(t, hashFiles(t, dir), before)
 }
 
 func TestPreviewOfDowngrade(t *testing.T) {
 	dir := store(t, put("a", 2), put("b", 3))
 	before := hashFiles(t, dir)
 	wantPreview(t, nil, "downgrade --data-dir "+dir, "at revision 3")
-	kt.Equal(t, hashFiles(t, dir), before)
+	assert.Equal(t, hashFiles(t, dir), before)
 }
 
 func TestPreviewOfBackup(t *testing.T) {
@@ -159,7 +159,7 @@ func TestPreviewOfBackup(t *testing.T) {
 	wantPreview(t, env, args+" --backup-keep 1", "remove 2 older backups")
 	wantPreview(t, env, args+" --backup-keep-for 24h", "remove 0 older backups")
 	wantPreview(t, env, args+" --backup-keep 2", old[0], "remove 1 older backup.")
-	kt.Equal(t, hashFiles(t, dir), before)
+	assert.Equal(t, hashFiles(t, dir), before)
 	mustRun(t, env, args+" --backup-keep 2")
 	if left := hashFiles(t, dir); strings.Contains(left, old[0]) || !strings.Contains(left, old[1]) {
 		t.Errorf("the real run has left %s", left)
@@ -168,8 +168,8 @@ func TestPreviewOfBackup(t *testing.T) {
 	// A real run would mark this snapshot as buried.
 	ahead, _ := backup.Parse(old[0])
 	ahead.Revision = 99
-	kt.OK(t, os.WriteFile(filepath.Join(dir, ahead.Name()), []byte("x"), 0o600))
+	assert.OK(t, os.WriteFile(filepath.Join(dir, ahead.Name()), []byte("x"), 0o600))
 	before = hashFiles(t, dir)
 	wantOutput(t, env, args+" --backup-keep 1 --dry-run", 1, "no snapshot is removed")
-	kt.Equal(t, hashFiles(t, dir), before)
+	assert.Equal(t, hashFiles(t, dir), before)
 }

@@ -11,9 +11,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func endpointEnviron(endpoint string) []string { return []string{"ETCDCTL_ENDPOINTS=" + endpoint} }
@@ -134,14 +135,14 @@ func TestQuotasSurvive(t *testing.T) {
 	in := func(name string) string { return filepath.Join(work, name) }
 	c, stop := serveBackedUp(t, dir, place)
 	env := endpointEnviron(c.Endpoints()[0])
-	nt.AwaitBackup(t, place, kt.Create(t, c, "/q/a", "1"))
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "/q/a", "1"))
 	mustRun(t, env, "quota set /gone/ --keys 1", "quota remove /gone/", "quota set /q/ --keys 1", "snapshot save "+in("db"))
 	// No key changes after the quota, and yet the backup must get it.
 	await.Until(t, "the quota in the backup", func() bool {
 		restoredDir := filepath.Join(t.TempDir(), "data")
 		return restoreWith(t, place, "--data-dir", restoredDir).code == 0 && strings.Contains(run(t, nil, "downgrade", "--data-dir", restoredDir).stdout, `"/q/"`)
 	})
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 	mustRun(t, nil, "check --data-dir "+dir, "repair --apply --data-dir "+dir, "backup verify --backup-dir "+place,
 		"restore --backup-dir "+place+" --data-dir "+in("restored"), "snapshot restore "+in("db")+" --data-dir "+in("snapshot"))
 	wantOutput(t, nil, "migrate --from "+dir+" --to dir:"+in("migrated"), 0, "quotas by prefix")

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/livecopy"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestCommandsWithRelaxedWrites(t *testing.T) {
@@ -20,7 +20,7 @@ func TestCommandsWithRelaxedWrites(t *testing.T) {
 			"--data-dir=" + dir, "--sync=" + sync, "--listen-peer-urls=" + nt.FreeURL(t),
 			"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
 		}})
-		kt.OK(t, err)
+		assert.OK(t, err)
 		return nt.Open(t.Context(), o, slog.New(slog.DiscardHandler))
 	}
 	says := func(text string, args ...string) {
@@ -34,22 +34,22 @@ func TestCommandsWithRelaxedWrites(t *testing.T) {
 	nt.AwaitReady(t, n)
 	says("has --sync=relaxed", "status", "--endpoints="+n.Address())
 	_, err := nt.ClientAs(t, "", n.Address()).MemberAddAsLearner(t.Context(), []string{nt.FreeURL(t)})
-	kt.Fails(t, err, "--sync=relaxed")
-	kt.OK(t, livecopy.CopyFS(crashed, os.DirFS(dir)))
+	assert.Fails(t, err, "--sync=relaxed")
+	assert.OK(t, livecopy.CopyFS(crashed, os.DirFS(dir)))
 	stop()
 
-	kt.Equal(t, schemaOf(t, dir), 3)
-	kt.Equal(t, schemaOf(t, crashed), 4)
+	assert.Equal(t, schemaOf(t, dir), 3)
+	assert.Equal(t, schemaOf(t, crashed), 4)
 	says("did not stop cleanly", "downgrade", "--data-dir="+crashed)
 	says("did not stop cleanly", "migrate", "--from="+crashed, "--to=dir:"+filepath.Join(t.TempDir(), "new"))
-	kt.Equal(t, run(t, nil, "check", "--data-dir="+crashed).code, 0)
+	assert.Equal(t, run(t, nil, "check", "--data-dir="+crashed).code, 0)
 
 	n = nt.Must[*nt.Node](t)(open("strict"))
 	stop = nt.Run(t, n)
 	nt.AwaitReady(t, n)
 	_, err = nt.ClientAs(t, "", n.Address()).MemberAddAsLearner(t.Context(), []string{nt.FreeURL(t)})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	stop()
 	_, err = open("relaxed")
-	kt.Fails(t, err, "belongs to a cluster")
+	assert.Fails(t, err, "belongs to a cluster")
 }

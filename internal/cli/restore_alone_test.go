@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // lonePair returns a pair in which one member has taken over, and has written "later" at the returned revision.
@@ -92,7 +92,7 @@ func TestDowngradeWarnsOfMember(t *testing.T) {
 		if o := run(t, nil, "downgrade", "--dry-run", "--data-dir="+s.Dir[0]); o.code != 0 || o.stderr != "" {
 			t.Errorf("with two voters: got %+v", o)
 		}
-		kt.OK(t, os.WriteFile(filepath.Join(s.Dir[0], "member", "superseded"), nil, 0o600))
+		assert.OK(t, os.WriteFile(filepath.Join(s.Dir[0], "member", "superseded"), nil, 0o600))
 		expectOutput(t, 0, downgrade, "is superseded")
 	})
 }
@@ -100,7 +100,7 @@ func TestDowngradeWarnsOfMember(t *testing.T) {
 func TestMemberOfAnEarlierRestoreDoesNotServe(t *testing.T) {
 	t.Parallel()
 	place, file, s := twoSnapshots(t), filepath.Join(t.TempDir(), "saved.db"), nt.NewSite(t, 2, "--witness="+t.TempDir())
-	kt.OK(t, os.Rename(filepath.Join(place, snapshotsIn(t, place)[1].Name()), file))
+	assert.OK(t, os.Rename(filepath.Join(place, snapshotsIn(t, place)[1].Name()), file))
 	for i, key := range []string{"earlier", "later"} {
 		mustRun(t, nil, "restore --alone --from "+file+" --data-dir "+s.Dir[i]+" --name "+s.Names[i]+" --peers "+s.List())
 		s.Start(i)

@@ -12,9 +12,10 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // beginBackedUp starts a single server that restores its continuous backup if it has no data. The second result is its metrics address.
@@ -23,7 +24,7 @@ func beginBackedUp(t *testing.T, dir, place string) (*nt.Starting, string) {
 	metrics := nt.FreeURL(t)
 	o, _, err := config.Load(config.Input{Args: append(nt.RestoreIfEmptyFlags(place), "--data-dir", dir, "--listen-metrics-urls", metrics,
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1")})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return nt.Begin(t, o), strings.TrimPrefix(metrics, "http://")
 }
 
@@ -40,7 +41,7 @@ func restoredKey(t *testing.T, place, key string, args ...string) string {
 		t.Fatalf("restore %v: %+v", args, got)
 	}
 	c, _ := serveBackedUp(t, dir, t.TempDir())
-	return kt.Get(t, c, key)
+	return etcdtest.Get(t, c, key)
 }
 
 // runRemedy runs the command that the server has logged to accept a loss.
@@ -59,9 +60,9 @@ func wentBack(t *testing.T) (place, old string) {
 	place, dir, old := filepath.Join(t.TempDir(), "backup"), t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	for _, key := range []string{"copied", "buried"} {
 		c, stop := serveBackedUp(t, dir, place)
-		nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
-		if kt.OK(t, stop()); key == "copied" {
-			kt.OK(t, os.CopyFS(old, os.DirFS(dir)))
+		nt.AwaitBackup(t, place, etcdtest.Create(t, c, key, "v"))
+		if assert.OK(t, stop()); key == "copied" {
+			assert.OK(t, os.CopyFS(old, os.DirFS(dir)))
 		}
 	}
 	return place, old
@@ -73,15 +74,15 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 	s, metrics := beginBackedUp(t, old, place)
 	c := nt.ClientAs(t, "", s.Ready(t).Address())
 	awaitCondition(t, metrics, "buried_writes", 1)
-	kt.Create(t, c, "later", "v")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "later still", "v"))
+	etcdtest.Create(t, c, "later", "v")
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "later still", "v"))
 
 	got := restoreWith(t, place, "--data-dir", filepath.Join(t.TempDir(), "data"))
 	if got.code != 1 || !regexp.MustCompile(`timeline 2-.* timeline 1-.* --timeline`).MatchString(got.stderr) {
 		t.Fatalf("a restore of the newest moment: %+v; want both timelines, and the flag", got)
 	}
-	kt.Equal(t, restoredKey(t, place, "buried", "--timeline=1"), "v")
-	kt.Equal(t, restoredKey(t, place, "later", "--to=latest"), "v")
+	assert.Equal(t, restoredKey(t, place, "buried", "--timeline=1"), "v")
+	assert.Equal(t, restoredKey(t, place, "later", "--to=latest"), "v")
 	if got := run(t, nil, "backup", "list", "--backup-dir", place, "--json"); strings.Count(got.stdout, `"buried":true`) != 1 {
 		t.Errorf("the list: %+v", got)
 	}
@@ -93,7 +94,7 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 
 	runRemedy(t, s)
 	awaitCondition(t, metrics, "buried_writes", 0)
-	kt.Equal(t, restoredKey(t, place, "later"), "v")
+	assert.Equal(t, restoredKey(t, place, "later"), "v")
 }
 
 // The buried writes are in two timelines, because a restore has continued them.
@@ -101,11 +102,11 @@ func TestAcceptNamesWhatIsStillBuried(t *testing.T) {
 	t.Parallel()
 	place, old := wentBack(t)
 	restored := filepath.Join(t.TempDir(), "data")
-	kt.Equal(t, restoreWith(t, place, "--data-dir", restored).code, 0)
+	assert.Equal(t, restoreWith(t, place, "--data-dir", restored).code, 0)
 	for _, dir := range []string{restored, old} {
 		c, stop := serveBackedUp(t, dir, place)
-		kt.Create(t, c, "later", "v")
-		kt.OK(t, stop()) // a clean stop uploads the rest
+		etcdtest.Create(t, c, "later", "v")
+		assert.OK(t, stop()) // a clean stop uploads the rest
 	}
 	runLine(t, 0, "still buried, in timeline 1-", "backup accept --from %s --timeline 2", place)
 	runLine(t, 0, "Accepted the loss of timeline 1-", "backup accept --from %s --timeline 1", place)
@@ -116,15 +117,15 @@ func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
 	t.Parallel()
 	place, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, place)
-	kt.Create(t, c, "later", "v")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "later still", "v"))
-	kt.OK(t, stop())
+	etcdtest.Create(t, c, "later", "v")
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "later still", "v"))
+	assert.OK(t, stop())
 
 	s, metrics := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson backup accept")
 	awaitCondition(t, metrics, "newer_backup", 1)
 	runRemedy(t, s)
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "later"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "later"), "v")
 	awaitCondition(t, metrics, "newer_backup", 0)
 }
 
@@ -135,23 +136,23 @@ func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
 	write := func(dir, place string, keys ...string) {
 		c, stop := serveBackedUp(t, dir, place)
 		for _, key := range keys {
-			nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
+			nt.AwaitBackup(t, place, etcdtest.Create(t, c, key, "v"))
 		}
-		kt.OK(t, stop())
+		assert.OK(t, stop())
 	}
 	write(dir, place, "both")
 	clone, apart := filepath.Join(t.TempDir(), "clone"), filepath.Join(t.TempDir(), "backup")
-	kt.OK(t, errors.Join(os.CopyFS(clone, os.DirFS(dir)), os.CopyFS(apart, os.DirFS(place))))
+	assert.OK(t, errors.Join(os.CopyFS(clone, os.DirFS(dir)), os.CopyFS(apart, os.DirFS(place))))
 	write(dir, place, "a", "b", "c", "trunk")
 	write(clone, apart, "branch")
 	for _, object := range nt.Must[[]string](t)(filepath.Glob(filepath.Join(apart, "continuous/v1/*/*/log-*"))) {
-		kt.OK(t, os.Rename(object, place+strings.TrimPrefix(object, apart)))
+		assert.OK(t, os.Rename(object, place+strings.TrimPrefix(object, apart)))
 	}
 
 	s, _ := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson backup accept")
 	runRemedy(t, s)
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "trunk"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "trunk"), "v")
 }
 
 // Only its revision or its mark makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
@@ -171,8 +172,8 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 			t.Parallel()
 			place, dir := backupOfThreeKeys(t), filepath.Join(t.TempDir(), "data")
 			c.snapshot.Cluster = 1
-			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()), nil, 0o600))
-			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()+string(c.snapshot.Mark)), nil, 0o600))
+			assert.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()), nil, 0o600))
+			assert.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()+string(c.snapshot.Mark)), nil, 0o600))
 			got := restoreWith(t, place, "--data-dir", filepath.Join(t.TempDir(), "data"))
 			if named := strings.Contains(got.stderr, c.snapshot.Name()); named != c.newer || (got.code == 1) != c.newer {
 				t.Fatalf("a restore: %+v", got)
@@ -183,7 +184,7 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 				awaitCondition(t, metrics, "newer_backup", 1)
 				runRemedy(t, s)
 			}
-			kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k4"), "v")
+			assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k4"), "v")
 		})
 	}
 }
@@ -194,25 +195,25 @@ func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
 	place := filepath.Join(t.TempDir(), "backup")
 	// The interval sets how long a backup must be quiet. A stall of a busy machine must not look like a stop.
 	c, stop := serveBackedUp(t, t.TempDir(), place, "--backup-continuous=1s")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "k", "v"))
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "k", "v"))
 	second, metrics := beginBackedUp(t, t.TempDir(), place)
 	var last string
 	await.Until(t, "the second server to see the backup grow", func() bool {
 		last = fmt.Sprint(last, "x")
-		kt.Create(t, c, last, "v")
+		etcdtest.Create(t, c, last, "v")
 		return second.Log.Has("backup_in_use") == nil
 	})
 	awaitCondition(t, metrics, "backup_in_use", 1)
-	kt.OK(t, stop())
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", second.Ready(t).Address()), last), "v")
+	assert.OK(t, stop())
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", second.Ready(t).Address()), last), "v")
 	awaitCondition(t, metrics, "backup_in_use", 0)
 }
 
 func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
 	t.Parallel()
 	two, snapshots := backupOfThreeKeys(t), t.TempDir()
-	kt.OK(t, os.CopyFS(two, os.DirFS(backupOfThreeKeys(t))))
-	kt.OK(t, os.WriteFile(filepath.Join(snapshots, backup.Backup{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
+	assert.OK(t, os.CopyFS(two, os.DirFS(backupOfThreeKeys(t))))
+	assert.OK(t, os.WriteFile(filepath.Join(snapshots, backup.Backup{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
 	for _, c := range [][3]string{{two, "several_stores", "--backup-store"}, {snapshots, "newer_backup", "keelson restore --from"}} {
 		s, metrics := beginBackedUp(t, t.TempDir(), c[0])
 		s.Waits(t, c[2])
@@ -226,12 +227,12 @@ func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
 	place := backupOfThreeKeys(t)
 	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
 	for i := range 5 {
-		kt.Create(t, c, fmt.Sprint("newer", i), "v")
+		etcdtest.Create(t, c, fmt.Sprint("newer", i), "v")
 	}
 	mustRun(t, nil, "backup --backup-dir "+place+" --endpoints "+c.Endpoints()[0])
 	s, metrics := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson restore --from")
 	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "newer4"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "newer4"), "v")
 	awaitCondition(t, metrics, "several_stores", 1)
 }

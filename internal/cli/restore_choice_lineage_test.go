@@ -6,33 +6,34 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestChosenTimelineSettlesTheOneItReplaces(t *testing.T) {
 	t.Parallel()
 	place, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, place)
-	kt.Create(t, c, "given up", "v")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "given up too", "v"))
-	kt.OK(t, stop())
+	etcdtest.Create(t, c, "given up", "v")
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "given up too", "v"))
+	assert.OK(t, stop())
 
 	dir := filepath.Join(t.TempDir(), "data")
 	if got := restoreWith(t, place, "--timeline=1", "--data-dir", dir); got.code != 0 {
 		t.Fatalf("the restore: %+v", got)
 	}
 	s, c := beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "last", "v"))
-	kt.Equal(t, kt.Get(t, c, "buried")+kt.Get(t, c, "given up"), "v")
-	kt.OK(t, s.Stop())
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "last", "v"))
+	assert.Equal(t, etcdtest.Get(t, c, "buried")+etcdtest.Get(t, c, "given up"), "v")
+	assert.OK(t, s.Stop())
 	if log := s.Log.String(); strings.Contains(log, "condition=buried") || strings.Contains(log, "condition=backup_rival") {
 		t.Errorf("the restored server raises an alarm:\n%s", log)
 	}
 	if got := run(t, nil, "backup", "list", "--from", place, "--json"); got.code != 0 || strings.Contains(got.stdout, `"buried":true`) {
 		t.Errorf("the list shows a loss: %+v", got)
 	}
-	kt.Equal(t, restoredKey(t, place, "last"), "v")
+	assert.Equal(t, restoredKey(t, place, "last"), "v")
 }
 
 // A drill restores production's snapshot, and uploads one of its own to the same place.
@@ -54,16 +55,16 @@ func testDrillsSnapshot(t *testing.T, token string) {
 			t.Parallel()
 			place, dir := t.TempDir(), filepath.Join(t.TempDir(), "drill")
 			_, production := beginWith(t, t.TempDir(), "--initial-cluster-token=production")
-			kt.Create(t, production, "both", "v")
-			kt.Equal(t, backUp(t, production, place).code, 0)
+			etcdtest.Create(t, production, "both", "v")
+			assert.Equal(t, backUp(t, production, place).code, 0)
 			mustRun(t, nil, "restore --from "+place+" --data-dir "+dir+" "+token)
 			_, drill := beginWith(t, dir, token)
-			kt.Create(t, drill, "drill", "v")
+			etcdtest.Create(t, drill, "drill", "v")
 			if !c.drillIsLast {
-				kt.Equal(t, backUp(t, drill, place).code, 0)
+				assert.Equal(t, backUp(t, drill, place).code, 0)
 			}
 			if c.writes {
-				kt.Create(t, production, "production", "v")
+				etcdtest.Create(t, production, "production", "v")
 			}
 			// These two may fail with a report of the other store's writes, but they store their snapshots.
 			if c.snapshot {
@@ -94,17 +95,17 @@ func TestChosenTimelineSettlesAForeignOne(t *testing.T) {
 	t.Parallel()
 	place, dir := t.TempDir(), filepath.Join(t.TempDir(), "data")
 	c, stop := serveBackedUp(t, t.TempDir(), place)
-	store := nt.AwaitBackup(t, place, kt.Create(t, c, "own", "v"))
-	kt.OK(t, stop())
+	store := nt.AwaitBackup(t, place, etcdtest.Create(t, c, "own", "v"))
+	assert.OK(t, stop())
 	mustRun(t, nil, "restore --from "+twoSnapshots(t)+" --data-dir "+dir)
 	s, c := beginWith(t, dir, append(nt.RestoreIfEmptyFlags(place), "--backup-store="+store.ID.String())...)
-	nt.AwaitBackup(t, place, kt.Create(t, c, "foreign", "v"))
-	kt.OK(t, s.Stop())
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "foreign", "v"))
+	assert.OK(t, s.Stop())
 
 	s, _ = beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson restore --from")
 	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
-	nt.AwaitBackup(t, place, kt.Create(t, nt.ClientAs(t, "", s.Ready(t).Address()), "last", "v"))
-	kt.OK(t, s.Stop())
-	kt.Equal(t, restoredKey(t, place, "own"), "v")
+	nt.AwaitBackup(t, place, etcdtest.Create(t, nt.ClientAs(t, "", s.Ready(t).Address()), "last", "v"))
+	assert.OK(t, s.Stop())
+	assert.Equal(t, restoredKey(t, place, "own"), "v")
 }

@@ -15,9 +15,10 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // beginWith starts a single server, and waits until it serves.
@@ -25,7 +26,7 @@ func beginWith(t *testing.T, dir string, flags ...string) (*nt.Starting, *client
 	t.Helper()
 	o, _, err := config.Load(config.Input{Args: append(flags, "--data-dir", dir,
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1")})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	s := nt.Begin(t, o)
 	return s, nt.ClientAs(t, "", s.Ready(t).Address())
 }
@@ -47,17 +48,17 @@ func TestRaiseHidesNoSnapshot(t *testing.T) {
 	t.Parallel()
 	place, dir, old := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	s, c := beginWith(t, dir, "--sync=relaxed")
-	kt.Create(t, c, "copied", "v")
+	etcdtest.Create(t, c, "copied", "v")
 	await.Until(t, "relaxed writes", func() bool { return s.Log.Has("heartbeats and events are acknowledged before") == nil })
-	kt.OK(t, os.CopyFS(old, os.DirFS(dir))) // the copy looks like a crash
+	assert.OK(t, os.CopyFS(old, os.DirFS(dir))) // the copy looks like a crash
 	for i := range 20 {
-		kt.Create(t, c, fmt.Sprint("buried", i), "v")
+		etcdtest.Create(t, c, fmt.Sprint("buried", i), "v")
 	}
-	kt.Equal(t, backUp(t, c, place).code, 0)
-	kt.OK(t, s.Stop())
+	assert.Equal(t, backUp(t, c, place).code, 0)
+	assert.OK(t, s.Stop())
 
 	s, c = beginWith(t, old, "--sync=relaxed") // without the destination
-	if revision := kt.Create(t, c, "later", "v"); revision < sqllog.ReservedRevisions {
+	if revision := etcdtest.Create(t, c, "later", "v"); revision < sqllog.ReservedRevisions {
 		t.Fatalf("the copy is at revision %d, and was not raised", revision)
 	}
 	const loss = "has revisions 3 to 22, which this store lacks"
@@ -66,18 +67,18 @@ func TestRaiseHidesNoSnapshot(t *testing.T) {
 			t.Errorf("keelson backup %s: %+v, want %q", dryRun, got, loss)
 		}
 	}
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 
 	buried := snapshotsIn(t, place)[0]
-	kt.OK(t, os.Remove(filepath.Join(place, buried.Name()+string(backup.Buried)))) // the server needs no mark
+	assert.OK(t, os.Remove(filepath.Join(place, buried.Name()+string(backup.Buried)))) // the server needs no mark
 	s, _ = beginWith(t, old, "--sync=relaxed", "--backup-to", place, "--backup-schedule=@every 1s", "--backup-keep=1")
 	await.Until(t, "more snapshots", func() bool { return len(snapshotsIn(t, place)) > 3 })
-	kt.OK(t, errors.Join(s.Log.Has("condition=buried_snapshot"), s.Log.Has(loss), s.Log.Has("keelson restore --from="+filepath.Join(place, buried.Name()))))
-	kt.Equal(t, snapshotsIn(t, place)[0].Name(), buried.Name())
+	assert.OK(t, errors.Join(s.Log.Has("condition=buried_snapshot"), s.Log.Has(loss), s.Log.Has("keelson restore --from="+filepath.Join(place, buried.Name()))))
+	assert.Equal(t, snapshotsIn(t, place)[0].Name(), buried.Name())
 
 	runRemedy(t, s)
 	await.Until(t, "the snapshots to expire", func() bool { return snapshotsIn(t, place)[0].Name() != buried.Name() })
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 	if left := nt.Must[[]string](t)(filepath.Glob(filepath.Join(place, strings.TrimSuffix(buried.Name(), ".db")+"*"))); len(left) > 0 {
 		t.Errorf("the snapshot has left %v behind", left)
 	}
@@ -90,29 +91,29 @@ func TestRealDiskEndsTheAlarm(t *testing.T) {
 	flags := []string{"--backup-to", place, "--backup-continuous=10ms", "--backup-schedule=@every 1s"}
 	for _, key := range []string{"copied", "later"} {
 		s, c := beginWith(t, dir, flags...)
-		nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
-		kt.Equal(t, backUp(t, c, place).code, 0)
-		if kt.OK(t, s.Stop()); key == "copied" {
-			kt.OK(t, os.CopyFS(old, os.DirFS(dir)))
+		nt.AwaitBackup(t, place, etcdtest.Create(t, c, key, "v"))
+		assert.Equal(t, backUp(t, c, place).code, 0)
+		if assert.OK(t, s.Stop()); key == "copied" {
+			assert.OK(t, os.CopyFS(old, os.DirFS(dir)))
 		}
 	}
 	s, _ := beginWith(t, old, flags...)
 	await.Until(t, "both alarms, and a timeline", func() bool {
 		return errors.Join(s.Log.Has("condition=buried_snapshot"), s.Log.Has("condition=buried_writes"), s.Log.Has("has begun a timeline")) == nil
 	})
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 
 	s, c := beginWith(t, dir, flags...)
-	nt.AwaitBackup(t, place, kt.Create(t, c, "last", "v"))
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "last", "v"))
 	await.Until(t, "a snapshot", func() bool { return s.Log.Has("made a backup") == nil })
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 	if log := s.Log.String(); strings.Contains(log, "condition=buried") || strings.Contains(log, "condition=backup_rival") {
 		t.Error("the server on the real disk raises an alarm")
 	}
 	if got := run(t, nil, "backup", "list", "--from", place); strings.Contains(got.stdout, "buried") || strings.Contains(got.stdout, "lacks") {
 		t.Errorf("the list shows a loss: %+v", got)
 	}
-	kt.Equal(t, restoredKey(t, place, "last"), "v")
+	assert.Equal(t, restoredKey(t, place, "last"), "v")
 }
 
 func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
@@ -130,11 +131,11 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 				folder = t.TempDir()
 			}
 			s, client := beginWith(t, t.TempDir(), flags...)
-			kt.Create(t, client, "wanted", "v")
-			kt.Equal(t, backUp(t, client, folder).code, 0)
+			etcdtest.Create(t, client, "wanted", "v")
+			assert.Equal(t, backUp(t, client, folder).code, 0)
 			nt.Must[*clientv3.DeleteResponse](t)(client.Delete(t.Context(), "wanted"))
-			store := nt.AwaitBackup(t, place, kt.Create(t, client, "given up", "v"))
-			kt.OK(t, s.Stop())
+			store := nt.AwaitBackup(t, place, etcdtest.Create(t, client, "given up", "v"))
+			assert.OK(t, s.Stop())
 			if c.named {
 				flags = append(flags, "--backup-store="+store.ID.String())
 			}
@@ -145,7 +146,7 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 				t.Fatalf("the restore: %+v", got)
 			}
 			s, client = beginWith(t, dir, flags...)
-			revision := kt.Create(t, client, "later", "v")
+			revision := etcdtest.Create(t, client, "later", "v")
 			if again := nt.AwaitBackup(t, place, revision); again.ID != store.ID || revision < headroom.Revisions {
 				t.Fatalf("the backup goes on as the store %s at revision %d, want %s", again.ID, revision, store.ID)
 			}
@@ -155,10 +156,10 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 			} else if reported {
 				runRemedy(t, s)
 			}
-			kt.OK(t, s.Stop())
+			assert.OK(t, s.Stop())
 
 			_, client = beginWith(t, t.TempDir(), flags...)
-			kt.Equal(t, kt.Get(t, client, "wanted")+kt.Get(t, client, "later"), "vv")
+			assert.Equal(t, etcdtest.Get(t, client, "wanted")+etcdtest.Get(t, client, "later"), "vv")
 		})
 	}
 }
@@ -172,39 +173,39 @@ func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
 			place, dir, old, m := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "copy"), nt.NewMembers(t, 3)
 			flags := []string{"--backup-to", place, "--backup-continuous=10ms"}
 			s, client := beginWith(t, dir, flags...)
-			kt.Create(t, client, "wanted", "v")
-			kt.Equal(t, backUp(t, client, place).code, 0)
-			kt.OK(t, s.Stop())
-			kt.OK(t, os.CopyFS(old, os.DirFS(dir)))
+			etcdtest.Create(t, client, "wanted", "v")
+			assert.Equal(t, backUp(t, client, place).code, 0)
+			assert.OK(t, s.Stop())
+			assert.OK(t, os.CopyFS(old, os.DirFS(dir)))
 			s, client = beginWith(t, dir, flags...)
-			kt.Create(t, client, "given up", "v")
-			store := nt.AwaitBackup(t, place, kt.Create(t, client, "given up too", "v"))
-			kt.OK(t, s.Stop())
+			etcdtest.Create(t, client, "given up", "v")
+			store := nt.AwaitBackup(t, place, etcdtest.Create(t, client, "given up too", "v"))
+			assert.OK(t, s.Stop())
 
 			var members []config.Options
 			for i := range 2 {
 				o := nt.Must[config.Options](t)(m.Options(i, config.ClusterStateNew, flags...))
 				got := run(t, nil, "restore", "--from", filepath.Join(place, snapshotsIn(t, place)[0].Name()),
 					"--data-dir", o.DataDir, "--name", o.Name, "--initial-cluster", o.InitialCluster, "--initial-advertise-peer-urls", m.Peers[i])
-				kt.Equal(t, got.code, 0)
+				assert.Equal(t, got.code, 0)
 				members = append(members, o)
 			}
 			var unseen int64
 			if later {
 				s, client = beginWith(t, old, flags...)
-				unseen = kt.Create(t, client, "unseen", "v")
+				unseen = etcdtest.Create(t, client, "unseen", "v")
 				await.Until(t, "the copy's timeline", func() bool {
 					listed, err := archive.List(t.Context(), backup.NewReadDir(place))
 					return err == nil && listed.Stores[0].Timelines[0].Lineage.Point().Tally.Revision == unseen
 				})
-				kt.OK(t, s.Stop())
+				assert.OK(t, s.Stop())
 			}
 			a, b := nt.Begin(t, members[0]), nt.Begin(t, members[1])
-			revision := kt.Create(t, nt.ClientAs(t, "", b.Ready(t).Address()), "new", "v")
-			kt.Equal(t, nt.AwaitBackup(t, place, revision).ID, store.ID)
+			revision := etcdtest.Create(t, nt.ClientAs(t, "", b.Ready(t).Address()), "new", "v")
+			assert.Equal(t, nt.AwaitBackup(t, place, revision).ID, store.ID)
 			log := a.Log.String() + b.Log.String()
-			kt.Equal(t, strings.Contains(log, "condition=buried_writes"), later)
-			kt.Equal(t, strings.Contains(log, fmt.Sprintf("has revision %d, which this store lacks", unseen)), later)
+			assert.Equal(t, strings.Contains(log, "condition=buried_writes"), later)
+			assert.Equal(t, strings.Contains(log, fmt.Sprintf("has revision %d, which this store lacks", unseen)), later)
 		})
 	}
 }

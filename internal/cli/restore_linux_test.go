@@ -5,8 +5,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // On a terminal, only the name of a timeline lets the restore go on.
@@ -14,9 +15,9 @@ func TestRestoreAsksOnATerminal(t *testing.T) {
 	t.Parallel()
 	place, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, place)
-	kt.Create(t, c, "later", "v")
-	nt.AwaitBackup(t, place, kt.Create(t, c, "later still", "v"))
-	kt.OK(t, stop())
+	etcdtest.Create(t, c, "later", "v")
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "later still", "v"))
+	assert.OK(t, stop())
 	const refused, controlC, controlD = "\nkeelson: restore: ", "\x03", "\x04"
 	for keys, want := range map[string]string{"1\n": "Restored revision 3", "y\n": refused, "\n": refused, controlC: refused, controlD: refused} {
 		dir := filepath.Join(t.TempDir(), "data")

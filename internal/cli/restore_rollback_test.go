@@ -12,9 +12,10 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // twoSnapshots returns a place with a snapshot of the key "a", and a later one that also has "b".
@@ -22,8 +23,8 @@ func twoSnapshots(t *testing.T) string {
 	place := t.TempDir()
 	_, c := beginWith(t, t.TempDir())
 	for _, key := range []string{"a", "b"} {
-		kt.Create(t, c, key, "v")
-		kt.Equal(t, backUp(t, c, place).code, 0)
+		etcdtest.Create(t, c, key, "v")
+		assert.Equal(t, backUp(t, c, place).code, 0)
 	}
 	return place
 }
@@ -55,7 +56,7 @@ func TestNewestSnapshotOfARestoredStore(t *testing.T) {
 		t.Errorf("the restore does not name what it passes over: %+v", got)
 	}
 	lineages := nt.Must[[]string](t)(filepath.Glob(filepath.Join(place, strings.TrimSuffix(all[2].Name(), ".db")+".at-*")))
-	kt.OK(t, os.WriteFile(lineages[0], nil, 0o600))
+	assert.OK(t, os.WriteFile(lineages[0], nil, 0o600))
 	if got := run(t, nil, "restore", "--from", place, "--dry-run"); got.code != 1 || !strings.Contains(got.stderr, "its lineage is damaged") {
 		t.Errorf("the restore guesses: %+v", got)
 	}
@@ -67,11 +68,11 @@ func TestSnapshotOfEtcdBuriesARestoredTimeline(t *testing.T) {
 	place, dir := t.TempDir(), filepath.Join(t.TempDir(), "data")
 	flags := nt.RestoreIfEmptyFlags(place)
 	s, c := beginWith(t, t.TempDir(), flags...)
-	nt.AwaitBackup(t, place, kt.Create(t, c, "buried", "v"))
-	kt.OK(t, s.Stop())
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "buried", "v"))
+	assert.OK(t, s.Stop())
 	s, _ = beginWith(t, t.TempDir(), flags...)
 	store := nt.AwaitBackup(t, place, headroom.Revisions)
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 
 	file := snapshotFile(t, 3, &etcdfile.Meta{Revision: 4, Compact: -1})
 	mustRun(t, nil, "restore --from "+file+" --data-dir "+dir)
@@ -94,7 +95,7 @@ func TestRemedyRestoresAnyMember(t *testing.T) {
 	}
 	s := nt.NewSite(t, 3)
 	o, _, err := config.Load(config.Input{Args: []string{"--name=" + s.Names[1], "--data-dir=" + s.Dir[1], "--peers=" + s.List()}})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	paste(o)
 	s.Start(0, 1, 2)
 	s.WantKeys("a b", 0, 1, 2)

@@ -14,8 +14,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // serveBackedUp runs a single server with a continuous backup.
@@ -25,7 +26,7 @@ func serveBackedUp(t *testing.T, dir, place string, more ...string) (*clientv3.C
 		"--data-dir", dir, "--backup-dir", place, "--backup-continuous=10ms",
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
 	}, more...)})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	s := nt.Begin(t, o)
 	return nt.ClientAs(t, "", s.Ready(t).Address()), s.Stop
 }
@@ -37,15 +38,15 @@ func backupOfThreeKeys(t *testing.T) (place string) {
 	c, stop := serveBackedUp(t, t.TempDir(), place)
 	nt.AwaitBackup(t, place, 1)
 	for rev := 2; rev <= 4; rev++ {
-		nt.AwaitBackup(t, place, kt.Create(t, c, fmt.Sprint("k", rev), "v"))
+		nt.AwaitBackup(t, place, etcdtest.Create(t, c, fmt.Sprint("k", rev), "v"))
 	}
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 	return place
 }
 
 func namesBelow(t *testing.T, dir string) (names []string) {
 	t.Helper()
-	kt.OK(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+	assert.OK(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		names = append(names, path)
 		return err
 	}))
@@ -69,18 +70,18 @@ func TestRestoreRaisesAboveEveryTimeline(t *testing.T) {
 		}
 		mustRun(t, nil, "check --data-dir "+dir)
 		client, stop := serveBackedUp(t, dir, place)
-		kt.Equal(t, kt.Get(t, client, "k2")+kt.Get(t, client, "k3")+kt.Get(t, client, "k4")+kt.Get(t, client, "after 3"), c.keys)
-		next := kt.Create(t, client, "after "+c.to, "v")
-		kt.Equal(t, next, highest+headroom.Revisions+1)
+		assert.Equal(t, etcdtest.Get(t, client, "k2")+etcdtest.Get(t, client, "k3")+etcdtest.Get(t, client, "k4")+etcdtest.Get(t, client, "after 3"), c.keys)
+		next := etcdtest.Create(t, client, "after "+c.to, "v")
+		assert.Equal(t, next, highest+headroom.Revisions+1)
 		highest = next
 		nt.AwaitBackup(t, place, next)
-		kt.OK(t, stop())
+		assert.OK(t, stop())
 	}
 }
 
 func TestRestoreRefusals(t *testing.T) {
 	place, used := backupOfThreeKeys(t), t.TempDir()
-	kt.OK(t, os.WriteFile(filepath.Join(used, "file"), nil, 0o600))
+	assert.OK(t, os.WriteFile(filepath.Join(used, "file"), nil, 0o600))
 	dir := filepath.Join(t.TempDir(), "data")
 	refused := func(want string, args ...string) {
 		t.Helper()
@@ -107,13 +108,13 @@ func TestRestoreRefusals(t *testing.T) {
 		if o.FromRev == 3 && o.ToRev == 4 {
 			path := filepath.Join(place, o.Name())
 			data, err := os.ReadFile(path)
-			kt.OK(t, err)
+			assert.OK(t, err)
 			data[len(data)-1] ^= 1
-			kt.OK(t, os.WriteFile(path, data, 0o600))
+			assert.OK(t, os.WriteFile(path, data, 0o600))
 		}
 	}
 	refused("the newest moment before it is revision 3")
-	kt.Equal(t, restoreWith(t, place, "--data-dir", dir, "--to", "3").code, 0)
+	assert.Equal(t, restoreWith(t, place, "--data-dir", dir, "--to", "3").code, 0)
 }
 
 // The printed flags give a member the same log, even after the others have begun a new timeline.
@@ -121,7 +122,7 @@ func TestRestoreOfLateMember(t *testing.T) {
 	place, m := backupOfThreeKeys(t), nt.NewMembers(t, 3)
 	restoreMember := func(i int, more ...string) (config.Options, string) {
 		o, err := m.Options(i, config.ClusterStateNew, "--backup-dir", place, "--backup-continuous=10ms")
-		kt.OK(t, err)
+		assert.OK(t, err)
 		got := restoreWith(t, place, append(more,
 			"--data-dir", o.DataDir, "--name", o.Name, "--initial-cluster", o.InitialCluster, "--initial-advertise-peer-urls", m.Peers[i])...)
 		if got.code != 0 {
@@ -131,11 +132,11 @@ func TestRestoreOfLateMember(t *testing.T) {
 	}
 	first, report := restoreMember(0, "--to", "now")
 	flags := strings.Fields(regexp.MustCompile(`--backup-store=.*`).FindString(report))
-	kt.Equal(t, len(flags), 4)
+	assert.Equal(t, len(flags), 4)
 	second, _ := restoreMember(1, flags...)
 	nt.Begin(t, first)
-	next := kt.Create(t, nt.ClientAs(t, "", nt.Begin(t, second).Ready(t).Address()), "later", "v")
+	next := etcdtest.Create(t, nt.ClientAs(t, "", nt.Begin(t, second).Ready(t).Address()), "later", "v")
 	nt.AwaitBackup(t, place, next)
 	third, _ := restoreMember(2, flags...)
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", nt.Begin(t, third).Ready(t).Address()), "later"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", nt.Begin(t, third).Ready(t).Address()), "later"), "v")
 }

@@ -14,9 +14,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/backup"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 // clientLines returns a line for each kind of client. Each ends with the flag that takes the endpoint.
@@ -34,7 +36,7 @@ func clientLines(t *testing.T) []string {
 const patientDial = "ETCDCTL_DIAL_TIMEOUT=1m"
 
 func TestEveryClientReadsThePasswordFile(t *testing.T) {
-	socket := "unix://" + kt.Dir(t) + "/s"
+	socket := "unix://" + shortdir.New(t) + "/s"
 	serveWith(t, "--bcrypt-cost=4 --listen-client-urls="+socket)
 	nt.Users(t, socket)
 	with := func(password string) []string {
@@ -63,7 +65,7 @@ func TestEveryClientObeysTheCommandTimeout(t *testing.T) {
 		<-stream.Context().Done()
 		return stream.Context().Err()
 	}))
-	socket := kt.Dir(t) + "/s"
+	socket := shortdir.New(t) + "/s"
 	listener := nt.Must[net.Listener](t)(net.Listen("unix", socket))
 	go func() { _ = server.Serve(listener) }()
 	defer server.Stop()
@@ -82,7 +84,7 @@ func TestEveryClientObeysTheCommandTimeout(t *testing.T) {
 
 func TestEveryClientSaysThatThePortWantsTLS(t *testing.T) {
 	pair, _ := nt.CertificateOf(t, "server")
-	address, socket := ports.Address(t), kt.Dir(t)+"/s"
+	address, socket := ports.Address(t), shortdir.New(t)+"/s"
 	serveWith(t, fmt.Sprintf("--listen-client-urls=https://%s,unixs://%s --cert-file=%s --key-file=%[3]s --trusted-ca-file=%[3]s", address, socket, pair))
 	for _, endpoint := range []string{"http://" + address, "unix://" + socket, strings.Replace(startHost(t).url, "https", "http", 1)} {
 		for _, line := range append(clientLines(t), "watch k --endpoints=") {
@@ -126,15 +128,15 @@ func TestDryRunsOfDelAcceptAndRestore(t *testing.T) {
 	place, dir := backupOfThreeKeys(t), newPath(t)
 	mustRun(t, nil, "restore --to 2 --from "+place+" --data-dir "+dir)
 	c, stop := serveBackedUp(t, dir, place)
-	nt.AwaitBackup(t, place, kt.Create(t, c, "in timeline 2", "v"))
-	kt.OK(t, stop())
+	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "in timeline 2", "v"))
+	assert.OK(t, stop())
 	newer := addScheduled(t, place, backup.Backup{Revision: 99}, nil)
 	before := fmt.Sprint(namesBelow(t, place))
 	runLine(t, 0, "would accept the loss of 1 snapshot", "backup accept --dry-run --from %s --snapshot %s", place, newer)
 	runLine(t, 0, `"changed":false`, "backup accept --dry-run -w json --from %s --timeline 1", place)
 	runLine(t, 0, " old.", "restore --dry-run --to latest --from %s", place)
 	runLine(t, 0, "would be refused now", "restore --dry-run --to latest --from %s --data-dir %s", place, store(t))
-	kt.Equal(t, fmt.Sprint(namesBelow(t, place)), before)
+	assert.Equal(t, fmt.Sprint(namesBelow(t, place)), before)
 }
 
 func TestCommandsReadTheVariableOfBackupTo(t *testing.T) {

@@ -13,14 +13,14 @@ import (
 	"filippo.io/age"
 	"filippo.io/age/armor"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // keyFile makes a key, and saves it.
 func keyFile(t *testing.T) (key *age.X25519Identity, file string) {
 	t.Helper()
 	key, err := age.GenerateX25519Identity()
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return key, tempFile(t, []byte(key.String()+"\n"))
 }
 
@@ -30,7 +30,7 @@ func filtered(t *testing.T, data []byte, wrap func(io.Writer) io.WriteCloser) []
 	var out bytes.Buffer
 	w := wrap(&out)
 	_, err := w.Write(data)
-	kt.OK(t, errors.Join(err, w.Close()))
+	assert.OK(t, errors.Join(err, w.Close()))
 	return out.Bytes()
 }
 
@@ -40,7 +40,7 @@ func TestReadEncryptedSnapshot(t *testing.T) {
 	seal := func(data []byte) []byte {
 		return filtered(t, data, func(to io.Writer) io.WriteCloser {
 			w, err := age.Encrypt(to, key.Recipient())
-			kt.OK(t, err)
+			assert.OK(t, err)
 			return w
 		})
 	}

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // fakeSource is a fake server. It sends blob as a snapshot, in chunks, and then returns err.

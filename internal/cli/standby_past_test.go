@@ -11,9 +11,9 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // The commands for the past and for stopped stores work on a standby's copy, and on none of its half copies.
@@ -34,7 +34,7 @@ func TestPastOfStandby(t *testing.T) {
 	runLine(t, 0, "created  b", "history b --endpoints=%s", member.Clients[0])
 	runLine(t, 0, "2 keys", "top --endpoints=%s", member.Clients[0])
 	runLine(t, 1, "compact the source instead", "reclaim --up-to=3 --endpoints=%s", member.Clients[0])
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 	runLine(t, 1, "this store is a standby", "downgrade --data-dir=%s", member.Dir[0])
 
 	// A restored copy is a store of its own.
@@ -57,7 +57,7 @@ func TestPastOfStandby(t *testing.T) {
 	half := mvcc.Event{Key: "0half", Version: mvcc.Version{Main: 5, Create: 4, Count: 2}}
 	nt.Must[any](t)(standby.Data.Do(t.Context(), &mvcc.Mirror{Expect: copying, Changes: []mvcc.Event{half}}, 0))
 	nt.AwaitBackup(t, place, 5)
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 	runLine(t, 0, "sound", "check --data-dir=%s", member.Dir[0])
 	runLine(t, 1, "its last whole copy is at revision 3", "restore --from=%s --data-dir=%s", place, newPath(t))
 	runLine(t, 1, "its last whole copy is at revision 3", "at 5 --from=%s", place)
@@ -70,7 +70,7 @@ func TestPastOfStandby(t *testing.T) {
 	nt.AwaitBackup(t, place, owner.Revision+1)
 	snapshot := newPath(t) + ".db"
 	runLine(t, 0, "", "snapshot save %s --endpoints=%s", snapshot, member.Clients[0])
-	kt.OK(t, stop())
+	assert.OK(t, stop())
 	runLine(t, 0, "", "backup verify --from=%s", place)
 	runLine(t, 0, "sound", "check --data-dir=%s", member.Dir[0])
 	runLine(t, 0, "ready for the older version", "downgrade --data-dir=%s", member.Dir[0])

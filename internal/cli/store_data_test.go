@@ -24,11 +24,12 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // realHost is a running host.
@@ -301,14 +302,14 @@ func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
 	t.Parallel()
 	buried, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, buried)
-	kt.Create(t, c, "later", "v")
-	nodetest.AwaitBackup(t, buried, kt.Create(t, c, "later still", "v"))
-	kt.OK(t, stop())
+	etcdtest.Create(t, c, "later", "v")
+	nodetest.AwaitBackup(t, buried, etcdtest.Create(t, c, "later still", "v"))
+	assert.OK(t, stop())
 	behind, snapshot := backupOfThreeKeys(t), backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
-	kt.OK(t, os.WriteFile(filepath.Join(behind, snapshot.Name()), nil, 0o600))
+	assert.OK(t, os.WriteFile(filepath.Join(behind, snapshot.Name()), nil, 0o600))
 
 	place := t.TempDir()
-	kt.OK(t, errors.Join(os.Rename(buried, filepath.Join(place, "buried")), os.Rename(behind, filepath.Join(place, "behind"))))
+	assert.OK(t, errors.Join(os.Rename(buried, filepath.Join(place, "buried")), os.Rename(behind, filepath.Join(place, "behind"))))
 	h := startHost(t, "--backup-dir="+place, "--backup-continuous=10ms")
 	h.create("red")
 	for _, c := range []struct {
@@ -322,7 +323,7 @@ func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
 		before := h.show("red").Location
 		h.want(1, c.newer, "store restore red --backup-folder %s", c.folder)
 		h.want(1, "--to latest", "store restore red --backup-folder %s --dry-run", c.folder)
-		kt.Equal(t, h.show("red").Location, before)
+		assert.Equal(t, h.show("red").Location, before)
 		h.want(0, "Restored", "store restore red --backup-folder %s %s", c.folder, c.accept)
 		if kvs := h.all("red").Kvs; !slices.ContainsFunc(kvs, func(kv *mvccpb.KeyValue) bool { return string(kv.Key) == c.key }) {
 			t.Errorf("%s %s: the store has %v, want %s", c.folder, c.accept, kvs, c.key)

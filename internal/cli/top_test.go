@@ -16,8 +16,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/client/top"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // writeObjects puts objects as kube-apiserver does. The key of each is format with its number, if format has a verb.

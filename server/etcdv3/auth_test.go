@@ -1,14 +1,12 @@
 package etcdv3
 
 import (
-	"bytes"
 	"context"
 	"encoding/base64"
 	"errors"
 	"log/slog"
 	"net"
 	"strings"
-	"sync"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -25,30 +23,14 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
 
 // authFixture holds a client of an in-memory server, the server's store, and the server's log messages.
 type authFixture struct {
 	pb.AuthClient
 	store *sqllog.Store
-	logs  lockedBuffer
+	logs  testlog.Log
 }
 
 func newAuthFixture(t *testing.T, cost int) *authFixture {

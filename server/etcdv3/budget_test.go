@@ -24,7 +24,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/budget"
 	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // The list has listKeys values of listValue bytes. The budget has room for four lists, and one connection for two.

@@ -12,7 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // distantLeader answers no renewal before it is released. It then answers the later leases first, and fails for one lease.

@@ -9,10 +9,10 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // start starts a real etcd and returns its URLs. etcd stops when the test ends.
@@ -23,7 +23,7 @@ func start(t *testing.T) map[string]string {
 	await.Until(t, "etcd's storage version", func() bool {
 		resp := send(t, etcd.URL(), question{method: "GET", path: "/version"})
 		var versions version.Versions
-		kt.OK(t, json.NewDecoder(resp.Body).Decode(&versions))
+		assert.OK(t, json.NewDecoder(resp.Body).Decode(&versions))
 		return versions.Storage == versions.Cluster && versions.Cluster == version.Cluster(versions.Server)+".0"
 	})
 	return map[string]string{"client": etcd.URL(), "metrics": metrics, "peer": etcd.PeerURL}

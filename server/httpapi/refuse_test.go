@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 const createWatch = `{"create_request":{"key":"Zm9v"}}`

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // logLines returns a logger, and a function that waits for its next line.

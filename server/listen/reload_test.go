@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestHalfWrittenFiles truncates each TLS file. The old configuration must stay in use until the file is complete again.

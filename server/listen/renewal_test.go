@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // renewal is a server whose certificate has an intermediate.

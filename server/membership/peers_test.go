@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/child"
 )
 
 func peer(t *testing.T, name string) string {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // GiveUp fails a pending call at once, and the connection still serves the next call.

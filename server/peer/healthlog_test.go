@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // lines is a slog.Handler that records each message and its error.

@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // MsgApps arrive in order, and so do heartbeats.

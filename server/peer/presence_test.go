@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // logged returns a Network that logs every failed attempt, and its log.

@@ -1,12 +1,14 @@
 package peer
 
 import (
-	"io"
+	"context"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // A name that first leads to another member, and later to the right one, is reached. The first server stays up.
@@ -15,25 +17,14 @@ func TestHangsUpOnStranger(t *testing.T) {
 		stranger, right := start(t, memberOptions{GuardOptions: GuardOptions{Self: other + 1}}), start(t, memberOptions{})
 		l := bubble.Listen(t, "127.0.0.1:0")
 		var accepted atomic.Int32
-		go func() {
-			for {
-				from, err := l.Accept()
-				if err != nil {
-					return
-				}
-				target := right
-				if accepted.Add(1) <= 3 { // one connection for each link
-					target = stranger
-				}
-				to, err := bubble.Dialer(t)(t.Context(), strings.TrimPrefix(target.url, "http://"))
-				if err != nil {
-					from.Close()
-					continue
-				}
-				go func() { _, _ = io.Copy(to, from); to.Close() }()
-				go func() { _, _ = io.Copy(from, to); from.Close() }()
+		dial := bubble.Dialer(t)
+		(&relay.Relay{Dial: func(ctx context.Context) (net.Conn, error) {
+			target := right
+			if accepted.Add(1) <= 3 { // one connection for each link
+				target = stranger
 			}
-		}()
+			return dial(ctx, strings.TrimPrefix(target.url, "http://"))
+		}}).Start(t, l)
 		n, _ := network(t, nil, "http://"+l.Addr().String())
 		reach(t, n, right, 1)
 	})

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // stuckNetwork makes connections whose send buffers can be full. A write then waits until its connection is closed.

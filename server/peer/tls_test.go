@@ -9,10 +9,10 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // authority returns a new CA with certificates of these names, for 127.0.0.1 and localhost.

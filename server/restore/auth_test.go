@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // If a snapshot has authentication enabled, the restored members must be able to start without the key that signs auth tokens.
@@ -25,15 +25,15 @@ import (
 func TestClusterRestoredWithAuthentication(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	w, err := etcdfile.Create(path)
-	kt.OK(t, err)
-	kt.OK(t, w.Finish(&etcdfile.Meta{Compact: -1, Auth: etcdfile.Auth{
+	assert.OK(t, err)
+	assert.OK(t, w.Finish(&etcdfile.Meta{Compact: -1, Auth: etcdfile.Auth{
 		Enabled: true, Revision: 4, Users: []*authpb.User{{Name: []byte("root"), Password: hash, Roles: []string{"root"}}},
 	}}))
-	kt.OK(t, w.Close())
+	assert.OK(t, w.Close())
 	f, err := etcdfile.Open(path, etcdfile.Options{})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer f.Close()
 
 	peers := map[string]string{"a": "http://" + ports.Address(t), "b": "http://" + ports.Address(t)}
@@ -45,14 +45,14 @@ func TestClusterRestoredWithAuthentication(t *testing.T) {
 			"--name=" + name, "--data-dir=" + t.TempDir(), "--listen-client-urls=" + client, "--advertise-client-urls=" + client,
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=a=" + peers["a"] + ",b=" + peers["b"],
 		}})
-		kt.OK(t, err)
+		assert.OK(t, err)
 		_, err = Dir(t.Context(), f, &o, Options{}, slog.New(slog.DiscardHandler))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		n, err := server.Open(t.Context(), o, slog.New(slog.DiscardHandler))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		ended := make(chan error, 1)
 		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
-		t.Cleanup(func() { kt.OK(t, <-ended) })
+		t.Cleanup(func() { assert.OK(t, <-ended) })
 	}
 	for _, endpoint := range endpoints {
 		await.Success(t, "a put as root on "+endpoint, func(ctx context.Context) error {

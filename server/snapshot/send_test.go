@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // dumpingStore is a dumper with so many values of 64 KiB.

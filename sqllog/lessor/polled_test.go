@@ -7,7 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // Options.Polled replaces the pings. A gap between two polls is still an outage, even if the next poll succeeds.

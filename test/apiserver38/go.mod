@@ -5,7 +5,7 @@ go 1.27.0
 
 // These are no programs. The lines keep what test/kube/upstream compiles.
 tool (
-	github.com/keelson-io/keelson/test/launch
+	github.com/keelson-io/keelson/test/kit/launch
 	k8s.io/apiserver/pkg/storage/cacher
 	k8s.io/apiserver/pkg/storage/etcd3/testing
 	k8s.io/apiserver/pkg/storage/storagebackend/factory

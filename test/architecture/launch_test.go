@@ -9,12 +9,12 @@ import (
 	"testing"
 )
 
-// ownProcesses lists the packages and files under test/ that start a background process without test/launch, and what they start.
+// ownProcesses lists the packages and files under test/ that start a background process without test/kit/launch, and what they start.
 var ownProcesses = map[string]string{
-	"child":  "any process",
-	"launch": "any server",
-	"pg":     "Postgres and its poolers",
-	"s3":     "an S3 server",
+	"kit/child":  "any process",
+	"kit/launch": "any server",
+	"kit/pg":     "Postgres and its poolers",
+	"kit/s3":     "an S3 server",
 
 	"bench/load/cost.go":                "commands whose memory is measured",
 	"bench/server/process.go":           "a server whose start is measured",
@@ -51,7 +51,7 @@ func TestOneFixtureStartsServers(t *testing.T) {
 			return err
 		}
 		if ownProcesses[name] == "" && ownProcesses[path.Dir(name)] == "" {
-			t.Errorf("test/%s starts a process: start a server with test/launch, or list another program in ownProcesses", name)
+			t.Errorf("test/%s starts a process: start a server with test/kit/launch, or list another program in ownProcesses", name)
 		}
 		delete(unused, name)
 		delete(unused, path.Dir(name))

@@ -1,13 +1,19 @@
 package architecture
 
 import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // eachFile calls f for the project's files with these endings. The path begins at the root.
@@ -32,8 +38,6 @@ func eachFile(t *testing.T, f func(path, text string), endings ...string) {
 
 // No code searches the text of an error or a condition. It asks errors.Is, the gRPC code, or package reason.
 func TestNoDecisionByWording(t *testing.T) {
-	search := regexp.MustCompile(`(strings\.(Contains|HasPrefix|HasSuffix|Index|Cut\w*)|MatchString|Submatch|Sscanf)\(` +
-		`(strings\.ToLower\()?[\w.()]*\.(Error\(\)|Message\(\)|Remedy\b|Text\b)`)
 	excused := map[string]string{
 		"internal/base/reason/older.go":         "the fallbacks for older servers",
 		"internal/node/cluster/vacancy_wire.go": "the fallback for older members",
@@ -46,12 +50,43 @@ func TestNoDecisionByWording(t *testing.T) {
 		"drivers/postgres/options.go":           "the words of pgx",
 		"server/config/document.go":             "the words of the YAML parser",
 	}
+	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {
 		if strings.HasPrefix(path, "test/") || strings.HasPrefix(path, "drivers/drivertest/") || strings.HasSuffix(path, "_test.go") {
 			return
 		}
-		if found := search.FindString(text); found != "" && excused[path] == "" {
-			t.Errorf("%s has %s: give the error or the condition a reason", path, found)
-		}
+		file, err := parser.ParseFile(positions, path, text, parser.SkipObjectResolution)
+		assert.OK(t, err)
+		packages[filepath.Dir(path)] = append(packages[filepath.Dir(path)], file)
 	}, ".go")
+	unused := maps.Clone(excused)
+	for _, files := range packages {
+		for _, call := range searchesOfMessages(files) {
+			at, text := positions.Position(call.Pos()), types.ExprString(call)
+			if strings.HasPrefix(text, "reason.") { // a pattern of older.go
+				continue
+			}
+			if delete(unused, at.Filename); excused[at.Filename] == "" {
+				t.Errorf("%s has %s: give the error or the condition a reason", at, text)
+			}
+		}
+	}
+	for path := range unused {
+		t.Errorf("%s searches no message: remove its excuse", path)
+	}
+}
+
+func TestSearchesOfMessagesAreFound(t *testing.T) {
+	for code, want := range map[string]int{
+		`func f() { strings.Contains(strings.ToLower(err.Error()), "full") }`:                               1,
+		`func f() { text := c.Text; pattern.MatchString(text[1:]) }`:                                        1,
+		`func g(n int, s string) { pattern.FindAllStringSubmatchIndex(s, n) }; func f() { g(1, c.Remedy) }`: 1,
+		`func g(s, t string) { strings.HasPrefix(s, "-") }; func f() { g(name, c.Remedy) }`:                 0,
+	} {
+		file, err := parser.ParseFile(token.NewFileSet(), "", "package p; "+code, 0)
+		assert.OK(t, err)
+		if got := len(searchesOfMessages([]*ast.File{file})); got != want {
+			t.Errorf("found %d searches, want %d, in: %s", got, want, code)
+		}
+	}
 }

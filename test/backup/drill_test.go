@@ -15,9 +15,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // TestDrill checks that the server removes old backups, and that each kept backup can be restored. The test kills the server

@@ -11,8 +11,8 @@ import (
 	"github.com/minio/minio-go/v7"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // TestRestoreAfterDataLoss deletes a server's data and restores a backup with the documented commands.

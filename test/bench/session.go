@@ -70,7 +70,7 @@ func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error
 	if s.table.Name == report.Postgres || s.table.Name == report.FarPostgres {
-		dir = os.TempDir() // test/pg creates the Postgres data directory there
+		dir = os.TempDir() // test/kit/pg creates the Postgres data directory there
 	}
 	if slices.Contains([]string{report.Postgres, report.FarPostgres, report.Move}, s.table.Name) {
 		if s.results.Software, err = server.DescribePostgres(ctx); err != nil {

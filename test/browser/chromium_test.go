@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // answerTimeout limits each wait for Chromium. It is generous because the machine may be busy.
@@ -38,12 +40,12 @@ type chromium struct {
 func startChromium(t *testing.T) *chromium {
 	t.Helper()
 	theirIn, to, err := os.Pipe()
-	must(t, err)
+	assert.OK(t, err)
 	from, theirOut, err := os.Pipe()
-	must(t, err)
+	assert.OK(t, err)
 	// Not t.TempDir: its cleanup fails if a dying child of Chromium still writes.
 	profile, err := os.MkdirTemp("", "chromium")
-	must(t, err)
+	assert.OK(t, err)
 	cmd := exec.Command(cmp.Or(os.Getenv("CHROMIUM"), "chromium"), "--headless", "--remote-debugging-pipe", "--user-data-dir="+profile,
 		"--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
 		"--disable-dev-shm-usage", "--hide-scrollbars", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "about:blank")
@@ -85,9 +87,9 @@ func (c *chromium) call(t *testing.T, method string, params object, result any) 
 		request["sessionId"] = c.session
 	}
 	text, err := json.Marshal(request)
-	must(t, err)
+	assert.OK(t, err)
 	_, err = c.to.Write(append(text, 0))
-	must(t, err)
+	assert.OK(t, err)
 	m := c.next(t)
 	for m.ID != c.id {
 		m = c.next(t)
@@ -96,16 +98,16 @@ func (c *chromium) call(t *testing.T, method string, params object, result any) 
 		t.Fatalf("%s: %s", method, m.Error)
 	}
 	if result != nil {
-		must(t, json.Unmarshal(m.Result, result))
+		assert.OK(t, json.Unmarshal(m.Result, result))
 	}
 }
 
 func (c *chromium) next(t *testing.T) (m message) {
 	t.Helper()
-	must(t, c.from.SetReadDeadline(time.Now().Add(answerTimeout)))
+	assert.OK(t, c.from.SetReadDeadline(time.Now().Add(answerTimeout)))
 	text, err := c.answers.ReadBytes(0)
-	must(t, err)
-	must(t, json.Unmarshal(text[:len(text)-1], &m))
+	assert.OK(t, err)
+	assert.OK(t, json.Unmarshal(text[:len(text)-1], &m))
 	if m.ID == 0 {
 		c.events = append(c.events, m)
 	}
@@ -144,11 +146,4 @@ func eval[T any](t *testing.T, c *chromium, expression string) T {
 		t.Fatalf("%s: %s", expression, answer.ExceptionDetails)
 	}
 	return answer.Result.Value
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -9,7 +9,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/client/top"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // TestBrowserCommand opens the pages that the command writes for a real server.
@@ -26,7 +27,7 @@ func TestBrowserCommand(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "top.html")
 		keelson("top", "--html", path)
 		content, err := os.ReadFile(path)
-		must(t, err)
+		assert.OK(t, err)
 		return content
 	}
 	c := startChromium(t)

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var pictures = flag.String("pictures", "", "a directory that receives each page, and a picture of it")
@@ -164,7 +165,7 @@ func checkText(t *testing.T, c *chromium, wanted ...string) {
 func render(t *testing.T, r *top.Report) []byte {
 	t.Helper()
 	var page bytes.Buffer
-	must(t, top.WriteHTML(&page, r))
+	assert.OK(t, top.WriteHTML(&page, r))
 	return page.Bytes()
 }
 
@@ -172,7 +173,7 @@ func render(t *testing.T, r *top.Report) []byte {
 func save(t *testing.T, page []byte) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "page.html")
-	must(t, os.WriteFile(path, page, 0o600))
+	assert.OK(t, os.WriteFile(path, page, 0o600))
 	return "file://" + path
 }
 
@@ -204,7 +205,7 @@ func (c *chromium) show(t *testing.T, v view, page []byte) {
 		var picture struct{ Data []byte }
 		c.call(t, "Page.captureScreenshot", object{"captureBeyondViewport": true}, &picture)
 		name := filepath.Join(*pictures, filepath.Base(t.Name()))
-		must(t, os.WriteFile(name+".png", picture.Data, 0o644))
-		must(t, os.WriteFile(name+".html", page, 0o644))
+		assert.OK(t, os.WriteFile(name+".png", picture.Data, 0o644))
+		assert.OK(t, os.WriteFile(name+".html", page, 0o644))
 	}
 }

@@ -14,8 +14,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 const (

@@ -19,15 +19,15 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 var (
@@ -411,31 +411,9 @@ func (r *release) expose(local string) string {
 	defer route.Close()
 	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: route.LocalAddr().(*net.TCPAddr).IP})
 	r.must("", err)
-	r.t.Cleanup(func() { l.Close() })
 	u, err := url.Parse(local)
 	r.must("", err)
-	go forward(l, u.Host)
+	(&relay.Relay{Dial: relay.To(u.Host)}).Start(r.t, l)
 	u.Host = l.Addr().String()
 	return u.String()
-}
-
-func forward(l net.Listener, to string) {
-	for {
-		in, err := l.Accept()
-		if err != nil {
-			return
-		}
-		go func() {
-			defer in.Close()
-			out, err := net.Dial("tcp", to)
-			if err != nil {
-				return
-			}
-			// Whichever side ends, the other is closed.
-			var both sync.WaitGroup
-			both.Go(func() { _, _ = io.Copy(in, out); in.Close() })
-			both.Go(func() { _, _ = io.Copy(out, in); out.Close() })
-			both.Wait()
-		}()
-	}
 }

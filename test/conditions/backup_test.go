@@ -12,9 +12,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func continuous(place string, more ...string) []string {
@@ -42,7 +44,7 @@ func (s *server) awaitSnapshot() {
 func (s *server) clone() *server {
 	s.stop()
 	other := newServer(s.t)
-	kt.OK(s.t, os.CopyFS(other.DataDir, os.DirFS(s.DataDir)))
+	assert.OK(s.t, os.CopyFS(other.DataDir, os.DirFS(s.DataDir)))
 	return other
 }
 
@@ -54,28 +56,28 @@ func noBackup(t *testing.T) (*server, cure) {
 func backupFailing(t *testing.T) (*server, cure) {
 	place := t.TempDir()
 	obstacle := filepath.Join(place, "continuous")
-	kt.OK(t, os.WriteFile(obstacle, nil, 0o600))
+	assert.OK(t, os.WriteFile(obstacle, nil, 0o600))
 	s := serve(t, continuous(place)...)
 	s.put("k", 1)
-	return s, func(string) { kt.OK(t, os.Remove(obstacle)) }
+	return s, func(string) { assert.OK(t, os.Remove(obstacle)) }
 }
 
 func backupLate(t *testing.T) (*server, cure) {
 	place := filepath.Join(t.TempDir(), "place")
-	kt.OK(t, os.Mkdir(place, 0o700))
+	assert.OK(t, os.Mkdir(place, 0o700))
 	s := serve(t, scheduled(place)...)
 	s.awaitSnapshot()
-	kt.OK(t, os.RemoveAll(place))
-	kt.OK(t, os.WriteFile(place, nil, 0o600))
+	assert.OK(t, os.RemoveAll(place))
+	assert.OK(t, os.WriteFile(place, nil, 0o600))
 	s.pass(3 * time.Hour)
-	return s, func(string) { kt.OK(t, errors.Join(os.Remove(place), os.MkdirAll(place, 0o700))) }
+	return s, func(string) { assert.OK(t, errors.Join(os.Remove(place), os.MkdirAll(place, 0o700))) }
 }
 
 func backupLost(t *testing.T) (*server, cure) {
 	place := t.TempDir()
 	s := serve(t, continuous(place)...).backedUp(place)
 	s.awaitStatus(status.sound)
-	kt.OK(t, os.Rename(filepath.Join(place, "continuous"), filepath.Join(t.TempDir(), "gone")))
+	assert.OK(t, os.Rename(filepath.Join(place, "continuous"), filepath.Join(t.TempDir(), "gone")))
 	return s, nil
 }
 
@@ -98,7 +100,7 @@ func backupRival(t *testing.T) (*server, cure) {
 
 func backupUnencrypted(t *testing.T) (*server, cure) {
 	place := t.TempDir()
-	recipient, _ := kt.AgeKey(t)
+	recipient, _ := agetest.Key(t)
 	encrypted := continuous(place, "--backup-recipient="+recipient)
 	s := serve(t, encrypted...).backedUp(place)
 	return s.start(continuous(place)...).ready(), func(string) { s.start(encrypted...) }
@@ -119,10 +121,10 @@ func severalStores(t *testing.T) (*server, cure) {
 	s := serve(t, continuous(place, "--restore-if-empty")...).backedUp(place)
 	serve(t, continuous(another)...).backedUp(another).stop()
 	folders, err := filepath.Glob(another + "/continuous/v1/*")
-	kt.OK(t, err)
+	assert.OK(t, err)
 	moved := strings.Replace(folders[0], another, place, 1)
-	kt.OK(t, os.Rename(folders[0], moved))
-	return s, func(string) { kt.OK(t, os.Rename(moved, folders[0])) }
+	assert.OK(t, os.Rename(folders[0], moved))
+	return s, func(string) { assert.OK(t, os.Rename(moved, folders[0])) }
 }
 
 func buriedSnapshot(t *testing.T) (*server, cure) {
@@ -137,7 +139,7 @@ func buriedSnapshot(t *testing.T) (*server, cure) {
 
 func snapshotsUnencrypted(t *testing.T) (*server, cure) {
 	place := t.TempDir()
-	recipient, _ := kt.AgeKey(t)
+	recipient, _ := agetest.Key(t)
 	encrypted := scheduled(place, "--backup-recipient="+recipient)
 	s := serve(t, encrypted...)
 	s.awaitSnapshot()
@@ -168,14 +170,14 @@ func TestRemedyKeepsBuriedWrites(t *testing.T) {
 			backUp(old)
 			remedy := old.awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
 			old.stop()
-			kt.OK(t, os.RemoveAll(old.DataDir))
+			assert.OK(t, os.RemoveAll(old.DataDir))
 			command, _, _ := strings.Cut(remedy[max(strings.Index(remedy, "keelson restore"), 0):], " and start the servers")
 			paste(t, command)
 
 			backUp(old)
-			got, err := pb.NewKVClient(old.conn).Range(kt.Context(t), &pb.RangeRequest{Key: []byte("buried"), RangeEnd: []byte("buriee")})
-			kt.OK(t, err)
-			kt.Equal(t, got.Count, 1)
+			got, err := pb.NewKVClient(old.conn).Range(await.Context(t), &pb.RangeRequest{Key: []byte("buried"), RangeEnd: []byte("buriee")})
+			assert.OK(t, err)
+			assert.Equal(t, got.Count, 1)
 			old.ends(name)
 		})
 	}
@@ -191,7 +193,7 @@ func TestEmptyBesideFormerStore(t *testing.T) {
 			s.put("former", 1)
 			s.start(flags(place)...).ready().awaitStatus(status.sound)
 			s.stop()
-			kt.OK(t, os.RemoveAll(s.DataDir))
+			assert.OK(t, os.RemoveAll(s.DataDir))
 			remedy := s.start(flags(place)...).ready().awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
 			back, keep, _ := strings.Cut(remedy, "run: ")
 			paste(t, keep)
@@ -202,12 +204,12 @@ func TestEmptyBesideFormerStore(t *testing.T) {
 			paste(t, "keelson restore --dry-run --from "+place)
 
 			s.stop()
-			kt.OK(t, os.RemoveAll(s.DataDir))
+			assert.OK(t, os.RemoveAll(s.DataDir))
 			for _, command := range regexp.MustCompile(`run (keelson .*?) (and start|once)`).FindAllStringSubmatch(back, -1) {
 				paste(t, command[1])
 			}
 			st := s.start(flags(place)...).ready().awaitStatus(status.sound)
-			kt.Equal(t, *st.Keys, 1)
+			assert.Equal(t, *st.Keys, 1)
 		})
 	}
 }

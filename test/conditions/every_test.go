@@ -1,14 +1,10 @@
 package conditions
 
 import (
-	"bytes"
-	"maps"
-	"os"
 	"slices"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
 // A scene brings about a condition. It returns the server that has it, and what an operator does about it. The cure gets the printed
@@ -68,34 +64,9 @@ var scenes = map[condition.Name]scene{
 	condition.Fenced:               fenced,
 }
 
-// elsewhere has the conditions that need another rig, by the file that tests them.
-var elsewhere = map[string][]condition.Name{
-	"internal/cli/heal_test.go":           {condition.DamagedValue},
-	"internal/cli/certcmd/cert_test.go":   {condition.ClientExpiring, condition.RotationUnfinished},
-	"internal/cli/certcmd/backup_test.go": {condition.CAMissing},
-	"internal/cli/certcmd/member_test.go": {condition.EvictionUnfinished, condition.Evicted},
-	"test/hosted/back_test.go":            {condition.CatalogWentBack},
-	"test/hosted/conditions_test.go": {
-		condition.BackupBehind, condition.CatalogUnsaved, condition.NewerCatalog, condition.ServerKeyMissing,
-		condition.StoreFailed, condition.DamagedEntry,
-	},
-}
-
-func TestElsewhereNamesItsConditions(t *testing.T) {
-	for file, names := range elsewhere {
-		text, err := os.ReadFile("../../" + file)
-		kt.OK(t, err)
-		for _, name := range names {
-			if !bytes.Contains(text, []byte(name)) {
-				t.Errorf("%s does not mention %s", file, name)
-			}
-		}
-	}
-}
-
 func TestEveryCondition(t *testing.T) {
 	t.Parallel()
-	others := slices.Concat(slices.Collect(maps.Values(elsewhere))...)
+	others := elsewhere(t)
 	for _, kind := range condition.Kinds {
 		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil {
 			continue

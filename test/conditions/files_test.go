@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // withCertificate starts a server that also has a port with TLS. The cure renews its certificate.
 func withCertificate(t *testing.T) (s *server, path string, renew cure) {
 	s, path = newServer(t), filepath.Join(t.TempDir(), "server")
-	renew = func(string) { kt.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
+	renew = func(string) { assert.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
 	renew("")
 	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--listen-client-urls=http://"+s.Endpoint+",https://"+ports.Address(t))
 	s.ready().awaitStatus(status.sound)
@@ -26,7 +26,7 @@ func withCertificate(t *testing.T) (s *server, path string, renew cure) {
 
 func certificateExpiring(t *testing.T) (*server, cure) {
 	s, path, renew := withCertificate(t)
-	kt.OK(t, testcert.SelfSigned("server", func(c *testcert.Cert) {
+	assert.OK(t, testcert.SelfSigned("server", func(c *testcert.Cert) {
 		c.NotBefore, c.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().AddDate(0, 0, 20)
 	}).Write(path))
 	return s, renew
@@ -35,11 +35,11 @@ func certificateExpiring(t *testing.T) (*server, cure) {
 func certificateUnusable(t *testing.T) (*server, cure) {
 	s, path, renew := withCertificate(t)
 	for file, text := range map[string]string{".crt": "no certificate", ".key": testcert.SelfSigned("other").KeyPEM()} {
-		kt.OK(t, os.WriteFile(path+file, []byte(text), 0o600))
+		assert.OK(t, os.WriteFile(path+file, []byte(text), 0o600))
 		s.shows(condition.CertificateUnusable)
 		renew("")
 	}
-	kt.OK(t, os.Remove(path+".crt"))
+	assert.OK(t, os.Remove(path+".crt"))
 	return s, renew
 }
 
@@ -47,7 +47,7 @@ func (s *server) startKine() (file string) {
 	file = filepath.Join(s.DataDir, "state.db")
 	s.startAs(launch.Verbatim, "kine", "--endpoint=sqlite://"+file, "--listen-address="+s.Endpoint, "--metrics-bind-address="+s.metrics).ready()
 	// The server is ready a moment before it has written its first note.
-	kt.OK(s.t, s.AwaitLog(s.t.Context(), "Kine available"))
+	assert.OK(s.t, s.AwaitLog(s.t.Context(), "Kine available"))
 	return file
 }
 
@@ -57,7 +57,7 @@ func kinePutBack(t *testing.T) (*server, cure) {
 	s.stop()
 	paste(t, condition.Command("cp", file, file+".copy"))
 	s.startKine()
-	kt.OK(t, os.Rename(file+".copy", file))
+	assert.OK(t, os.Rename(file+".copy", file))
 	return s, nil
 }
 
@@ -65,9 +65,9 @@ func kineUnnoted(t *testing.T) (*server, cure) {
 	s := newServer(t)
 	obstacle := s.startKine() + ".keelson/member/kine-note-v1.new"
 	s.stop()
-	kt.OK(t, os.Mkdir(obstacle, 0o700))
+	assert.OK(t, os.Mkdir(obstacle, 0o700))
 	s.startKine()
-	return s, func(string) { kt.OK(t, os.Remove(obstacle)) }
+	return s, func(string) { assert.OK(t, os.Remove(obstacle)) }
 }
 
 // checkHangs puts a pipe in place of the note of damaged entries. Reading it waits, as on a mount that does not answer.
@@ -75,6 +75,6 @@ func checkHangs(t *testing.T) (*server, cure) {
 	s := serve(t)
 	s.stop()
 	path := filepath.Join(s.DataDir, "member", "suspects")
-	kt.OK(t, syscall.Mkfifo(path, 0o600))
-	return s.start().ready(), func(string) { kt.OK(t, os.WriteFile(path, nil, 0o600)) }
+	assert.OK(t, syscall.Mkfifo(path, 0o600))
+	return s.start().ready(), func(string) { assert.OK(t, os.WriteFile(path, nil, 0o600)) }
 }

@@ -6,8 +6,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // corrupt raises the alarm by hand. test/conformance/corrupt has members whose data differ.
@@ -15,8 +16,8 @@ func corrupt(t *testing.T) (*server, cure) {
 	s := serve(t)
 	member := s.state().Header.MemberId
 	alarm := func(action pb.AlarmRequest_AlarmAction) {
-		_, err := pb.NewMaintenanceClient(s.conn).Alarm(kt.Context(t), &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT})
-		kt.OK(t, err)
+		_, err := pb.NewMaintenanceClient(s.conn).Alarm(await.Context(t), &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT})
+		assert.OK(t, err)
 	}
 	alarm(pb.AlarmRequest_ACTIVATE)
 	return s, func(string) { alarm(pb.AlarmRequest_DEACTIVATE) }
@@ -47,6 +48,6 @@ func writesLost(t *testing.T) (*server, cure) {
 	s.put("k", 3)
 	failOver()
 	// The condition also holds while the server still tries to mark the log.
-	kt.OK(t, db.Primary.Await(kt.Context(t), "SELECT least(count(*), 1) FROM keelson.log WHERE kind = 6", "1"))
+	assert.OK(t, db.Primary.Await(await.Context(t), "SELECT least(count(*), 1) FROM keelson.log WHERE kind = 6", "1"))
 	return s, func(command string) { paste(t, "PGPASSWORD="+condition.Command(db.Primary.Password())+" "+command) }
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // pair has two members, and the share with their witness.
@@ -36,8 +36,8 @@ func (p pair) start(s *server) {
 
 func (p pair) loseShare(t *testing.T) cure {
 	away := filepath.Join(t.TempDir(), "away")
-	kt.OK(t, os.Rename(p.share, away))
-	return func(string) { kt.OK(t, os.Rename(away, p.share)) }
+	assert.OK(t, os.Rename(p.share, away))
+	return func(string) { assert.OK(t, os.Rename(away, p.share)) }
 }
 
 func oneDisk(t *testing.T) (*server, cure) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestMajorityLosesItsFiles(t *testing.T) {
@@ -24,7 +24,7 @@ func TestMajorityLosesItsFiles(t *testing.T) {
 
 	// A test write would end the two members, which may have the only copy.
 	for _, other := range others {
-		kt.OK(t, os.RemoveAll(other.DataDir))
+		assert.OK(t, os.RemoveAll(other.DataDir))
 	}
 	for range 2 {
 		s.awaitStatus(func(st status) bool { return st.has(condition.StorageFailing) && !st.has(condition.MemberAway) })

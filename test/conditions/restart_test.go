@@ -8,20 +8,20 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func restartUnsafe(t *testing.T) (*server, cure) {
 	key := filepath.Join(t.TempDir(), "key")
-	write := func(string) { kt.OK(t, os.WriteFile(key, []byte("secret"), 0o600)) }
+	write := func(string) { assert.OK(t, os.WriteFile(key, []byte("secret"), 0o600)) }
 	write("")
 	s := serve(t, "--auth-token=jwt,sign-method=HS256,priv-key="+key)
 	note := datadir.Removed.In(s.DataDir)
-	kt.OK(t, os.WriteFile(note, nil, 0o600))
+	assert.OK(t, os.WriteFile(note, nil, 0o600))
 	s.shows(condition.RestartUnsafe)
-	kt.OK(t, os.Remove(note))
+	assert.OK(t, os.Remove(note))
 	s.ends(condition.RestartUnsafe)
-	kt.OK(t, os.Remove(key))
+	assert.OK(t, os.Remove(key))
 	return s, write
 }
 
@@ -31,8 +31,8 @@ func TestRaftLogIsCut(t *testing.T) {
 	s := serve(t)
 	s.put("k", 5)
 	segments, err := filepath.Glob(datadir.Dirs{DataDir: s.DataDir}.RaftDir() + "/*.seg")
-	kt.OK(t, err)
-	kt.OK(t, os.Truncate(slices.Max(segments), 2*valueBytes))
+	assert.OK(t, err)
+	assert.OK(t, os.Truncate(slices.Max(segments), 2*valueBytes))
 	paste(t, s.shows(condition.StorageFailing))
 	s.Kill()
 	s.start().ready().shows(condition.WritesLost)

@@ -16,10 +16,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // keelson is the binary whose clock a test can set.
@@ -71,7 +71,7 @@ func (s *server) start(flags ...string) *server {
 func (s *server) startAs(syntax launch.Syntax, flags ...string) *server {
 	s.stop()
 	s.Syntax, s.Flags = syntax, flags
-	kt.OK(s.t, s.Launch())
+	assert.OK(s.t, s.Launch())
 	s.t.Cleanup(s.Process.Kill) // before the end of anything that these flags name
 	s.conn = s.Dial(s.t, launch.FailFast)
 	return s
@@ -80,14 +80,14 @@ func (s *server) startAs(syntax launch.Syntax, flags ...string) *server {
 func (s *server) stop() {
 	if s.Running() {
 		s.conn.Close()
-		kt.OK(s.t, s.Stop())
+		assert.OK(s.t, s.Stop())
 	}
 }
 
 // await fails at once if the server exits.
 func (s *server) await(what string, check func(context.Context) error) {
 	s.t.Helper()
-	kt.OK(s.t, s.Await(kt.Context(s.t), what, check))
+	assert.OK(s.t, s.Await(await.Context(s.t), what, check))
 }
 
 func (s *server) ready() *server {
@@ -106,7 +106,7 @@ const valueBytes = 50_000
 func (s *server) tryPut(key string) (revision int64, _ error) {
 	value := make([]byte, valueBytes)
 	rand.Read(value)
-	resp, err := pb.NewKVClient(s.conn).Put(kt.Context(s.t), &pb.PutRequest{Key: []byte(key), Value: value})
+	resp, err := pb.NewKVClient(s.conn).Put(await.Context(s.t), &pb.PutRequest{Key: []byte(key), Value: value})
 	return resp.GetHeader().GetRevision(), err
 }
 
@@ -137,13 +137,13 @@ func (s *server) fill() {
 }
 
 func (s *server) compact(revision int64) {
-	_, err := pb.NewKVClient(s.conn).Compact(kt.Context(s.t), &pb.CompactionRequest{Revision: revision, Physical: true})
-	kt.OK(s.t, err)
+	_, err := pb.NewKVClient(s.conn).Compact(await.Context(s.t), &pb.CompactionRequest{Revision: revision, Physical: true})
+	assert.OK(s.t, err)
 }
 
 func (s *server) state() *pb.StatusResponse {
-	resp, err := pb.NewMaintenanceClient(s.conn).Status(kt.Context(s.t), &pb.StatusRequest{})
-	kt.OK(s.t, err)
+	resp, err := pb.NewMaintenanceClient(s.conn).Status(await.Context(s.t), &pb.StatusRequest{})
+	assert.OK(s.t, err)
 	return resp
 }
 
@@ -151,9 +151,9 @@ func (s *server) state() *pb.StatusResponse {
 func (s *server) pass(d time.Duration) {
 	s.ahead += d
 	seconds := fmt.Sprint(int(s.ahead.Seconds()))
-	kt.OK(s.t, os.WriteFile(s.clock+".new", []byte(seconds), 0o600))
-	kt.OK(s.t, os.Rename(s.clock+".new", s.clock))
-	kt.OK(s.t, s.AwaitLog(kt.Context(s.t), "off by "+seconds+" s"))
+	assert.OK(s.t, os.WriteFile(s.clock+".new", []byte(seconds), 0o600))
+	assert.OK(s.t, os.Rename(s.clock+".new", s.clock))
+	assert.OK(s.t, s.AwaitLog(await.Context(s.t), "off by "+seconds+" s"))
 }
 
 // run runs a client's command on this server. If the command prints nothing, the result is its error.
@@ -178,7 +178,7 @@ func (s *server) mustRun(args ...string) {
 // paste runs a line in a shell, and returns the directory in which it ran.
 func paste(t *testing.T, line string) (dir string) {
 	t.Helper()
-	cmd := exec.CommandContext(kt.Context(t), "bash", "-c", `keelson() { "$0" "$@"; }; `+line, launch.Binary(t, keelson))
+	cmd := exec.CommandContext(await.Context(t), "bash", "-c", `keelson() { "$0" "$@"; }; `+line, launch.Binary(t, keelson))
 	cmd.Dir = t.TempDir()
 	if out, err := cmd.CombinedOutput(); err != nil || line == "" {
 		t.Fatalf("%q: %v\n%s", line, err, out)

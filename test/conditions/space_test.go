@@ -12,8 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // crowdedDisk starts a server on a disk of its own. Another file then takes all but some bytes, until the cure deletes it.
@@ -27,9 +27,9 @@ func crowdedDisk(t *testing.T, left int64) (*server, cure) {
 		t.Fatalf("the disk is not full: %v", err)
 	}
 	info, err := os.Stat(other)
-	kt.OK(t, err)
-	kt.OK(t, os.Truncate(other, info.Size()-left))
-	return s, func(string) { kt.OK(t, os.Remove(other)) }
+	assert.OK(t, err)
+	assert.OK(t, os.Truncate(other, info.Size()-left))
+	return s, func(string) { assert.OK(t, os.Remove(other)) }
 }
 
 func diskLow(t *testing.T) (*server, cure) { return crowdedDisk(t, 5e6) }
@@ -42,7 +42,7 @@ func diskFull(t *testing.T) (*server, cure) {
 
 func slowDisk(t *testing.T) (*server, cure) {
 	proxy, err := pg.StartProxy(pg.Run(t, pg.Options{}))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { proxy.Close() })
 	s := serve(t, "--datastore="+proxy.URL("postgres"))
 	proxy.Delay(60 * time.Millisecond)
@@ -57,12 +57,12 @@ func storageFailing(t *testing.T) (*server, cure) {
 	s := serve(t)
 	s.put("saved", 1)
 	for _, path := range []string{datadir.Database.In(s.DataDir), s.DataDir + "/member"} {
-		kt.OK(t, os.Rename(path, path+".aside"))
+		assert.OK(t, os.Rename(path, path+".aside"))
 		s.shows(condition.StorageFailing)
-		kt.OK(t, os.Rename(path+".aside", path))
+		assert.OK(t, os.Rename(path+".aside", path))
 		s.ends(condition.StorageFailing)
 	}
-	kt.OK(t, os.RemoveAll(s.DataDir))
+	assert.OK(t, os.RemoveAll(s.DataDir))
 	return s, func(command string) {
 		snapshot := filepath.Join(paste(t, command), "snapshot.db")
 		s.Kill()

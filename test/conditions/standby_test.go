@@ -9,7 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // following returns a standby that has a whole copy, and its source.
@@ -35,11 +36,11 @@ func (s *server) cutOver(flags ...string) {
 func (s *server) disarm() {
 	s.t.Helper()
 	maintenance := pb.NewMaintenanceClient(s.conn)
-	list, err := maintenance.Alarm(kt.Context(s.t), &pb.AlarmRequest{})
-	kt.OK(s.t, err)
+	list, err := maintenance.Alarm(await.Context(s.t), &pb.AlarmRequest{})
+	assert.OK(s.t, err)
 	for _, a := range list.Alarms {
-		_, err := maintenance.Alarm(kt.Context(s.t), &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.MemberID, Alarm: a.Alarm})
-		kt.OK(s.t, err)
+		_, err := maintenance.Alarm(await.Context(s.t), &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.MemberID, Alarm: a.Alarm})
+		assert.OK(s.t, err)
 	}
 }
 
@@ -56,10 +57,10 @@ func standbyBehind(t *testing.T) (*server, cure) {
 	source, dir := newServer(t), t.TempDir()
 	s := newServer(t).start("--standby-of="+source.URL(), "--snapshot-dir="+dir)
 	s.awaitStatus(func(st status) bool { return st.has(condition.SourceUnusable) })
-	kt.OK(t, errors.Join(os.RemoveAll(dir), os.WriteFile(dir, nil, 0o600)))
+	assert.OK(t, errors.Join(os.RemoveAll(dir), os.WriteFile(dir, nil, 0o600)))
 	source.start().ready()
-	kt.OK(t, s.AwaitLog(kt.Context(t), "cannot keep its copy up to date"))
-	return s, func(string) { kt.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) }
+	assert.OK(t, s.AwaitLog(await.Context(t), "cannot keep its copy up to date"))
+	return s, func(string) { assert.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) }
 }
 
 func sourceUnusable(t *testing.T) (*server, cure) {
@@ -72,7 +73,7 @@ func sourceChanged(t *testing.T) (*server, cure) {
 	s, source := following(t)
 	source.stop()
 	old := t.TempDir()
-	kt.OK(t, os.CopyFS(old, os.DirFS(source.DataDir)))
+	assert.OK(t, os.CopyFS(old, os.DirFS(source.DataDir)))
 	revision := source.start().ready().put("k", 1)
 	s.await("the copy", func(context.Context) error {
 		if s.state().Header.Revision < revision {

@@ -11,9 +11,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func (s *server) wantScreen(parts ...string) {
@@ -44,7 +45,7 @@ func TestSingleServer(t *testing.T) {
 	}
 	s.wantScreen("FREE DISK", "has 1 key.", "ADVICE no_backup")
 	_, code := s.run("status", "extra")
-	kt.Equal(t, code, 2)
+	assert.Equal(t, code, 2)
 	s.stop()
 	if out, code := s.run("status", "-w", "json", "--dial-timeout=1s"); code != 1 || !strings.Contains(out, `"well":false,"error":`) {
 		t.Errorf("without a server, the exit code is %d for %s", code, out)
@@ -55,7 +56,7 @@ func TestMembersDown(t *testing.T) {
 	t.Parallel()
 	all := cluster(t, 3)
 	s := all[0]
-	kt.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
+	assert.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
 	all[2].Kill()
 	s.wantScreen("n2 did not respond", "WARNING member_away, says n0, n1", "NOT WELL")
 	all[1].Kill()
@@ -76,14 +77,14 @@ func TestLearner(t *testing.T) {
 	t.Parallel()
 	all := cluster(t, 1)
 	s, learner := all[0], newServer(t)
-	_, err := pb.NewClusterClient(s.conn).MemberAdd(kt.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.PeerURL}, IsLearner: true})
-	kt.OK(t, err)
+	_, err := pb.NewClusterClient(s.conn).MemberAdd(await.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.PeerURL}, IsLearner: true})
+	assert.OK(t, err)
 	s.awaitStatus(func(st status) bool { return st.has(condition.MemberAway) })
 	learner.Name = "n1"
 	learner.start("--initial-cluster-state=existing", "--initial-cluster=n0="+s.PeerURL+",n1="+learner.PeerURL)
-	kt.Equal(t, s.awaitStatus(status.sound).Members[1].Role, "learner")
+	assert.Equal(t, s.awaitStatus(status.sound).Members[1].Role, "learner")
 	nt.Users(t, s.Endpoint)
-	kt.Equal(t, len(learner.awaitStatus(status.sound, "--user=root:root").Members), 2)
+	assert.Equal(t, len(learner.awaitStatus(status.sound, "--user=root:root").Members), 2)
 }
 
 func TestRestrictedUser(t *testing.T) {
@@ -94,7 +95,7 @@ func TestRestrictedUser(t *testing.T) {
 	nt.Users(t, s.Endpoint, "ann", "bob")
 	s.awaitStatus(func(st status) bool { return st.has(condition.AtQuota) }, "--user=bob:bob")
 	s.awaitStatus(status.sound, "--user=ann:ann")
-	kt.OK(t, os.Remove(path+".key"))
+	assert.OK(t, os.Remove(path+".key"))
 	st := s.awaitStatus(func(st status) bool { return st.has(condition.CertificateUnusable) }, "--user=ann:ann")
 	for _, hidden := range []string{path, "bob", `bytes"`, `"keys"`, `"revision"`} {
 		if strings.Contains(st.text, hidden) {
@@ -113,11 +114,11 @@ func TestPostgres(t *testing.T) {
 	other.start("--datastore=" + db.URL("postgres")).ready().stop()
 	s.awaitStatus(status.sound)
 	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.Endpoint+","+other.Endpoint)
-	kt.OK(t, db.Kill())
+	assert.OK(t, db.Kill())
 	s.wantScreen("CRITICAL no_leader", "Start the database")
 	s.shows(condition.NoLeader)
 	s.wantInReport("Start the database", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
-	kt.OK(t, db.Restart(kt.Context(t)))
+	assert.OK(t, db.Restart(await.Context(t)))
 	s.awaitStatus(status.sound)
 }
 

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // urlUnusable deletes a socket's file, as a cleaner of /tmp does.
@@ -14,6 +14,6 @@ func urlUnusable(t *testing.T) (*server, cure) {
 	restart := func(string) { s.start("--listen-client-urls=http://" + s.Endpoint + ",unix://" + path).ready() }
 	restart("")
 	s.awaitStatus(status.sound)
-	kt.OK(t, os.Remove(path))
+	assert.OK(t, os.Remove(path))
 	return s, restart
 }

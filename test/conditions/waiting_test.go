@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // waitingScenes leave a server without a client port, so top has nothing to show. A cure gets the text of the remedy.
@@ -49,9 +49,9 @@ func (s *server) wantInReport(parts ...string) {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "report.tar.gz")
 	_, code := s.run("status", "--report", file, "--dial-timeout=1m")
-	kt.Equal(s.t, code, 1)
+	assert.Equal(s.t, code, 1)
 	content, err := exec.Command("tar", "-xzOf", file).Output()
-	kt.OK(s.t, err)
+	assert.OK(s.t, err)
 	for _, part := range parts {
 		if !bytes.Contains(content, []byte(part)) {
 			s.t.Errorf("the report lacks %q", part)
@@ -63,7 +63,7 @@ func (s *server) wantInReport(parts ...string) {
 func (s *server) order(line string) {
 	s.t.Helper()
 	args, found := strings.CutPrefix(line, "keelson ")
-	kt.Equal(s.t, found, true)
+	assert.Equal(s.t, found, true)
 	s.await(line, func(ctx context.Context) error {
 		out, err := exec.CommandContext(ctx, s.Binary, strings.Fields(args)...).CombinedOutput()
 		if err != nil {
@@ -132,9 +132,9 @@ func damagedMember(t *testing.T) (*server, cure) {
 	s, peers := leftBehind(t)
 	path := filepath.Join(s.DataDir, "member", "keelson.db")
 	data, err := os.ReadFile(path)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	copy(data, "no header")
-	kt.OK(t, os.WriteFile(path, data, 0o600))
+	assert.OK(t, os.WriteFile(path, data, 0o600))
 	return s.start(peers), s.accept
 }
 

@@ -7,10 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/conformance/ctl"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/conformance/ctl"
+
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 var checks = flag.String("checks", "datascale", "etcdctl's checks to run, which put load on the server")

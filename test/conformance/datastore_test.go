@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 var datastore = flag.String("datastore", "sqlite", "where the server under test keeps its data: sqlite, memory, or postgres for a real PostgreSQL that the tests start")

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/conformance/differ"
 	"github.com/keelson-io/keelson/test/conformance/script"
-	"github.com/keelson-io/keelson/test/launch"
-	"google.golang.org/grpc"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 var (

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // tlsServer is a server that a test restarts repeatedly, each time with different TLS files or flags.

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // undo runs "keelson history" and "keelson rewind" against a server or a cluster.

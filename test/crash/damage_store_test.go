@@ -16,7 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // The files of a data directory.

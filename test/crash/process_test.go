@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 var serverName = flag.String("server", "keelson", "the binary under test; etcd proves the tests themselves")

@@ -16,7 +16,8 @@ import (
 	"filippo.io/age"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // moment is what a server showed at a revision.
@@ -31,7 +32,7 @@ func advance(t *testing.T, s *server, label string) moment {
 	t.Helper()
 	ctx, client := connect(t, s)
 	_, err := client.Put(ctx, "/label", "") // separates the quota from the previous moment
-	succeed(t, err)
+	assert.OK(t, err)
 	wantText(t, s.quota(t, s.Binary, "set /brief/"+label+" --keys 5"), "set the quota")
 	revision := vary(ctx, t, client, label)
 	return moment{label, revision, append(content(ctx, t, client), s.quotas(t)...)}
@@ -73,7 +74,7 @@ func (b backup) list(t *testing.T) (lines []string) {
 			Broken, Contested bool
 			Spans             []struct{ First, Last struct{ Revision int64 } }
 		}
-		succeed(t, json.Unmarshal([]byte(line), &timeline))
+		assert.OK(t, json.Unmarshal([]byte(line), &timeline))
 		if timeline.Broken || timeline.Contested {
 			t.Fatalf("a timeline is broken or contested: %s", line)
 		}
@@ -115,7 +116,7 @@ func (b backup) restore(t *testing.T, flags ...string) *server {
 	t.Helper()
 	s := newServer(t, t.TempDir())
 	b.run(t, slices.Concat([]string{"restore", "--data-dir=" + s.DataDir}, b.identity, flags)...)
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	return s
 }
 
@@ -129,7 +130,7 @@ func (b backup) wantMoments(t *testing.T, moments ...moment) {
 		}
 		s := b.restore(t, flags...)
 		m.check(t, s)
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 }
 
@@ -141,10 +142,10 @@ func (b backup) writeUntilMerged(t *testing.T, s *server) {
 	await.Until(t, "a merged object", func() bool {
 		n++
 		_, err := client.Put(ctx, fmt.Sprint("/often/", n%5), fmt.Sprint(n))
-		succeed(t, err)
+		assert.OK(t, err)
 		// The last two fields of a name are the number of merges and a tag.
 		merged, err := filepath.Glob(filepath.Join(b.dir, "continuous/v1/*/*/log-*-1-????????"))
-		succeed(t, err)
+		assert.OK(t, err)
 		return len(merged) > 0
 	})
 }
@@ -162,9 +163,9 @@ func TestVersionsBackup(t *testing.T) {
 	t.Run("encrypted", func(t *testing.T) {
 		t.Parallel()
 		key, err := age.GenerateX25519Identity()
-		succeed(t, err)
+		assert.OK(t, err)
 		file := filepath.Join(t.TempDir(), "backup.key")
-		succeed(t, os.WriteFile(file, []byte(key.String()), 0o600))
+		assert.OK(t, os.WriteFile(file, []byte(key.String()), 0o600))
 		testBackup(t, []string{"--backup-recipient=" + key.Recipient().String()}, []string{"--backup-identity-file=" + file})
 	})
 }
@@ -179,19 +180,19 @@ func testBackup(t *testing.T, recipient, identity []string) {
 
 	// The backup begins late, so that its base has content.
 	s.Binary = *released
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	base := advance(t, s, "base")
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 	s.Flags = serverFlags(b)
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	b.awaitList(t, span("first", base.revision, base.revision))
 	merged := advance(t, s, "merged")
 	b.writeUntilMerged(t, s)
 	ctx, client := connect(t, s)
 	_, err := client.Compact(ctx, merged.revision+1, clientv3.WithCompactPhysical())
-	succeed(t, err)
+	assert.OK(t, err)
 	last := advance(t, s, "last")
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 
 	// This version reads what the released one has left.
 	old := span("first", base.revision, last.revision)
@@ -202,28 +203,28 @@ func testBackup(t *testing.T, recipient, identity []string) {
 	}
 	b.wantMoments(t, base, merged, last)
 	lost := backup{program: b.program, dir: t.TempDir(), identity: identity}
-	succeed(t, os.CopyFS(lost.dir, os.DirFS(b.dir)))
+	assert.OK(t, os.CopyFS(lost.dir, os.DirFS(b.dir)))
 
 	// It continues the timeline on the old data directory.
 	s.switchTo(t, b.program)
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	last.check(t, s)
 	upgraded := advance(t, s, "upgraded")
 	newest := advance(t, s, "newest")
 	b.awaitList(t, span("first", base.revision, newest.revision))
 	b.verify(t, s)
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 	b.wantMoments(t, merged, last, upgraded, newest)
 
 	// If the data directory was lost instead, it comes back from the old backup, and begins a timeline there.
 	s = newServer(t, t.TempDir(), slices.Concat(serverFlags(lost), identity, []string{"--restore-if-empty"})...)
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	last.check(t, s)
 	raised := last.revision + 1_000_000_000
 	lost.awaitList(t, old, span("restored", raised, raised))
 	restored := advance(t, s, "restored")
 	lost.awaitList(t, old, span("restored", raised, restored.revision))
 	lost.verify(t, s)
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 	lost.wantMoments(t, merged, restored)
 }

@@ -17,7 +17,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // expected holds the keys and values that a store must have. All keys begin with a slash.
@@ -30,7 +31,7 @@ const precious = "replicas=1, and nothing else"
 func connect(t *testing.T, s *server) (context.Context, *clientv3.Client) {
 	t.Helper()
 	client, err := newClient(s.Endpoint)
-	succeed(t, err)
+	assert.OK(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	t.Cleanup(func() {
 		cancel()
@@ -51,7 +52,7 @@ func (e expected) write(t *testing.T, s *server, count int, label string) (revis
 	for i := range count {
 		if put(fmt.Sprint("/", i), fmt.Sprintf("%-2000s", fmt.Sprint(label, i))); len(ops) == 100 || i == count-1 {
 			resp, err := client.Txn(ctx).Then(ops...).Commit()
-			succeed(t, err)
+			assert.OK(t, err)
 			revision, ops = resp.Header.Revision, nil
 		}
 	}
@@ -78,8 +79,8 @@ func (e expected) compare(ctx context.Context, client *clientv3.Client, opts ...
 // serve starts the server and compares its keys.
 func (e expected) serve(t *testing.T, s *server) {
 	t.Helper()
-	succeed(t, s.Start(t.Context()))
-	succeed(t, e.compare(connect(t, s)))
+	assert.OK(t, s.Start(t.Context()))
+	assert.OK(t, e.compare(connect(t, s)))
 }
 
 // spoil changes a byte of the value precious in a stopped server's database. It returns a function that undoes that.
@@ -87,12 +88,12 @@ func spoil(t *testing.T, s *server) (undo func()) {
 	t.Helper()
 	path := filepath.Join(s.DataDir, "member", "keelson.db")
 	data, err := os.ReadFile(path)
-	succeed(t, err)
+	assert.OK(t, err)
 	if !bytes.Contains(data, []byte(precious)) {
 		t.Fatalf("%s lacks the value", path)
 	}
-	succeed(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte("replicas=1"), []byte("replicas=9")), 0o600))
-	return func() { succeed(t, os.WriteFile(path, data, 0o600)) }
+	assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte("replicas=1"), []byte("replicas=9")), 0o600))
+	return func() { assert.OK(t, os.WriteFile(path, data, 0o600)) }
 }
 
 // awaitChecksums waits until all entries of a running server have checksums.
@@ -100,10 +101,10 @@ func awaitChecksums(t *testing.T, s *server) {
 	t.Helper()
 	await.Until(t, "the checksums", func() bool {
 		resp, err := http.Get("http://" + s.Endpoint + "/metrics")
-		succeed(t, err)
+		assert.OK(t, err)
 		defer resp.Body.Close()
 		page, err := io.ReadAll(resp.Body)
-		succeed(t, err)
+		assert.OK(t, err)
 		return bytes.Contains(page, []byte("\nkeelson_unchecked_position 0\n"))
 	})
 }
@@ -113,19 +114,19 @@ func oldStore(t *testing.T, keys int) (s *server, e expected, newer string) {
 	t.Helper()
 	s, e = newServer(t, t.TempDir()), expected{}
 	newer, s.Binary = s.Binary, *released
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	e.write(t, s, keys, "first")
 	revision := e.write(t, s, keys/2, "second")
 	ctx, client := connect(t, s)
 	_, err := client.Compact(ctx, revision, clientv3.WithCompactPhysical())
-	succeed(t, err)
-	succeed(t, s.terminate())
+	assert.OK(t, err)
+	assert.OK(t, s.terminate())
 	if out, err := s.tool(t, "check").CombinedOutput(); err != nil || !bytes.Contains(out, []byte("(scrubbed up to ")) || bytes.Contains(out, []byte("(scrubbed up to 0)")) {
 		t.Fatalf("the old store has no holes: %v\n%s", err, out)
 	}
 	const userVersionAt, checkedSchema = 60, 3 // the offset is that in SQLite's header
 	data, err := os.ReadFile(filepath.Join(s.DataDir, "member", "keelson.db"))
-	succeed(t, err)
+	assert.OK(t, err)
 	if schema := binary.BigEndian.Uint32(data[userVersionAt:]); (schema < checkedSchema) != early() {
 		t.Fatalf("the old store has schema %d, and its version counts as early: %v", schema, early())
 	}
@@ -139,13 +140,13 @@ func TestVersionsChecksums(t *testing.T) {
 	for trip := range 2 {
 		s.switchTo(t, newer)
 		for round := range 3 {
-			succeed(t, s.Start(t.Context()))
+			assert.OK(t, s.Start(t.Context()))
 			e.write(t, s, 10, fmt.Sprint("new", trip, round))
-			succeed(t, s.Kill())
+			assert.OK(t, s.Kill())
 		}
 		e.serve(t, s)
 		awaitChecksums(t, s)
-		succeed(t, s.terminate())
+		assert.OK(t, s.terminate())
 
 		undo := spoil(t, s)
 		for _, name := range []string{"check", "downgrade"} {
@@ -163,11 +164,11 @@ func TestVersionsChecksums(t *testing.T) {
 		if out, err := s.tool(t, "downgrade").CombinedOutput(); err == nil {
 			t.Fatalf("keelson downgrade accepts a running server:\n%s", out)
 		}
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 		s.switchTo(t, *released)
 		e.serve(t, s)
 		e.write(t, s, 30, fmt.Sprint("old", trip))
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 	s.switchTo(t, newer)
 	e.serve(t, s)
@@ -180,22 +181,22 @@ func TestVersionsDowngradeKilled(t *testing.T) {
 	s.switchTo(t, newer)
 	e.serve(t, s)
 	awaitChecksums(t, s)
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 	e.serve(t, s)
 	e.write(t, s, 10, "only in the Raft log")
-	succeed(t, s.Kill())
+	assert.OK(t, s.Kill())
 	original := t.TempDir()
-	succeed(t, os.CopyFS(original, os.DirFS(s.DataDir)))
+	assert.OK(t, os.CopyFS(original, os.DirFS(s.DataDir)))
 	began := time.Now()
 	s.downgrade(t)
 	whole := time.Since(began)
 	const rounds = 8
 	for round := range time.Duration(rounds) {
-		succeed(t, os.RemoveAll(s.DataDir))
-		succeed(t, os.CopyFS(s.DataDir, os.DirFS(original)))
+		assert.OK(t, os.RemoveAll(s.DataDir))
+		assert.OK(t, os.CopyFS(s.DataDir, os.DirFS(original)))
 		s.Binary = newer
 		cmd := s.tool(t, "downgrade")
-		succeed(t, cmd.Start())
+		assert.OK(t, cmd.Start())
 		timer := time.AfterFunc(whole*(round+2)/rounds, func() { _ = cmd.Process.Kill() })
 		_ = cmd.Wait() // it may have ended before the kill
 		timer.Stop()
@@ -203,6 +204,6 @@ func TestVersionsDowngradeKilled(t *testing.T) {
 			s.switchTo(t, *released)
 		}
 		e.serve(t, s)
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 }

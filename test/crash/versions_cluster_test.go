@@ -16,8 +16,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // newCluster prepares three members.
@@ -60,7 +61,7 @@ func join(t *testing.T, member *server, name, binary string) joiner {
 		return j.id != 0
 	})
 	j.InitialCluster = strings.Join(peers, ",")
-	succeed(t, j.Launch())
+	assert.OK(t, j.Launch())
 	return j
 }
 
@@ -91,14 +92,14 @@ func (j joiner) promote(t *testing.T, member *server, voters int) {
 func (j joiner) remove(t *testing.T, member *server, voters int) {
 	t.Helper()
 	change(t, member, voters, func(ctx context.Context, c *clientv3.Client) { _, _ = c.MemberRemove(ctx, j.id) })
-	succeed(t, j.Kill())
+	assert.OK(t, j.Kill())
 }
 
 func awaitLine(t *testing.T, s *server, text string) {
 	t.Helper()
 	await.Until(t, "the log line "+text, func() bool {
 		logged, err := os.ReadFile(s.Log)
-		succeed(t, err)
+		assert.OK(t, err)
 		return strings.Contains(string(logged), text)
 	})
 }
@@ -140,7 +141,7 @@ func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check fun
 		for _, s := range members {
 			ctx, client := connect(t, s)
 			resp, err := client.Get(ctx, "load/", clientv3.WithPrefix())
-			succeed(t, err)
+			assert.OK(t, err)
 			has := map[any]bool{}
 			for _, kv := range resp.Kvs {
 				has[string(kv.Key)] = string(kv.Key) == string(kv.Value)
@@ -162,7 +163,7 @@ func TestVersionsRolling(t *testing.T) {
 	newer := members[0].Binary
 	for _, s := range members {
 		s.Binary = *released
-		succeed(t, s.Launch())
+		assert.OK(t, s.Launch())
 	}
 	for _, s := range members {
 		awaitLine(t, s, launch.ReadyLine)
@@ -175,7 +176,7 @@ func TestVersionsRolling(t *testing.T) {
 		e.awaitCopy(t, j.server)
 		j.remove(t, members[0], 3)
 		for _, s := range members {
-			succeed(t, s.terminate())
+			assert.OK(t, s.terminate())
 			s.switchTo(t, binary)
 			e.serve(t, s)
 			before := acks.Load()
@@ -191,7 +192,7 @@ func TestVersionsHeal(t *testing.T) {
 	t.Parallel()
 	old, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
 	old.Binary = *released
-	succeed(t, old.Start(t.Context()))
+	assert.OK(t, old.Start(t.Context()))
 	e.write(t, old, 10, "old")
 	var second, last joiner
 	for voters := 2; voters <= 3; voters++ {
@@ -199,17 +200,17 @@ func TestVersionsHeal(t *testing.T) {
 		e.awaitCopy(t, last.server)
 		last.promote(t, old, voters)
 	}
-	succeed(t, last.terminate())
+	assert.OK(t, last.terminate())
 	if !early() {
-		succeed(t, second.terminate())
+		assert.OK(t, second.terminate())
 	}
 	spoil(t, last.server)
 	if out, err := last.tool(t, "check").CombinedOutput(); err == nil {
 		t.Fatalf("keelson check does not notice the changed byte:\n%s", out)
 	}
 	e.serve(t, last.server)
-	succeed(t, last.terminate())
-	succeed(t, checkStore(t.Context(), last.server))
+	assert.OK(t, last.terminate())
+	assert.OK(t, checkStore(t.Context(), last.server))
 }
 
 // TestVersionsCopyOfDamage damages a value that nobody can heal. A member of the released version is refused a copy. A member of this
@@ -217,14 +218,14 @@ func TestVersionsHeal(t *testing.T) {
 func TestVersionsCopyOfDamage(t *testing.T) {
 	t.Parallel()
 	s, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	e.write(t, s, 10, "new")
 	j := join(t, s, "first", "") // the copy moves the marker, so the Raft log no longer heals the value
 	e.awaitCopy(t, j.server)
 	j.remove(t, s, 1)
-	succeed(t, s.terminate())
+	assert.OK(t, s.terminate())
 	spoil(t, s)
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 
 	j = join(t, s, "old", *released)
 	if early() {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // vary changes a store in many ways, and returns its revision. It adds keys, a lease, a user and a role that are named after the label.
@@ -19,11 +21,11 @@ func vary(ctx context.Context, t *testing.T, c *clientv3.Client, label string) (
 	t.Helper()
 	must := func(_ any, err error) {
 		t.Helper()
-		succeed(t, err)
+		assert.OK(t, err)
 	}
 	must(c.Put(ctx, "/label", label))
 	lease, err := c.Grant(ctx, 3600)
-	succeed(t, err)
+	assert.OK(t, err)
 	must(c.RoleAdd(ctx, label))
 	must(c.RoleGrantPermission(ctx, label, "/"+label, "/"+label+"z", clientv3.PermissionType(clientv3.PermRead)))
 	must(c.UserAddWithOptions(ctx, label, "", &clientv3.UserAddOptions{NoPassword: true}))
@@ -36,7 +38,7 @@ func vary(ctx context.Context, t *testing.T, c *clientv3.Client, label string) (
 		clientv3.OpPut("/large/"+label, strings.Repeat(label, 10_000)),
 	).Commit())
 	resp, err := c.Put(ctx, "/leased/"+label, label, clientv3.WithLease(lease.ID))
-	succeed(t, err)
+	assert.OK(t, err)
 	return resp.Header.Revision
 }
 
@@ -45,30 +47,30 @@ func content(ctx context.Context, t *testing.T, c *clientv3.Client) (lines []str
 	t.Helper()
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	keys, err := c.Get(ctx, "", clientv3.WithPrefix())
-	succeed(t, err)
+	assert.OK(t, err)
 	for _, kv := range keys.Kvs {
 		add("key %q = %.20q sha256=%x created=%d modified=%d version=%d lease=%x",
 			kv.Key, kv.Value, sha256.Sum256(kv.Value), kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease)
 	}
 	leases, err := c.Leases(ctx)
-	succeed(t, err)
+	assert.OK(t, err)
 	for _, l := range leases.Leases {
 		lease, err := c.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
-		succeed(t, err)
+		assert.OK(t, err)
 		add("lease %x ttl=%d keys=%q", l.ID, lease.GrantedTTL, lease.Keys)
 	}
 	users, err := c.UserList(ctx)
-	succeed(t, err)
+	assert.OK(t, err)
 	for _, name := range users.Users {
 		user, err := c.UserGet(ctx, name)
-		succeed(t, err)
+		assert.OK(t, err)
 		add("user %s roles=%q", name, user.Roles)
 	}
 	roles, err := c.RoleList(ctx)
-	succeed(t, err)
+	assert.OK(t, err)
 	for _, name := range roles.Roles {
 		role, err := c.RoleGet(ctx, name)
-		succeed(t, err)
+		assert.OK(t, err)
 		for _, p := range role.Perm {
 			add("role %s may %v from %q to %q", name, p.PermType, p.Key, p.RangeEnd)
 		}

@@ -3,7 +3,6 @@
 package crash
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -14,72 +13,33 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // oneWay must be well above the time of a sync, or batches do not overlap.
 const oneWay = 25 * time.Millisecond
 
-// moveAway puts a delaying proxy at the peer URL of a server that does not run yet.
+// moveAway puts a delaying proxy at the peer URL of a server that does not run yet. The proxy loses the last batches of a killed leader.
 func (s *server) moveAway(t *testing.T) {
 	port, err := ports.Free()
-	succeed(t, err)
+	assert.OK(t, err)
 	s.Flags = append(slices.Clone(s.Flags), "--listen-peer-urls=http://"+ports.At(port))
 	listener, err := net.Listen("tcp", strings.TrimPrefix(s.PeerURL, "http://"))
-	succeed(t, err)
-	t.Cleanup(func() { _ = listener.Close() })
-	go func() {
-		for {
-			peer, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			target, err := net.Dial("tcp", ports.At(port))
-			if err != nil {
-				_ = peer.Close()
-				continue
-			}
-			go copyLate(target, peer)
-			go copyLate(peer, target)
-		}
-	}()
-}
-
-// copyLate delays one direction of a connection. It keeps reading meanwhile, so delays do not add up. The bytes that still wait
-// when the sender dies are lost, and so are the last batches of a killed leader.
-func copyLate(to, from net.Conn) {
-	type chunk struct {
-		data []byte
-		due  <-chan time.Time
-	}
-	queue := make(chan chunk, 1024)
-	defer close(queue)
-	defer to.Close()
-	go func() {
-		for c := range queue {
-			<-c.due
-			_, _ = to.Write(c.data) // the other direction notices a broken connection
-		}
-	}()
-	buf := make([]byte, 64<<10)
-	for {
-		n, err := from.Read(buf)
-		if err != nil {
-			return
-		}
-		queue <- chunk{bytes.Clone(buf[:n]), time.After(oneWay)}
-	}
+	assert.OK(t, err)
+	(&relay.Relay{Dial: relay.To(ports.At(port)), Delay: oneWay, Lossy: true}).Start(t, listener)
 }
 
 // overlaps returns how many earlier batches were in flight, summed over all batches that the server has appended.
 func (s *server) overlaps(t *testing.T) float64 {
 	t.Helper()
 	resp, err := http.Get("http://" + s.Endpoint + "/metrics")
-	succeed(t, err)
+	assert.OK(t, err)
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
-	succeed(t, err)
+	assert.OK(t, err)
 	metric := func(name string) (value float64) {
 		_, rest, _ := strings.Cut(string(page), "\n"+name+" ")
 		if _, err := fmt.Sscan(rest, &value); err != nil {
@@ -134,7 +94,7 @@ func TestReleasedFollowers(t *testing.T) {
 	for _, s := range members {
 		ctx, client := connect(t, s)
 		resp, err := client.HashKV(ctx, s.Endpoint, revision)
-		succeed(t, err)
+		assert.OK(t, err)
 		hashes = append(hashes, resp.Hash)
 	}
 	if slices.Min(hashes) != slices.Max(hashes) {

@@ -17,10 +17,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/hosted"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // site is a host on a directory, whose program can be replaced.
@@ -102,7 +103,7 @@ func TestVersionsHost(t *testing.T) {
 // fill makes stores with every kind of setting and state, and returns the authorities that two of them have.
 func (s *site) fill() (blueCA, greenCA *testcert.Cert) {
 	blueCA, greenCA = testcert.Root("blue-ca"), testcert.Root("green-ca")
-	succeed(s.t, errors.Join(s.Save("blue-ca", blueCA), s.Save("green-ca", greenCA), s.Save("blue", s.CA.Server(blueName))))
+	assert.OK(s.t, errors.Join(s.Save("blue-ca", blueCA), s.Save("green-ca", greenCA), s.Save("blue", s.CA.Server(blueName))))
 	s.command("create", "red", "--client-name=former")
 	s.command("set", "red", "--client-name=red", "--client-name=red-2", fmt.Sprint("--quota=", redQuota))
 	s.command("create", "blue", "--client-ca="+s.File("blue-ca.crt"),
@@ -132,20 +133,20 @@ func (s *site) fill() (blueCA, greenCA *testcert.Cert) {
 func (s *site) use(program string) {
 	s.t.Helper()
 	program, err := filepath.Abs(program)
-	succeed(s.t, errors.Join(err, os.RemoveAll(s.link), os.Symlink(program, s.link)))
+	assert.OK(s.t, errors.Join(err, os.RemoveAll(s.link), os.Symlink(program, s.link)))
 }
 
 func (s *site) restart(end func() error, program string) {
 	s.t.Helper()
-	succeed(s.t, end())
+	assert.OK(s.t, end())
 	s.use(program)
-	succeed(s.t, s.Hosts[0].Start(s.t.Context()))
+	assert.OK(s.t, s.Hosts[0].Start(s.t.Context()))
 }
 
 func (s *site) command(args ...string) {
 	s.t.Helper()
 	_, err := s.Command(s.t.Context(), args...)
-	succeed(s.t, err)
+	assert.OK(s.t, err)
 }
 
 // connect returns a client that asks for a server name, and a context that limits its requests.
@@ -154,7 +155,7 @@ func (s *site) connect(cert *testcert.Cert, serverName string) (context.Context,
 	config := s.TLS(cert)
 	config.ServerName = serverName
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + s.Hosts[0].Endpoint}, TLS: config, Logger: zap.NewNop()})
-	succeed(s.t, err)
+	assert.OK(s.t, err)
 	s.t.Cleanup(func() { client.Close() })
 	return s.patient(), client
 }
@@ -195,13 +196,13 @@ func (s *site) wantRefused(certs ...*testcert.Cert) {
 	s.t.Helper()
 	for _, cert := range certs {
 		conn, err := s.Dial(0, cert)
-		succeed(s.t, err)
+		assert.OK(s.t, err)
 		resp, err := pb.NewKVClient(conn).Range(s.patient(), &pb.RangeRequest{Key: []byte("/label")})
 		// An administrator is admitted, but finds only the admin service.
 		if code := status.Code(err); code != codes.Unavailable && code != codes.Unimplemented {
 			s.t.Errorf("%s of %s gets %v, %v, want a refusal", cert.Subject, cert.Issuer, resp, err)
 		}
-		succeed(s.t, conn.Close())
+		assert.OK(s.t, conn.Close())
 	}
 }
 
@@ -209,14 +210,14 @@ func (s *site) wantRefused(certs ...*testcert.Cert) {
 func (s *site) stores() (all []*adminpb.StoreInfo) {
 	s.t.Helper()
 	conn, err := s.Dial(0, s.AdminCA.Client("admin"))
-	succeed(s.t, err)
+	assert.OK(s.t, err)
 	defer conn.Close()
 	admin := adminpb.NewStoresClient(conn)
 	list, err := admin.List(s.patient(), new(adminpb.StoreListRequest))
-	succeed(s.t, err)
+	assert.OK(s.t, err)
 	for _, listed := range list.Stores {
 		info, err := admin.Show(s.patient(), &adminpb.StoreRequest{Name: listed.Name})
-		succeed(s.t, err)
+		assert.OK(s.t, err)
 		all = append(all, info)
 	}
 	return all

@@ -18,9 +18,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // These tests have machines that "keelson init" and "keelson join" have set up, each in the directory of its server.
@@ -33,14 +34,14 @@ func releasedHasInit(t *testing.T) bool {
 func setUp(t *testing.T, binary, name string, args ...string) *server {
 	t.Helper()
 	port, err := ports.Pair()
-	succeed(t, err)
+	assert.OK(t, err)
 	dir := t.TempDir()
 	s := &server{launch.Prepare(t, launch.Options{
 		Binary: binary, Syntax: launch.Verbatim, Name: name, Dir: dir, Endpoint: ports.At(port), StopTimeout: waitTimeout,
 		Flags: []string{"--config-file=" + filepath.Join(dir, "keelson.yaml")},
 	})}
 	s.here(t, append(args, "--name="+name, "--address="+s.Endpoint)...)
-	succeed(t, s.Launch())
+	assert.OK(t, s.Launch())
 	return s
 }
 
@@ -84,13 +85,13 @@ func newHolder(t *testing.T, issuer *server, name string) *holder {
 func (h *holder) on(s *server, what string, do func(context.Context, *clientv3.Client) error) {
 	h.t.Helper()
 	pair, err := tls.LoadX509KeyPair(h.dir+"/client.crt", h.dir+"/client.key")
-	succeed(h.t, err)
+	assert.OK(h.t, err)
 	ca, err := os.ReadFile(h.dir + "/ca.crt")
-	succeed(h.t, err)
+	assert.OK(h.t, err)
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(ca)
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + s.Endpoint}, TLS: config, Logger: zap.NewNop()})
-	succeed(h.t, err)
+	assert.OK(h.t, err)
 	defer client.Close()
 	s.eventually(h.t, what, func(ctx context.Context) error { return do(ctx, client) })
 }
@@ -140,19 +141,19 @@ func TestVersionsInit(t *testing.T) {
 	h.awaitWell(a, 3)
 	h.add("/before", a, b, c)
 	restart := func(s *server, binary string) {
-		succeed(t, s.terminate())
+		assert.OK(t, s.terminate())
 		s.Binary = binary
-		succeed(t, s.Launch())
+		assert.OK(t, s.Launch())
 	}
 
 	// The data of the released version are protected before this version has ever run on them.
-	succeed(t, a.terminate())
+	assert.OK(t, a.terminate())
 	plain := launch.Prepare(t, launch.Options{Binary: newer, Name: a.Name, DataDir: a.DataDir})
 	if err := plain.Start(t.Context()); err == nil || !strings.Contains(plain.Output(), "without client certificates") {
 		t.Fatalf("a start without the settings: got the error %v", err)
 	}
 	a.Binary = newer
-	succeed(t, a.Launch())
+	assert.OK(t, a.Launch())
 	h.add("/one is new", a, b, c)
 
 	restart(b, newer)
@@ -160,7 +161,7 @@ func TestVersionsInit(t *testing.T) {
 	h.awaitWell(b, 3)
 
 	token := c.invite(t)
-	succeed(t, b.Kill())
+	assert.OK(t, b.Kill())
 	b = setUp(t, newer, "b", "join", token)
 	h.add("/one is replaced", b, a, c)
 	h.awaitWell(c, 3)

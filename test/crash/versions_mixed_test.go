@@ -16,8 +16,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // These tests run members of the released version and of this version at the same time. They cover what members tell each other outside
@@ -66,14 +67,14 @@ func newPeers(t *testing.T, binaries []string, flags ...string) (members []*serv
 func launchAll(t *testing.T, members ...*server) {
 	t.Helper()
 	for _, s := range members {
-		succeed(t, s.Launch())
+		assert.OK(t, s.Launch())
 	}
 }
 
 func killAll(t *testing.T, members ...*server) {
 	t.Helper()
 	for _, s := range members {
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 }
 
@@ -82,7 +83,7 @@ func loseDisks(t *testing.T, members ...*server) {
 	t.Helper()
 	killAll(t, members...)
 	for _, s := range members {
-		succeed(t, os.RemoveAll(s.DataDir))
+		assert.OK(t, os.RemoveAll(s.DataDir))
 	}
 }
 
@@ -91,7 +92,7 @@ func (s *server) eventually(t *testing.T, what string, check func(context.Contex
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
 	defer cancel()
-	succeed(t, s.Await(ctx, what+" on "+s.Name, check))
+	assert.OK(t, s.Await(ctx, what+" on "+s.Name, check))
 }
 
 // awaitOutput is like awaitLine, but ignores the output of earlier starts.
@@ -99,7 +100,7 @@ func (s *server) awaitOutput(t *testing.T, text string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
 	defer cancel()
-	succeed(t, s.AwaitLog(ctx, text))
+	assert.OK(t, s.AwaitLog(ctx, text))
 }
 
 // add writes a new key, and returns the revision. It retries, because the cluster may be changing its leader.
@@ -274,7 +275,7 @@ func TestVersionsMixedRecovery(t *testing.T) {
 		launchAll(t, members...)
 		e.add(t, ahead, "/kept")
 		founded := e.awaitVoters(t, members...)
-		succeed(t, survivor.terminate())
+		assert.OK(t, survivor.terminate())
 		expected{}.add(t, ahead, "/lost")
 		killAll(t, ahead)
 		loseDisks(t, emptied)
@@ -360,8 +361,8 @@ func TestVersionsRecoveryOfACopy(t *testing.T) {
 	}
 	launchAll(t, members...)
 	e.add(t, first, "/kept")
-	succeed(t, first.terminate())
-	succeed(t, os.CopyFS(image, os.DirFS(first.DataDir)))
+	assert.OK(t, first.terminate())
+	assert.OK(t, os.CopyFS(image, os.DirFS(first.DataDir)))
 	launchAll(t, first)
 	resize()
 	first.awaitOutput(t, ": either member can")
@@ -369,7 +370,7 @@ func TestVersionsRecoveryOfACopy(t *testing.T) {
 	loseDisks(t, first)
 	expected{}.add(t, partner, "/alone")
 	killAll(t, partner)
-	succeed(t, os.CopyFS(first.DataDir, os.DirFS(image)))
+	assert.OK(t, os.CopyFS(first.DataDir, os.DirFS(image)))
 
 	const superseded = `"condition":"superseded"`
 	launchAll(t, first)

@@ -12,8 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // quota runs keelson quota against a server, and returns the output.
@@ -80,7 +81,7 @@ func TestVersionsQuotasStay(t *testing.T) {
 			s := newServer(t, t.TempDir())
 			newer := s.Binary
 			s.Binary = *released
-			succeed(t, s.Start(t.Context()))
+			assert.OK(t, s.Start(t.Context()))
 			for _, args := range []string{
 				"keys/ --keys 9", "keys/ --keys 2", "bytes/ --bytes 1000", "each/ --each --keys 1", "rate/ --write-rate 1MB/s", "gone/ --keys 1",
 			} {
@@ -90,10 +91,10 @@ func TestVersionsQuotasStay(t *testing.T) {
 			for _, key := range []string{"keys/a", "bytes/a", "each/red/a", "gone/a"} {
 				wantPut(t, s, key, 500, codes.OK)
 			}
-			succeed(t, end(s))
+			assert.OK(t, end(s))
 
 			s.switchTo(t, newer)
-			succeed(t, s.Start(t.Context()))
+			assert.OK(t, s.Start(t.Context()))
 			wantLines(t, "the quotas", s.quotas(t), []string{
 				"bytes/ each=false bytes=1000 keys=0 rate=0 use=[{bytes/ 507 1}]",
 				"each/ each=true bytes=0 keys=1 rate=0 use=[{each/red/ 510 1}]",
@@ -112,9 +113,9 @@ func TestVersionsQuotasStay(t *testing.T) {
 
 			// The schemas are equal, so the way back keeps the quotas too.
 			want := s.quotas(t)
-			succeed(t, end(s))
+			assert.OK(t, end(s))
 			s.switchTo(t, *released)
-			succeed(t, s.Start(t.Context()))
+			assert.OK(t, s.Start(t.Context()))
 			wantLines(t, "the quotas after the way back", s.quotas(t), want)
 			wantPut(t, s, "each/blue/b", 1, codes.ResourceExhausted)
 		})
@@ -134,7 +135,7 @@ func TestVersionsQuotas(t *testing.T) {
 		if trip == 2 {
 			wantText(t, s.quota(t, newer, "remove /"), "removed")
 		}
-		succeed(t, end())
+		assert.OK(t, end())
 		out, err := s.tool(t, "downgrade").CombinedOutput()
 		if err != nil || strings.Contains(string(out), "drops 1 quota") == (trip == 2) {
 			t.Fatalf("keelson downgrade: %v\n%s", err, out)
@@ -142,8 +143,8 @@ func TestVersionsQuotas(t *testing.T) {
 		s.Binary = *released
 		e.serve(t, s)
 		e.write(t, s, 20+trip, "old")
-		succeed(t, s.terminate())
-		succeed(t, checkStore(t.Context(), s))
+		assert.OK(t, s.terminate())
+		assert.OK(t, checkStore(t.Context(), s))
 	}
 }
 
@@ -155,7 +156,7 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 	first, last, newer := members[0], members[2], members[0].Binary
 	last.Binary = *released
 	for _, s := range members {
-		succeed(t, s.Launch())
+		assert.OK(t, s.Launch())
 	}
 	for _, s := range members {
 		awaitLine(t, s, launch.ReadyLine)
@@ -171,7 +172,7 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 			}
 			return strings.Contains(out, "older version")
 		})
-		succeed(t, last.terminate())
+		assert.OK(t, last.terminate())
 		last.switchTo(t, newer)
 		e.serve(t, last)
 	}
@@ -186,8 +187,8 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 	j.remove(t, first, 3)
 
 	for _, s := range members {
-		succeed(t, e.compare(connect(t, s)))
-		succeed(t, s.terminate())
+		assert.OK(t, e.compare(connect(t, s)))
+		assert.OK(t, s.terminate())
 		s.switchTo(t, *released)
 		e.serve(t, s)
 		await.Until(t, "a write", func() bool {
@@ -197,7 +198,7 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 		})
 	}
 	e.write(t, last, 20, "old")
-	succeed(t, e.compare(connect(t, first)))
+	assert.OK(t, e.compare(connect(t, first)))
 	beyond := codes.ResourceExhausted
 	if early() {
 		beyond = codes.OK // the downgrade has dropped the quota
@@ -221,7 +222,7 @@ func TestVersionsExactQuota(t *testing.T) {
 	e.write(t, first, 3, "old")
 	if !strings.HasSuffix(*released, "f08451f0") {
 		wantText(t, first.quota(t, *released, set), "set the quota")
-		succeed(t, first.terminate())
+		assert.OK(t, first.terminate())
 		first.switchTo(t, newer)
 		e.serve(t, first)
 		wantPut(t, first, "/app", 100, codes.ResourceExhausted)
@@ -246,7 +247,7 @@ func TestVersionsExactQuota(t *testing.T) {
 	refused(first, j.server)
 	j.remove(t, first, 1)
 
-	succeed(t, first.terminate())
+	assert.OK(t, first.terminate())
 	first.switchTo(t, newer)
 	e.serve(t, first)
 	j = join(t, first, "old", *released)
@@ -261,9 +262,9 @@ func TestVersionsExactQuota(t *testing.T) {
 	j = join(t, first, "late", *released)
 	awaitLine(t, j.server, unreadable)
 	j.remove(t, first, 1)
-	succeed(t, first.terminate())
+	assert.OK(t, first.terminate())
 	first.Binary = *released
-	succeed(t, first.Launch())
+	assert.OK(t, first.Launch())
 	awaitLine(t, first, unreadable)
 	_ = first.Kill() // it may have exited
 

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var released = flag.String("released", "", "the binary of a released version, for TestVersions: make test-versions builds it")
@@ -63,20 +65,20 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	s, original := newServer(t, t.TempDir()), t.TempDir()
 	newer := s.Binary
 	s.Binary = *released
-	succeed(t, s.Start(t.Context()))
+	assert.OK(t, s.Start(t.Context()))
 	addKeys(t, s, 0)
-	succeed(t, s.Kill())
-	succeed(t, os.CopyFS(original, os.DirFS(s.DataDir)))
+	assert.OK(t, s.Kill())
+	assert.OK(t, os.CopyFS(original, os.DirFS(s.DataDir)))
 	s.Binary = newer
 	for moment := range time.Duration(50) {
-		succeed(t, os.RemoveAll(s.DataDir))
-		succeed(t, os.CopyFS(s.DataDir, os.DirFS(original)))
-		succeed(t, s.Launch())
+		assert.OK(t, os.RemoveAll(s.DataDir))
+		assert.OK(t, os.CopyFS(s.DataDir, os.DirFS(original)))
+		assert.OK(t, s.Launch())
 		<-time.After(moment * time.Millisecond)
-		succeed(t, s.Kill())
-		succeed(t, s.Start(t.Context()))
+		assert.OK(t, s.Kill())
+		assert.OK(t, s.Start(t.Context()))
 		addKeys(t, s, 1)
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 }
 
@@ -95,9 +97,9 @@ func TestVersionsWithWALDir(t *testing.T) {
 				s.Flags = nil
 			}
 		}
-		succeed(t, s.Start(t.Context()))
+		assert.OK(t, s.Start(t.Context()))
 		addKeys(t, s, round)
-		succeed(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 }
 
@@ -112,13 +114,13 @@ func TestVersionsInCluster(t *testing.T) {
 	}
 	for round := range 10 {
 		for _, s := range members {
-			succeed(t, s.Launch())
+			assert.OK(t, s.Launch())
 		}
 		for i, s := range members {
 			addKeys(t, s, 3*round+i)
 		}
 		for _, s := range members {
-			succeed(t, s.Kill())
+			assert.OK(t, s.Kill())
 		}
 		members[round%3].switchTo(t, binaries[round/3%2])
 	}
@@ -161,11 +163,11 @@ func addKeys(t *testing.T, s *server, calls int) {
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	client, err := newClient(s.Endpoint)
-	succeed(t, err)
+	assert.OK(t, err)
 	defer client.Close()
 	key := func(i int) string { return fmt.Sprintf("k%06d", i) }
 	resp, err := client.Get(ctx, "k", clientv3.WithPrefix())
-	succeed(t, err)
+	assert.OK(t, err)
 	if len(resp.Kvs) != calls*each {
 		t.Fatalf("%s has %d keys, want %d", s.Binary, len(resp.Kvs), calls*each)
 	}
@@ -176,13 +178,6 @@ func addKeys(t *testing.T, s *server, calls int) {
 	}
 	for i := calls * each; i < (calls+1)*each; i++ {
 		_, err := client.Put(ctx, key(i), strings.Repeat(key(i), 400))
-		succeed(t, err)
-	}
-}
-
-func succeed(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
+		assert.OK(t, err)
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // TestImageRoot builds the image's archive, unpacks it, and runs its programs in a chroot that contains nothing else.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // TestPackageFiles lets dpkg and rpm read the packages of all architectures, which have stand-in programs.

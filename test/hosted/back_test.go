@@ -17,11 +17,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 const (
@@ -53,7 +55,7 @@ func newMishap(t *testing.T, hosts int, flags ...string) *mishap {
 func (m *mishap) run(command string) string {
 	m.t.Helper()
 	out, err := m.Command(m.t.Context(), strings.Fields(command)...)
-	check(m.t, err)
+	assert.OK(m.t, err)
 	return out
 }
 
@@ -66,7 +68,7 @@ func (m *mishap) create(names ...string) {
 // put writes a key on a new connection, and returns the revision.
 func (m *mishap) put(host int, client string) (int64, error) {
 	conn, err := m.Dial(host, m.CA.Client(client))
-	check(m.t, err)
+	assert.OK(m.t, err)
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)
 	defer cancel()
@@ -134,14 +136,14 @@ func (m *mishap) wantShown(command string, texts ...string) {
 func (m *mishap) restart() {
 	m.t.Helper()
 	for _, p := range m.Hosts {
-		check(m.t, p.Kill())
+		assert.OK(m.t, p.Kill())
 	}
 	if m.db != nil { // the rows of the killed hosts would delay the next command
 		_, err := m.db.Primary.Query(m.t.Context(), "DELETE FROM keelson_host.catalog_hosts")
-		check(m.t, err)
+		assert.OK(m.t, err)
 	}
 	for _, p := range m.Hosts {
-		check(m.t, p.Start(m.t.Context()))
+		assert.OK(m.t, p.Start(m.t.Context()))
 	}
 }
 
@@ -149,19 +151,19 @@ func (m *mishap) restart() {
 func (m *mishap) awaitUnloaded() {
 	for host := range m.Hosts {
 		conn, err := m.Dial(host, m.AdminCA.Client("admin"))
-		check(m.t, err)
+		assert.OK(m.t, err)
 		await.Until(m.t, "the unloading", func() bool {
 			list, err := adminpb.NewStoresClient(conn).List(m.t.Context(), new(adminpb.StoreListRequest))
 			return err == nil && !slices.ContainsFunc(list.Stores, func(s *adminpb.StoreInfo) bool { return s.Use.GetLoaded() })
 		})
-		check(m.t, conn.Close())
+		assert.OK(m.t, conn.Close())
 	}
 }
 
 // folder returns the directory of a store's backup.
 func (m *mishap) folder(name string) string {
 	s, err := m.Stores.Show(m.t.Context(), &adminpb.StoreRequest{Name: name})
-	check(m.t, err)
+	assert.OK(m.t, err)
 	return filepath.Join(m.backups, s.Id)
 }
 
@@ -174,7 +176,7 @@ func onLoss(t *testing.T, test func(m *mishap, keep func() func()), flags ...str
 func TestCatalogGoesBack(t *testing.T) {
 	onLoss(t, func(m *mishap, keep func() func()) {
 		m.create("probe", "red", "paused", "deleted", "purged", "limited", "trusting", "reverted", "calm")
-		check(m.t, m.Save("other", testcert.Root("other")))
+		assert.OK(m.t, m.Save("other", testcert.Root("other")))
 		goBack := keep()
 		for _, command := range []string{
 			"set red --client-name successor", "suspend paused", "delete deleted", "delete purged --purge", "set limited --quota 5MB",
@@ -299,8 +301,8 @@ func TestHarmlessFailover(t *testing.T) {
 	m.create("probe", "red")
 	for i, event := range []func(){
 		m.db.SwitchOver,
-		func() { check(t, errors.Join(m.db.Primary.Stop(t.Context()), m.db.Primary.Restart(t.Context()))) },
-		func() { check(t, errors.Join(m.db.Primary.Kill(), m.db.Primary.Restart(t.Context()))) },
+		func() { assert.OK(t, errors.Join(m.db.Primary.Stop(t.Context()), m.db.Primary.Restart(t.Context()))) },
+		func() { assert.OK(t, errors.Join(m.db.Primary.Kill(), m.db.Primary.Restart(t.Context()))) },
 		func() { m.db.Dump()() },
 	} {
 		m.run(fmt.Sprintf("set red --quota %dMB", 10+i))
@@ -322,6 +324,7 @@ func TestHarmlessFailover(t *testing.T) {
 }
 
 func TestCatalogFileIsPutBack(t *testing.T) {
+	sighting.Demand(t, "catalog_went_back")
 	m := newMishap(t, 1, "--idle-time=100ms", "--data-dir=data")
 	m.create("probe", "red", "restored", "same")
 	m.mustPut(0, "restored")
@@ -329,8 +332,8 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	keep := func(name string) (putBack func()) {
 		path := m.File("host0/data/catalog/" + name + ".store")
 		old, err := os.ReadFile(path)
-		check(t, err)
-		return func() { check(t, os.WriteFile(path, old, 0o600)) }
+		assert.OK(t, err)
+		return func() { assert.OK(t, os.WriteFile(path, old, 0o600)) }
 	}
 	red, restored, same := keep("red"), keep("restored"), keep("same")
 	m.run("set red --client-name successor")
@@ -340,7 +343,7 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	restored()
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored")
 	red()
-	check(t, errors.Join(m.Hosts[0].Stop(), m.Hosts[0].Start(t.Context())))
+	assert.OK(t, errors.Join(m.Hosts[0].Stop(), m.Hosts[0].Start(t.Context())))
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored", wentBack+"/red")
 	m.wantRefused("red", "successor", "restored")
 	m.mustPut(0, "same")
@@ -364,7 +367,7 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	}
 	m.run("suspend behind") // so that nothing is uploaded during the copy
 	early := filepath.Join(t.TempDir(), "early")
-	check(t, os.CopyFS(early, os.DirFS(folders["behind"])))
+	assert.OK(t, os.CopyFS(early, os.DirFS(folders["behind"])))
 	m.run("resume behind")
 	m.mustPut(0, "behind")
 	failOver := m.db.Fork()
@@ -373,7 +376,7 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	nodetest.AwaitBackup(t, folders["red"], seen)
 	failOver()
 	m.awaitConditions(writesLost+"/red", writesLost+"/behind")
-	check(t, errors.Join(os.RemoveAll(folders["behind"]), os.Rename(early, folders["behind"])))
+	assert.OK(t, errors.Join(os.RemoveAll(folders["behind"]), os.Rename(early, folders["behind"])))
 
 	if out := m.paste(m.see(writesLost, "red").Command); !strings.Contains(out, fmt.Sprintf("to revision %d ", seen)) {
 		t.Errorf("the remedy: %s", out)
@@ -395,7 +398,7 @@ func TestMigrationAfterLostWrites(t *testing.T) {
 	failOver()
 	m.awaitConditions(writesLost + "/red")
 	source, err := m.Stores.Show(t.Context(), &adminpb.StoreRequest{Name: "probe"})
-	check(t, err)
+	assert.OK(t, err)
 	migrate := func(flags ...string) (string, error) {
 		args := []string{"migrate", "--from=" + m.db.URL() + "&datastore-name=" + source.Location, "--to=store:red", "--admin-socket=admin.sock"}
 		cmd := exec.CommandContext(t.Context(), m.binary, append(args, flags...)...)

@@ -13,28 +13,30 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func (m *mishap) dataOf(name string) string {
 	s, err := m.Stores.Show(m.t.Context(), &adminpb.StoreRequest{Name: name})
-	check(m.t, err)
+	assert.OK(m.t, err)
 	return m.File("host0/data/stores/" + s.Location)
 }
 
 // whileStopped makes a change between two runs of the first host.
 func (m *mishap) whileStopped(change func() error) {
 	m.t.Helper()
-	check(m.t, errors.Join(m.Hosts[0].Stop(), change(), m.Hosts[0].Start(m.t.Context())))
+	assert.OK(m.t, errors.Join(m.Hosts[0].Stop(), change(), m.Hosts[0].Start(m.t.Context())))
 }
 
 // fill overwrites one key until the store has the alarm NOSPACE.
 func (m *mishap) fill(name string) {
 	conn, err := m.Dial(0, m.CA.Client(name))
-	check(m.t, err)
+	assert.OK(m.t, err)
 	defer conn.Close()
 	await.Until(m.t, "NOSPACE", func() bool {
 		_, err := pb.NewKVClient(conn).Put(m.t.Context(), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 200_000)})
@@ -92,6 +94,7 @@ func TestBuriedWritesOutlastUnload(t *testing.T) {
 }
 
 func TestStoresThatCannotServe(t *testing.T) {
+	sighting.Demand(t, "store_failed", "damaged_entry")
 	t.Parallel()
 	m := newMishap(t, 1, "--data-dir=data")
 	m.create("gone", "torn")
@@ -102,7 +105,7 @@ func TestStoresThatCannotServe(t *testing.T) {
 	m.wantRefused("gone")
 	m.whileStopped(func() error { return nil })
 	m.see("store_failed", "gone")
-	check(t, os.Rename(m.File("away"), data))
+	assert.OK(t, os.Rename(m.File("away"), data))
 	m.seeEnd("store_failed", "gone")
 	m.awaitUnloaded() // long before --idle-time
 	m.paste(m.see("damaged_entry", "torn").Command)
@@ -124,13 +127,13 @@ func TestCertificatesAndAdvice(t *testing.T) {
 		c.NotBefore, c.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().AddDate(0, 0, 3)
 	}
 	const expiring = "certificate_expiring"
-	check(t, m.Save("host", m.CA.Server("localhost", Loopback, ending)))
+	assert.OK(t, m.Save("host", m.CA.Server("localhost", Loopback, ending)))
 	m.see(expiring, "")
 	m.wantWithheld("red")
-	check(t, m.Save("host", m.CA.Server("localhost", Loopback)))
+	assert.OK(t, m.Save("host", m.CA.Server("localhost", Loopback)))
 	m.seeEnd(expiring, "")
 
-	check(t, errors.Join(m.Save("host0/old-ca", testcert.Root("old", ending)), m.Save("host0/new-blue-ca", testcert.Root("new")),
+	assert.OK(t, errors.Join(m.Save("host0/old-ca", testcert.Root("old", ending)), m.Save("host0/new-blue-ca", testcert.Root("new")),
 		m.Save("host0/old", m.CA.Server("red.test", ending)), m.Save("host0/new-red", m.CA.Server("red.test"))))
 	m.run("set blue --client-ca old-ca.crt")
 	m.run("set red --server-name red.test --server-cert-file old.crt --server-key-file old.key")
@@ -148,13 +151,13 @@ func TestDatabaseIsAway(t *testing.T) {
 	m := newMishap(t, 2)
 	m.create("red")
 	m.mustPut(0, "red")
-	check(t, m.db.Primary.Stop(t.Context()))
+	assert.OK(t, m.db.Primary.Stop(t.Context()))
 	m.awaitIn("status", "storage_failing", "")
 	m.awaitIn("top", "storage_failing", "")
 	if !m.inMetric("storage_failing", "") || m.inMetric("no_leader", "red") {
 		t.Error("the metric does not blame the host alone")
 	}
-	check(t, m.db.Primary.Restart(t.Context()))
+	assert.OK(t, m.db.Primary.Restart(t.Context()))
 	m.seeEnd("storage_failing", "")
 	m.seeEnd("no_leader", "red")
 
@@ -162,17 +165,18 @@ func TestDatabaseIsAway(t *testing.T) {
 	m.mustPut(0, "red")
 	schema := filepath.Base(m.dataOf("red"))
 	_, err := m.db.Primary.Query(t.Context(), "ALTER SCHEMA "+schema+" RENAME TO away")
-	check(t, err)
+	assert.OK(t, err)
 	m.see("no_leader", "red")
 	_, err = m.db.Primary.Query(t.Context(), "ALTER SCHEMA away RENAME TO "+schema)
-	check(t, err)
+	assert.OK(t, err)
 	m.seeEnd("no_leader", "red")
 }
 
 func TestConditionsOfTheBackup(t *testing.T) {
+	sighting.Demand(t, "backup_behind", "catalog_unsaved", "newer_catalog", "server_key_missing")
 	t.Parallel()
 	m := newMishap(t, 1, "--idle-time=50ms", "--data-dir=data")
-	check(t, m.Save("host0/new-red", m.CA.Server("red.test")))
+	assert.OK(t, m.Save("host0/new-red", m.CA.Server("red.test")))
 	m.run("create red --client-name red --server-name red.test --server-cert-file new-red.crt --server-key-file new-red.key")
 	m.whileStopped(func() error { return nil })
 	m.awaitUnloaded()

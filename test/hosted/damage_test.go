@@ -14,10 +14,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // newBare starts one host without a continuous backup.
@@ -31,7 +32,7 @@ func newBare(t *testing.T, flags ...string) *mishap {
 // customer creates a store, and returns the flags of its client.
 func (m *mishap) customer(name string) string {
 	m.create(name)
-	check(m.t, m.Save(name, m.CA.Client(name)))
+	assert.OK(m.t, m.Save(name, m.CA.Client(name)))
 	return m.as(name) + " --dial-timeout=1m --command-timeout=1m"
 }
 
@@ -40,7 +41,7 @@ func (m *mishap) customersView(store, name, remedy string) (found shownCondition
 	m.t.Helper()
 	await.Success(m.t, name+" for the customer", func(context.Context) error {
 		var status struct{ Conditions []shownCondition }
-		check(m.t, json.Unmarshal([]byte(m.wantWithheld(store)), &status))
+		assert.OK(m.t, json.Unmarshal([]byte(m.wantWithheld(store)), &status))
 		for _, found = range status.Conditions {
 			if found.Name == name && strings.Contains(found.Remedy, remedy) {
 				return nil
@@ -73,7 +74,7 @@ func (m *mishap) damage(store, client string) {
 
 func TestProviderHealsFromEncryptedBackup(t *testing.T) {
 	t.Parallel()
-	recipient, key := kt.AgeKey(t)
+	recipient, key := agetest.Key(t)
 	m := newMishap(t, 2, "--idle-time=50ms", "--backup-recipient="+recipient, "--bcrypt-cost=4")
 	root := m.customer("root")
 	m.paste("keelson put app/web sound" + root)
@@ -85,7 +86,7 @@ func TestProviderHealsFromEncryptedBackup(t *testing.T) {
 	nodetest.Must[*pb.AuthUserGrantRoleResponse](t)(auth.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}))
 	nodetest.Must[*pb.AuthEnableResponse](t)(auth.AuthEnable(ctx, new(pb.AuthEnableRequest)))
 	nodetest.AwaitBackup(t, m.folder("root"), m.mustPut(0, "root"))
-	check(t, conn.Close())
+	assert.OK(t, conn.Close())
 	m.damage("root", root)
 
 	if c := m.customersView("root", "damaged_value", "provider"); !strings.Contains(c.Text, "app/web") || c.Command != "" {
@@ -96,7 +97,7 @@ func TestProviderHealsFromEncryptedBackup(t *testing.T) {
 	}
 	var command string
 	await.Until(t, "the command", func() bool { command = m.see("damaged_value", "root").Command; return command != "" })
-	check(t, os.Symlink(key, m.File("host0/backup.key")))
+	assert.OK(t, os.Symlink(key, m.File("host0/backup.key")))
 	m.paste(command)
 	m.seeEnd("damaged_value", "root")
 	m.paste("keelson get app/web" + root + " | grep sound")

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // diskEnv names a directory for the child process of TestDiskOfTheHost, which has private mounts. That needs root or user namespaces.
@@ -28,8 +30,8 @@ func TestDiskOfTheHost(t *testing.T) {
 		}
 		return
 	}
-	check(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
-	check(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=32m"))
+	assert.OK(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
+	assert.OK(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=32m"))
 	m := newMishap(t, 1, "--data-dir="+dir+"/data")
 	m.create("red", "blue")
 	m.mustPut(0, "red")
@@ -41,10 +43,10 @@ func TestDiskOfTheHost(t *testing.T) {
 	m.see("disk_full", "")
 	m.wantWithheld("red")
 	info, err := os.Stat(filler)
-	check(t, err)
-	check(t, os.Truncate(filler, info.Size()-2<<20))
+	assert.OK(t, err)
+	assert.OK(t, os.Truncate(filler, info.Size()-2<<20))
 	m.see("disk_low", "")
-	check(t, os.Remove(filler))
+	assert.OK(t, os.Remove(filler))
 	m.seeEnd("disk_full", "")
 	m.seeEnd("disk_low", "")
 }

@@ -18,8 +18,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 const (
@@ -55,7 +56,7 @@ func onBoth(t *testing.T, test func(*scene), flags ...string) {
 	run := func(t *testing.T, flags ...string) {
 		s := &scene{Site: Run(t, Options{Flags: flags}), t: t, routes: allRoutes(t)}
 		peer, err := net.Listen("tcp", "127.0.0.1:0")
-		check(t, err)
+		assert.OK(t, err)
 		defer peer.Close()
 		go func() {
 			for conn, err := peer.Accept(); err == nil; conn, err = peer.Accept() {
@@ -84,7 +85,7 @@ func (s *scene) as(cert *testcert.Cert, changes ...func(*tls.Config)) caller {
 // done fails the test if a request has failed.
 func (s *scene) done(_ any, err error) {
 	s.t.Helper()
-	check(s.t, err)
+	assert.OK(s.t, err)
 }
 
 // create makes a store, and fills it.
@@ -102,7 +103,7 @@ func (s *scene) create(name string, settings *adminpb.StoreSettings, owner *test
 	s.refill(st)
 	if name == red {
 		lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: victimLease, TTL: 3600})
-		check(s.t, err)
+		assert.OK(s.t, err)
 		s.done(pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(target + st.marker), Lease: victimLease}))
 		s.victim, s.aim.member = st, lease.Header.MemberId
 	}
@@ -114,7 +115,7 @@ func (s *scene) refill(st *store) {
 	conn, ctx := st.dial(s.t), st.context(s.t)
 	defer conn.Close()
 	alarms, err := pb.NewMaintenanceClient(conn).Alarm(ctx, new(pb.AlarmRequest))
-	check(s.t, err)
+	assert.OK(s.t, err)
 	for _, a := range alarms.Alarms {
 		s.done(pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.MemberID, Alarm: a.Alarm}))
 	}
@@ -130,7 +131,7 @@ func (s *scene) state() string {
 	var text strings.Builder
 	add := func(m proto.Message, err error) {
 		s.t.Helper()
-		check(s.t, err)
+		assert.OK(s.t, err)
 		switch m := m.(type) {
 		case *pb.LeaseTimeToLiveResponse:
 			m.TTL = min(m.TTL, 1)
@@ -303,7 +304,7 @@ func TestHostedCertificates(t *testing.T) {
 // of that store. Both stores have the same users, at the same revision.
 func TestHostedTokens(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "jwt.key")
-	check(t, os.WriteFile(key, []byte(rand.Text()+rand.Text()), 0o600))
+	assert.OK(t, os.WriteFile(key, []byte(rand.Text()+rand.Text()), 0o600))
 	for name, flag := range map[string]string{"simple": "simple", "jwt": "jwt,sign-method=HS256,ttl=1h,priv-key=" + key} {
 		t.Run(name, func(t *testing.T) { onBoth(t, testTokens, "--auth-token="+flag, "--auth-token-ttl=3600") })
 	}
@@ -323,7 +324,7 @@ func testTokens(s *scene) {
 		s.done(auth.AuthEnable(ctx, new(pb.AuthEnableRequest)))
 		var err error
 		st.token, err = login(st, st.marker)
-		check(s.t, err)
+		assert.OK(s.t, err)
 		return st
 	}
 	blueCA := testcert.Root("blue")

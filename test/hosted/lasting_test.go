@@ -10,8 +10,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestFailedSnapshotOutlastsUnload(t *testing.T) {
@@ -29,7 +30,7 @@ func TestFailedSnapshotOutlastsUnload(t *testing.T) {
 	m.whileStopped(func() error { return nil })
 	m.see("backup_failing", "red")
 	m.awaitUnloaded()
-	check(t, os.Remove(folder))
+	assert.OK(t, os.Remove(folder))
 	m.seeEnd("backup_failing", "red")
 	if made, _ := os.ReadDir(folder); len(made) == 0 {
 		t.Error("the condition has ended without a backup")
@@ -40,9 +41,9 @@ func TestFailedSnapshotOutlastsUnload(t *testing.T) {
 // stay keeps a store loaded.
 func (m *mishap) stay(store string) (leave func()) {
 	conn, err := m.Dial(0, m.CA.Client(store))
-	check(m.t, err)
+	assert.OK(m.t, err)
 	conn.Connect()
-	return func() { check(m.t, conn.Close()) }
+	return func() { assert.OK(m.t, conn.Close()) }
 }
 
 // The test writes the finding itself, because the condition needs a quarter of an hour.
@@ -51,10 +52,10 @@ func TestNoCompactionLastsUntilCompaction(t *testing.T) {
 	m := newBare(t, "--quota-backend-bytes=2000000")
 	m.create("red")
 	conn, err := m.Dial(0, m.CA.Client("red"))
-	check(t, err)
+	assert.OK(t, err)
 	revision := m.mustPut(0, "red")
 	_, err = pb.NewKVClient(conn).Compact(t.Context(), &pb.CompactionRequest{Revision: revision})
-	check(t, errors.Join(err, conn.Close()))
+	assert.OK(t, errors.Join(err, conn.Close()))
 	m.fill("red")
 	finding := fmt.Appendf(nil, `{%q: {"compacted": %d, "conditions": [{"name": "no_compaction"}]}}`, filepath.Base(m.dataOf("red")), revision)
 	m.whileStopped(func() error { return os.WriteFile(m.File("host0/data/conditions-v1.json"), finding, 0o600) })
@@ -86,7 +87,7 @@ func TestRivalOutlastsIdleTimeAndRestart(t *testing.T) {
 	})
 	m.whileStopped(func() error { return nil })
 	m.see("backup_rival", "red")
-	check(t, rival.Hosts[0].Stop())
+	assert.OK(t, rival.Hosts[0].Stop())
 	await.Until(t, "the end, without a client", func() bool { return !m.inMetric("backup_rival", "red") })
 	m.awaitUnloaded()
 }
@@ -96,11 +97,11 @@ func TestOnlyCopyStaysLoaded(t *testing.T) {
 	m := newBare(t)
 	red := m.customer("red")
 	conn, err := m.Dial(0, m.CA.Client("red"))
-	check(t, err)
+	assert.OK(t, err)
 	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: []byte("kept")})
-	check(t, errors.Join(err, os.RemoveAll(m.dataOf("red"))))
+	assert.OK(t, errors.Join(err, os.RemoveAll(m.dataOf("red"))))
 	m.awaitIn("status", "storage_failing", "red")
-	check(t, conn.Close())
+	assert.OK(t, conn.Close())
 	_, save, _ := strings.Cut(m.see("storage_failing", "red").Remedy, "run: ")
 	m.paste(save + red)
 	m.run("restore red --from snapshot.db")

@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // awaitPromises waits for the states of a store's four promises.
@@ -40,17 +41,17 @@ func TestPromisesOfIdleStores(t *testing.T) {
 
 	// Only the receipt shows that the end of the chain is missing. The status has it uploaded again.
 	logs, err := filepath.Glob(m.folder("red") + "/continuous/v1/*/*/log-*")
-	if check(t, err); len(logs) == 0 {
+	if assert.OK(t, err); len(logs) == 0 {
 		t.Fatal("the backup has no log objects")
 	}
 	for _, path := range logs {
-		check(t, os.Remove(path))
+		assert.OK(t, os.Remove(path))
 	}
 	m.awaitPromises("red", "")
 	nodetest.AwaitBackup(t, m.folder("red"), last)
 
 	m.awaitUnloaded()
-	check(t, os.RemoveAll(m.folder("red")+"/continuous"))
+	assert.OK(t, os.RemoveAll(m.folder("red")+"/continuous"))
 	m.awaitPromises("red", "{broken}")
 	m.awaitUnloaded()
 	_, accept, _ := strings.Cut(m.see("backup_lost", "red").Remedy, "run: ")

@@ -6,7 +6,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestProviderReclaims(t *testing.T) {
@@ -19,7 +20,7 @@ func testProviderReclaims(t *testing.T, hosts int) {
 	m, ctx := newMishap(t, hosts, "--quota-backend-bytes=4000000", "--bcrypt-cost=4"), t.Context()
 	m.create("root") // so that its certificate is that user's
 	conn, err := m.Dial(hosts-1, m.CA.Client("root"))
-	check(t, err)
+	assert.OK(t, err)
 	defer conn.Close()
 	auth := pb.NewAuthClient(conn)
 	nodetest.Must[*pb.AuthUserAddResponse](t)(auth.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "root", Password: "the customer's"}))

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func TestStatusOfHost(t *testing.T) {
@@ -40,9 +41,9 @@ func TestUnusableFilesOfHost(t *testing.T) {
 		content []byte
 	}{{"admin-ca.crt", []byte("torn")}, {"admin-ca.crt", []byte(m.CA.PEM())}, {"host.key", nil}} {
 		sound, err := os.ReadFile(m.File(c.file))
-		check(t, errors.Join(err, os.WriteFile(m.File(c.file), c.content, 0o600)))
+		assert.OK(t, errors.Join(err, os.WriteFile(m.File(c.file), c.content, 0o600)))
 		m.awaitIn("status", "certificate_unusable", "")
-		check(t, os.WriteFile(m.File(c.file), sound, 0o600))
+		assert.OK(t, os.WriteFile(m.File(c.file), sound, 0o600))
 		m.seeEnd("certificate_unusable", "")
 	}
 }

@@ -12,7 +12,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 // This file compares the views of a host's conditions.
@@ -41,7 +43,7 @@ func (m *mishap) paste(line string) string {
 		m.t.Fatal("there is no command")
 	}
 	out, err := m.shell(line)
-	check(m.t, err)
+	assert.OK(m.t, err)
 	return out
 }
 
@@ -82,10 +84,10 @@ func (m *mishap) view(command string) ([]shownCondition, error) {
 
 func (m *mishap) inMetric(name, store string) bool {
 	resp, err := http.Get(m.metrics + "/metrics")
-	check(m.t, err)
+	assert.OK(m.t, err)
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	check(m.t, err)
+	assert.OK(m.t, err)
 	return strings.Contains(string(body), fmt.Sprintf("keelson_condition{name=%q,store=%q} 1", name, store))
 }
 
@@ -115,6 +117,7 @@ func (m *mishap) see(name, store string) shownCondition {
 	if m.t.Log(screen); !strings.Contains(screen, name) {
 		m.t.Errorf("the screen lacks %s", name)
 	}
+	sighting.Record(m.t, c.Name)
 	return c
 }
 
@@ -132,7 +135,7 @@ func (m *mishap) seeEnd(name, store string) {
 // wantWithheld fails if a store's own status says anything about the host. It returns that status.
 func (m *mishap) wantWithheld(store string) string {
 	m.t.Helper()
-	check(m.t, m.Save(store, m.CA.Client(store)))
+	assert.OK(m.t, m.Save(store, m.CA.Client(store)))
 	out, _ := m.shell("keelson status -w json --dial-timeout=1m" + m.as(store))
 	if !strings.Contains(out, `"keys"`) {
 		m.t.Fatalf("the customer has no status:\n%s", out)

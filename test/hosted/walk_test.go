@@ -37,7 +37,8 @@ import (
 	_ "github.com/keelson-io/keelson/internal/protocol/usagepb"
 	_ "github.com/keelson-io/keelson/server/history/historypb"
 	_ "github.com/keelson-io/keelson/server/peer/peerpb"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // A route is one way to ask a host for something.
@@ -119,7 +120,7 @@ func gatewayPath(m protoreflect.MethodDescriptor) (path string) {
 func inSource(t *testing.T, extension, pattern string) (found []string) {
 	re := regexp.MustCompile(pattern)
 	for _, top := range []string{"../../internal", "../../server"} {
-		check(t, filepath.WalkDir(top, func(path string, _ fs.DirEntry, err error) error {
+		assert.OK(t, filepath.WalkDir(top, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || filepath.Ext(path) != extension || strings.HasSuffix(path, "_test.go") {
 				return err
 			}
@@ -239,7 +240,7 @@ func (c caller) walk(t *testing.T, routes []route, a aim) (answers []answer) {
 
 func (c caller) dial(t *testing.T) *grpc.ClientConn {
 	conn, err := grpc.NewClient(c.address, grpc.WithTransportCredentials(credentials.NewTLS(c.tls)))
-	check(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -337,11 +338,4 @@ func (a answer) has(word string) bool {
 		forms = append(forms, base64.StdEncoding.EncodeToString([]byte(rest[:len(rest)/3*3])))
 	}
 	return slices.ContainsFunc(forms, func(form string) bool { return strings.Contains(a.text, form) })
-}
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 const (

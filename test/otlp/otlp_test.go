@@ -30,17 +30,11 @@ import (
 	"go.opentelemetry.io/collector/receiver"
 	"go.opentelemetry.io/collector/receiver/otlpreceiver"
 
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
-
-func ok(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 type span struct{ trace, id, parent, name string }
 
@@ -55,14 +49,14 @@ func startCollector(t *testing.T) *collector {
 	c := &collector{address: ports.Address(t)}
 	factory := otlpreceiver.NewFactory()
 	config := factory.CreateDefaultConfig()
-	ok(t, confmap.NewFromStringMap(map[string]any{"protocols::grpc::endpoint": c.address}).Unmarshal(config))
+	assert.OK(t, confmap.NewFromStringMap(map[string]any{"protocols::grpc::endpoint": c.address}).Unmarshal(config))
 	next, err := consumer.NewTraces(c.consume)
-	ok(t, err)
+	assert.OK(t, err)
 	settings := receiver.Settings{ID: component.NewID(factory.Type()), TelemetrySettings: componenttest.NewNopTelemetrySettings()}
 	r, err := factory.CreateTraces(t.Context(), settings, config, next)
-	ok(t, err)
-	ok(t, r.Start(t.Context(), componenttest.NewNopHost()))
-	t.Cleanup(func() { ok(t, r.Shutdown(context.Background())) })
+	assert.OK(t, err)
+	assert.OK(t, r.Start(t.Context(), componenttest.NewNopHost()))
+	t.Cleanup(func() { assert.OK(t, r.Shutdown(context.Background())) })
 	return c
 }
 
@@ -107,17 +101,17 @@ func startAPIServer(t *testing.T, etcd string, c *collector) (*child.Process, st
 	dir := t.TempDir()
 	file := func(name, content string) string {
 		path := filepath.Join(dir, name)
-		ok(t, os.WriteFile(path, []byte(content), 0o600))
+		assert.OK(t, os.WriteFile(path, []byte(content), 0o600))
 		return path
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	ok(t, err)
+	assert.OK(t, err)
 	der, err := x509.MarshalECPrivateKey(key)
-	ok(t, err)
+	assert.OK(t, err)
 	keyFile := file("key", string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})))
 	address := ports.Address(t)
 	host, port, err := net.SplitHostPort(address)
-	ok(t, err)
+	assert.OK(t, err)
 	cmd := exec.Command(launch.Binary(t, "kube-apiserver"), "--etcd-servers="+etcd, "--cert-dir="+dir, "--bind-address="+host, "--advertise-address="+host,
 		"--secure-port="+port, "--permit-address-sharing", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
 		"--service-account-issuer=test", "--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile,
@@ -139,9 +133,9 @@ func TestKubeAPIServer(t *testing.T) {
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // the certificate is self-signed
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	ok(t, apiserver.Await(ctx, "a new namespace", func(ctx context.Context) error {
+	assert.OK(t, apiserver.Await(ctx, "a new namespace", func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, "POST", api+"/api/v1/namespaces", strings.NewReader(`{"metadata":{"generateName":"traced-"}}`))
-		ok(t, err)
+		assert.OK(t, err)
 		req.Header = http.Header{
 			"Authorization": {"Bearer token"}, "Content-Type": {"application/json"}, "Traceparent": {"00-" + trace + "-" + parent + "-01"},
 		}
@@ -158,7 +152,7 @@ func TestKubeAPIServer(t *testing.T) {
 		want := "apiserver:etcdserverpb.KV/Txn > etcd:etcdserverpb.KV/Txn > etcd:txn > etcd:" + step
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
-		ok(t, apiserver.Await(ctx, "a span", func(context.Context) error {
+		assert.OK(t, apiserver.Await(ctx, "a span", func(context.Context) error {
 			paths := c.paths(trace, parent)
 			if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasSuffix(p, want) }); i >= 0 {
 				t.Log(paths[i])

@@ -15,27 +15,30 @@ import (
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // Everything works although the synchronous standby replays nothing, and Pgpool-II sends it every read that it may.
 func TestLateStandby(t *testing.T) {
 	primary := pg.Run(t, pg.Options{})
 	standby := pg.RunLateStandby(t, primary)
-	kt.OK(t, primary.Set(t.Context(), "synchronous_standby_names", standby.Name()))
+	assert.OK(t, primary.Set(t.Context(), "synchronous_standby_names", standby.Name()))
 	pool := pg.RunPgpool(t, map[string]string{"backend_weight0": "0"}, primary, standby)
 	url := pool.URL("postgres") + "&target_session_attrs=read-write"
 	config, _, err := pgclient.Parse(url)
-	kt.OK(t, err)
+	assert.OK(t, err)
 
 	c := nt.Must[*pgconn.PgConn](t)(pgconn.ConnectConfig(t.Context(), config))
 	where, err := c.Exec(t.Context(), "SELECT current_setting('cluster_name')").ReadAll()
-	kt.OK(t, err)
-	kt.OK(t, c.Close(t.Context()))
-	kt.Equal(t, string(where[0].Rows[0][0]), standby.Name())
+	assert.OK(t, err)
+	assert.OK(t, c.Close(t.Context()))
+	assert.Equal(t, string(where[0].Rows[0][0]), standby.Name())
 
 	t.Run("servers", func(t *testing.T) { servers(t, url) })
 	t.Run("catalog", func(t *testing.T) { hostCatalog(t, config) })
@@ -43,66 +46,66 @@ func TestLateStandby(t *testing.T) {
 	t.Run("restore", func(t *testing.T) { restore(t, url) })
 	t.Run("growth", func(t *testing.T) { growth(t, url) })
 	t.Run("overlap", func(t *testing.T) {
-		kt.Equal(t, overlaps(t, primary, "direct"), true)
-		kt.Equal(t, overlaps(t, pool, "pooled"), false)
+		assert.Equal(t, overlaps(t, primary, "direct"), true)
+		assert.Equal(t, overlaps(t, pool, "pooled"), false)
 	})
 }
 
 func servers(t *testing.T, url string) {
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	_, a := nt.StartEqual(t, url)
 	_, b := nt.StartEqual(t, url)
 	var revision int64
 	for i := range 100 {
 		revision = nt.Must[*clientv3.PutResponse](t)(a.Put(ctx, "k", fmt.Sprint(i))).Header.Revision
-		kt.Equal(t, kt.Get(t, b, "k"), fmt.Sprint(i))
+		assert.Equal(t, etcdtest.Get(t, b, "k"), fmt.Sprint(i))
 		a, b = b, a
 	}
 	nt.Must[*clientv3.CompactResponse](t)(a.Compact(ctx, revision, clientv3.WithCompactPhysical()))
 	nt.Must[*clientv3.DefragmentResponse](t)(a.Defragment(ctx, a.Endpoints()[0]))
 	_, later := nt.StartEqual(t, url)
-	kt.Equal(t, kt.Get(t, later, "k"), "99")
+	assert.Equal(t, etcdtest.Get(t, later, "k"), "99")
 }
 
 func hostCatalog(t *testing.T, config *pgconn.Config) {
 	open := func() catalog.Catalog {
-		c, err := catalog.OpenPostgres(kt.Context(t), func() (*pgconn.Config, error) { return config, nil }, "host")
-		kt.OK(t, err)
-		t.Cleanup(func() { kt.OK(t, c.Close()) })
+		c, err := catalog.OpenPostgres(await.Context(t), func() (*pgconn.Config, error) { return config, nil }, "host")
+		assert.OK(t, err)
+		t.Cleanup(func() { assert.OK(t, c.Close()) })
 		return c
 	}
 	writer, reader := open(), open()
 	_, err := writer.Update(t.Context(), "a", func(*catalog.Listing, time.Time) (*catalog.Store, error) { return &catalog.Store{Name: "a"}, nil })
-	kt.OK(t, err)
-	kt.Equal(t, len(nt.Must[*catalog.Listing](t)(reader.Read(t.Context(), 0)).Stores), 1)
+	assert.OK(t, err)
+	assert.Equal(t, len(nt.Must[*catalog.Listing](t)(reader.Read(t.Context(), 0)).Stores), 1)
 }
 
 func kineTable(t *testing.T, url string, config *pgconn.Config) {
-	ctx := kt.Context(t)
-	kt.Database{URL: url}.Fill(t, 3)
+	ctx := await.Context(t)
+	kinetest.Database{URL: url}.Fill(t, 3)
 	table := nt.Must[*kinetable.DB](t)(kinetable.Connect(ctx, url, config))
 	defer table.Close()
-	kt.OK(t, table.Block(ctx))
+	assert.OK(t, table.Block(ctx))
 	status := nt.Must[kinetable.Status](t)(table.Status(ctx))
-	kt.Equal(t, status.Phase, kinetable.Copying)
-	kt.Equal(t, status.Revision, 4)
+	assert.Equal(t, status.Phase, kinetable.Copying)
+	assert.Equal(t, status.Revision, 4)
 	rows := 0
-	kt.OK(t, table.All(ctx, func(*kinetable.Change) error { rows++; return nil }))
-	kt.Equal(t, rows, 4)
+	assert.OK(t, table.All(ctx, func(*kinetable.Change) error { rows++; return nil }))
+	assert.Equal(t, rows, 4)
 }
 
 func restore(t *testing.T, url string) {
-	ctx, o := kt.Context(t), postgres.Options{URL: url, Name: "restored", Logger: slog.New(slog.DiscardHandler)}
+	ctx, o := await.Context(t), postgres.Options{URL: url, Name: "restored", Logger: slog.New(slog.DiscardHandler)}
 	draft := nt.Must[*postgres.Draft](t)(postgres.NewDraft(ctx, o))
 	defer draft.Discard()
 	l := nt.Must[*postgres.Log](t)(draft.Open(ctx, false))
-	kt.OK(t, l.Append(ctx, drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}))
-	kt.OK(t, l.Close())
-	kt.OK(t, draft.Publish(ctx))
+	assert.OK(t, l.Append(ctx, drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}))
+	assert.OK(t, l.Close())
+	assert.OK(t, draft.Publish(ctx))
 	o.ReadOnly = true
 	l = nt.Must[*postgres.Log](t)(postgres.Open(ctx, o))
 	defer l.Close()
-	kt.Equal(t, nt.Must[drivers.Bounds](t)(l.ReadIndex(ctx)).End.Position, 1)
+	assert.Equal(t, nt.Must[drivers.Bounds](t)(l.ReadIndex(ctx)).End.Position, 1)
 }
 
 // growth appends while the log doubles several times. Each time the driver drops its plans.
@@ -112,16 +115,16 @@ func growth(t *testing.T, url string) {
 	for id := range byte(20) {
 		entries := slices.Repeat([]drivers.Entry{{Kind: 1, Meta: []byte("m")}}, 100)
 		batch := &drivers.Batch{ID: drivers.BatchID{id + 1}, Time: time.Now(), Entries: entries}
-		kt.OK(t, l.Append(t.Context(), end, batch))
+		assert.OK(t, l.Append(t.Context(), end, batch))
 		end = drivers.End{Position: end.Position + int64(len(entries)), Batch: batch.ID}
 	}
 }
 
 // listening returns a running log that has found its sessions to be private.
 func listening(t *testing.T, url, name string) *postgres.Log {
-	var logged kt.Log
+	var logged testlog.Log
 	l := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: url, Name: name, Logger: logged.Logger()}))
-	t.Cleanup(func() { kt.OK(t, l.Close()) })
+	t.Cleanup(func() { assert.OK(t, l.Close()) })
 	go func() { _ = l.Run(t.Context()) }()
 	await.Until(t, "private sessions", func() bool { return logged.Has("listening to the database's notifications") == nil })
 	return l
@@ -147,7 +150,7 @@ func TestReplicationByPgpoolIsRefused(t *testing.T) {
 			if err == nil {
 				defer l.Close()
 			}
-			kt.Fails(t, err, "backend_clustering_mode")
+			assert.Fails(t, err, "backend_clustering_mode")
 		})
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
-	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // A mistake is something that an operator does wrong to a store that is well. The next status must not make the promise that it voids.

@@ -12,8 +12,8 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
-	"github.com/keelson-io/keelson/test/testcert"
 )
 
 const (

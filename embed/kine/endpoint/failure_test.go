@@ -15,8 +15,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 // childEnv is set in the child process of TestFailureEndsTheProgram.
@@ -26,23 +30,23 @@ const childEnv = "ENDPOINT_TEST_CHILD"
 func listenAndStop(ctx context.Context, t *testing.T, c Config, stop func(*clientv3.Client)) {
 	c.Listener, c.Logger, c.WaitGroup = "127.0.0.1:0", slog.New(slog.DiscardHandler), new(sync.WaitGroup)
 	etcd, err := Listen(ctx, c)
-	kt.OK(t, err)
-	client := kt.Client(t, clientv3.Config{Endpoints: etcd.Endpoints})
-	kt.Create(t, client, "/a", "v")
+	assert.OK(t, err)
+	client := etcdtest.Client(t, clientv3.Config{Endpoints: etcd.Endpoints})
+	etcdtest.Create(t, client, "/a", "v")
 	stop(client)
 	c.WaitGroup.Wait()
 }
 
 func TestFailureEndsTheProgram(t *testing.T) {
 	if os.Getenv(childEnv) != "" {
-		listenAndStop(kt.Context(t), t, Config{Endpoint: kt.File(t).Endpoint()}, func(c *clientv3.Client) {
-			kt.OK(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{})) // every write to a file fails from now on
+		listenAndStop(await.Context(t), t, Config{Endpoint: kinetest.File(t).Endpoint()}, func(c *clientv3.Client) {
+			assert.OK(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{})) // every write to a file fails from now on
 			go func() { _, _ = c.Put(t.Context(), "/b", "v") }()
 		})
 		return
 	}
-	cmd := exec.CommandContext(kt.Context(t), os.Args[0], "-test.run=^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), childEnv+"=1", "TMPDIR="+kt.Dir(t))
+	cmd := exec.CommandContext(await.Context(t), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), childEnv+"=1", "TMPDIR="+shortdir.New(t))
 	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "panic: keelson has stopped") {
 		t.Errorf("got %v, want a panic:\n%s", err, out)
 	}
@@ -63,35 +67,35 @@ func TestOnFailure(t *testing.T) {
 	failures := 0
 	c := Config{Endpoint: "memory://", OnFailure: func(err error) {
 		failures++
-		kt.Fails(t, err, "keelson has stopped")
+		assert.Fails(t, err, "keelson has stopped")
 	}}
-	listenAndStop(kt.Context(t), t, c, breakListener)
-	kt.Equal(t, failures, 1)
+	listenAndStop(await.Context(t), t, c, breakListener)
+	assert.Equal(t, failures, 1)
 
 	// A stop that the program asks for is no failure.
-	ctx, cancel := context.WithCancel(kt.Context(t))
+	ctx, cancel := context.WithCancel(await.Context(t))
 	defer cancel()
 	listenAndStop(ctx, t, c, func(*clientv3.Client) { cancel() })
-	kt.Equal(t, failures, 1)
+	assert.Equal(t, failures, 1)
 }
 
 func TestOnFailureAfterLostWrites(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
-	ctx, cancel := context.WithCancel(kt.Context(t))
+	ctx, cancel := context.WithCancel(await.Context(t))
 	defer cancel()
 	failures := make(chan error, 2)
 	c := Config{Endpoint: db.URL("postgres"), OnFailure: func(err error) { failures <- err }}
 	listenAndStop(ctx, t, c, func(client *clientv3.Client) {
 		defer cancel()
-		kt.Create(t, client, "in a batch of one row", "v")
+		etcdtest.Create(t, client, "in a batch of one row", "v")
 		_, err := db.Query(ctx, "DELETE FROM keelson.log WHERE position = (SELECT max(position) FROM keelson.log)")
-		kt.OK(t, err)
+		assert.OK(t, err)
 		select {
 		case err := <-failures:
-			kt.Equal(t, errors.Is(err, drivers.ErrDiverged), true)
+			assert.Equal(t, errors.Is(err, drivers.ErrDiverged), true)
 		case <-ctx.Done():
 			t.Error("OnFailure was not called")
 		}
 	})
-	kt.Equal(t, len(failures), 0)
+	assert.Equal(t, len(failures), 0)
 }

@@ -12,16 +12,11 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 const uid, gid = 4321, 4322
-
-func ok(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // foreignDir returns a directory of another user, who cannot enter its parent.
 func foreignDir(t *testing.T, mode fs.FileMode) string {
@@ -29,14 +24,14 @@ func foreignDir(t *testing.T, mode fs.FileMode) string {
 		t.Skip("only root can create files for another user")
 	}
 	dir := t.TempDir()
-	ok(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o700), os.Chown(dir, uid, gid), os.Chmod(dir, mode)))
+	assert.OK(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o700), os.Chown(dir, uid, gid), os.Chmod(dir, mode)))
 	return dir
 }
 
 func wantOwner(t *testing.T, path string, user, group uint32) {
 	t.Helper()
 	var s syscall.Stat_t
-	ok(t, syscall.Lstat(path, &s))
+	assert.OK(t, syscall.Lstat(path, &s))
 	if s.Uid != user || s.Gid != group {
 		t.Errorf("%s belongs to %d:%d, want %d:%d", path, s.Uid, s.Gid, user, group)
 	}
@@ -45,14 +40,14 @@ func wantOwner(t *testing.T, path string, user, group uint32) {
 // createAll creates one entry in each way, and returns the paths.
 func createAll(t *testing.T, dir string) []string {
 	t.Helper()
-	ok(t, Mkdir(dir+"/dir/", 0o700))
-	ok(t, WriteFile(dir+"/dir/file", []byte("longer"), 0o600))
-	ok(t, WriteFile(dir+"/dir/file", []byte("new"), 0o600))
+	assert.OK(t, Mkdir(dir+"/dir/", 0o700))
+	assert.OK(t, WriteFile(dir+"/dir/file", []byte("longer"), 0o600))
+	assert.OK(t, WriteFile(dir+"/dir/file", []byte("new"), 0o600))
 	if text, _ := os.ReadFile(dir + "/dir/file"); string(text) != "new" {
 		t.Errorf("the file has %q", text)
 	}
 	temp, err := CreateTemp(dir, "a*.part")
-	ok(t, errors.Join(err, temp.Close()))
+	assert.OK(t, errors.Join(err, temp.Close()))
 	if _, err := OpenFile(temp.Name(), os.O_CREATE|os.O_EXCL, 0o600); !errors.Is(err, fs.ErrExist) || !errors.Is(Mkdir(dir+"/dir", 0o700), fs.ErrExist) {
 		t.Errorf("a taken name gives %v", err)
 	}
@@ -64,7 +59,7 @@ func TestCommandCreatesForTheOwner(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	groups, _ := unix.Getgroups()
-	ok(t, unix.Setgroups([]int{7}))
+	assert.OK(t, unix.Setgroups([]int{7}))
 	defer unix.Setgroups(groups)
 	end := BeginCommand()
 	for _, path := range createAll(t, dir) {
@@ -73,7 +68,7 @@ func TestCommandCreatesForTheOwner(t *testing.T) {
 	if warning := end(); warning != "" {
 		t.Error(warning)
 	}
-	ok(t, os.Mkdir(dir+"/later", 0o700))
+	assert.OK(t, os.Mkdir(dir+"/later", 0o700))
 	wantOwner(t, dir+"/later", 0, 0)
 	if now, _ := unix.Getgroups(); !slices.Equal(now, []int{7}) {
 		t.Errorf("the thread has the groups %v", now)
@@ -83,7 +78,7 @@ func TestCommandCreatesForTheOwner(t *testing.T) {
 func TestRootKeepsItsFiles(t *testing.T) {
 	paths := createAll(t, foreignDir(t, 0o700)) // as a server
 	sticky, own := foreignDir(t, 0o777|fs.ModeSticky), t.TempDir()
-	ok(t, os.Chown(own, 0, gid))
+	assert.OK(t, os.Chown(own, 0, gid))
 	defer BeginCommand()()
 	for _, path := range slices.Concat(paths, createAll(t, sticky), createAll(t, own)) {
 		wantOwner(t, path, 0, 0)
@@ -94,17 +89,17 @@ func TestLinksLeadNowhere(t *testing.T) {
 	for name, link := range map[string]func(string, string) error{"symbolic": os.Symlink, "hard": os.Link} {
 		dir, outside := foreignDir(t, 0o700), filepath.Join(t.TempDir(), "secret")
 		path := dir + "/link"
-		ok(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(outside, []byte("secret"), 0o600), link(outside, path)))
+		assert.OK(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(outside, []byte("secret"), 0o600), link(outside, path)))
 		end := BeginCommand()
-		ok(t, WriteFile(dir+"/model", nil, 0o644))
+		assert.OK(t, WriteFile(dir+"/model", nil, 0o644))
 		for i, err := range []error{WriteFile(path, nil, 0o600), Give(path), GiveLike(path, dir), Match(path, "model"), Replace(path, "model")} {
 			if !errors.Is(err, errLinked) {
 				t.Errorf("call %d on a %s link: got %v", i, name, err)
 			}
 		}
-		ok(t, os.Symlink(filepath.Dir(outside), dir+"/folder"))
-		ok(t, Give(dir+"/folder/secret"))
-		ok(t, os.Symlink(outside+".new", dir+"/dangling"))
+		assert.OK(t, os.Symlink(filepath.Dir(outside), dir+"/folder"))
+		assert.OK(t, Give(dir+"/folder/secret"))
+		assert.OK(t, os.Symlink(outside+".new", dir+"/dangling"))
 		if err := WriteFile(dir+"/dangling", nil, 0o600); err == nil {
 			t.Error("a link has led to a new file in root's directory")
 		}
@@ -118,9 +113,9 @@ func TestLinksLeadNowhere(t *testing.T) {
 
 func TestRootOpensItsLeftover(t *testing.T) {
 	path := foreignDir(t, 0o700) + "/old"
-	ok(t, os.WriteFile(path, []byte("longer"), 0o600))
+	assert.OK(t, os.WriteFile(path, []byte("longer"), 0o600))
 	defer BeginCommand()()
-	ok(t, WriteFile(path, []byte("new"), 0o600))
+	assert.OK(t, WriteFile(path, []byte("new"), 0o600))
 	if text, _ := os.ReadFile(path); string(text) != "new" {
 		t.Errorf("the file has %q", text)
 	}
@@ -132,10 +127,10 @@ func without(t *testing.T, capabilities uint32, fn func()) {
 	defer runtime.UnlockOSThread()
 	header := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var all [2]unix.CapUserData
-	ok(t, unix.Capget(header, &all[0]))
+	assert.OK(t, unix.Capget(header, &all[0]))
 	fewer := all
 	fewer[0].Effective &^= capabilities
-	ok(t, unix.Capset(header, &fewer[0]))
+	assert.OK(t, unix.Capset(header, &fewer[0]))
 	defer unix.Capset(header, &all[0])
 	fn()
 }
@@ -156,11 +151,11 @@ func TestWarnsIfRootCannotActForTheOwner(t *testing.T) {
 func TestChangesOfExistingFiles(t *testing.T) {
 	dir, own := foreignDir(t, 0o700), t.TempDir()
 	for _, path := range []string{dir + "/given", own + "/old", own + "/matched", own + "/replacement", own + "/like"} {
-		ok(t, os.WriteFile(path, nil, 0o600))
+		assert.OK(t, os.WriteFile(path, nil, 0o600))
 	}
-	ok(t, errors.Join(os.Chown(own+"/old", uid, gid), os.Chmod(own+"/old", 0o640), os.Mkdir(own+"/empty", 0o700)))
-	ok(t, errors.Join(Give(dir+"/given"), Match(own+"/matched", "old"), Replace(own+"/replacement", "old"), GiveLike(own+"/like", dir)))
-	ok(t, errors.Join(GiveEmptyLike(own+"/empty", dir), GiveEmptyLike(own, dir)))
+	assert.OK(t, errors.Join(os.Chown(own+"/old", uid, gid), os.Chmod(own+"/old", 0o640), os.Mkdir(own+"/empty", 0o700)))
+	assert.OK(t, errors.Join(Give(dir+"/given"), Match(own+"/matched", "old"), Replace(own+"/replacement", "old"), GiveLike(own+"/like", dir)))
+	assert.OK(t, errors.Join(GiveEmptyLike(own+"/empty", dir), GiveEmptyLike(own, dir)))
 	wantOwner(t, own, 0, 0)
 	for path, mode := range map[string]fs.FileMode{dir + "/given": 0o600, own + "/matched": 0o600, own + "/replacement": 0o640, own + "/like": 0o600, own + "/empty": 0o700} {
 		wantOwner(t, path, uid, gid)

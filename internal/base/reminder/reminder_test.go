@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestReminder checks that a failure is logged immediately, and then once a minute. A failure that ends and recurs is logged immediately.

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 func TestMkdirAll(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 // Of several renames to one path exactly one succeeds, even without hard links.

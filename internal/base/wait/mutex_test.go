@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // holdInTurn starts a goroutine for each lock, which holds it for a second. It checks after how many seconds each got its lock.

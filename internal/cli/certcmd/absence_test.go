@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // A spare has no Raft connection, so only the exchange of records shows that it runs.
@@ -31,7 +31,7 @@ func TestOnlyALostMachineIsReplacedUnasked(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		o, err := twin.Enroll(t.Context())
-		if kt.OK(t, err); !o.Replaces || !o.Lost {
+		if assert.OK(t, err); !o.Replaces || !o.Lost {
 			t.Errorf("got %+v", o)
 		}
 	})

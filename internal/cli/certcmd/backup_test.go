@@ -14,13 +14,15 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 func TestRevocationsTravelWithTheBackup(t *testing.T) {
+	sighting.Demand(t, "ca_missing")
 	key := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
 	bubble.Each(t, map[string]func(*testing.T){
 		"a continuous backup": func(t *testing.T) { rollBackRevocation(t, continuous) },
@@ -45,12 +47,12 @@ func siteWithBackup(t *testing.T, settings string) (_ *site, place string) {
 // image copies the --pki-dir. The result stops the server, puts the copy back, and removes the data.
 func (m *server) image() (rollBack func()) {
 	saved := m.t.TempDir()
-	kt.OK(m.t, os.CopyFS(saved, os.DirFS(m.path("pki"))))
+	assert.OK(m.t, os.CopyFS(saved, os.DirFS(m.path("pki"))))
 	return func() {
 		m.stop()
-		kt.OK(m.t, os.RemoveAll(m.path("data")))
-		kt.OK(m.t, os.RemoveAll(m.path("pki")))
-		kt.OK(m.t, os.CopyFS(m.path("pki"), os.DirFS(saved)))
+		assert.OK(m.t, os.RemoveAll(m.path("data")))
+		assert.OK(m.t, os.RemoveAll(m.path("pki")))
+		assert.OK(m.t, os.CopyFS(m.path("pki"), os.DirFS(saved)))
 	}
 }
 
@@ -80,12 +82,12 @@ func rollBackRevocation(t *testing.T, settings string) {
 	s, place := siteWithBackup(t, settings)
 	a := s.machine("a").found()
 	alice, bob := a.issue("alice", t.TempDir()), a.issue("bob", t.TempDir())
-	kt.Equal(t, len(excerptFiles(t, place)), 0)
+	assert.Equal(t, len(excerptFiles(t, place)), 0)
 	rollBack := a.image()
 	carol := a.issue("carol", t.TempDir())
 	a.must(CertRevoke, "alice")
 	for range 12 { // retention removes the backup of that time
-		kt.OK(t, a.try(bob))
+		assert.OK(t, a.try(bob))
 		time.Sleep(time.Second)
 	}
 	a.must(CertRevoke, "carol")
@@ -97,8 +99,8 @@ func rollBackRevocation(t *testing.T, settings string) {
 	a.start().awaitVoters("a")
 	a.refuses("alice", alice)
 	a.refuses("carol", carol)
-	kt.OK(t, a.try(bob))
-	kt.Equal(t, strings.Count(a.must(CertList), "revoked"), 2)
+	assert.OK(t, a.try(bob))
+	assert.Equal(t, strings.Count(a.must(CertList), "revoked"), 2)
 }
 
 func rollBackRotation(t *testing.T) {
@@ -119,16 +121,16 @@ func rollBackRotation(t *testing.T) {
 		a.refuses("a retired CA", old)
 		contains(t, a.condition("ca_missing"), needed, "all clients")
 	}
-	kt.Equal(t, len(a.record().CAs), 1)
+	assert.Equal(t, len(a.record().CAs), 1)
 	admin := nodetest.Must[tls.Certificate](t)(tls.LoadX509KeyPair(a.path("pki", trust.AdminFile), a.path("pki", trust.KeyFile)))
-	kt.OK(t, a.try(&tls.Config{Certificates: []tls.Certificate{admin}, InsecureSkipVerify: true}))
+	assert.OK(t, a.try(&tls.Config{Certificates: []tls.Certificate{admin}, InsecureSkipVerify: true}))
 	_, err := a.run(CertIssue, "app", "--out", t.TempDir())
-	kt.Fails(t, err, "only a retired CA")
+	assert.Fails(t, err, "only a retired CA")
 
 	contains(t, a.must(CertRotateCA), "no old certificate works")
-	kt.OK(t, a.try(a.issue("app", t.TempDir())))
+	assert.OK(t, a.try(a.issue("app", t.TempDir())))
 	a.refuses("a retired CA", old)
-	kt.Equal(t, a.condition(condition.CAMissing), "")
+	assert.Equal(t, a.condition(condition.CAMissing), "")
 }
 
 func rollBackFirstStep(t *testing.T) {
@@ -137,10 +139,10 @@ func rollBackFirstStep(t *testing.T) {
 	old := a.issue("app", t.TempDir())
 	rollBack := a.image()
 	a.must(CertRotateCA)
-	kt.Equal(t, a.condition(condition.CAMissing), "")
+	assert.Equal(t, a.condition(condition.CAMissing), "")
 	rollBack()
 	a.start().awaitVoters("a")
-	kt.OK(t, a.try(old))
+	assert.OK(t, a.try(old))
 	contains(t, a.condition(condition.CAMissing), "certificates of that CA")
 }
 
@@ -152,14 +154,14 @@ func rollBackEviction(t *testing.T) {
 	before := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", trust.RecordFile)))
 	data := t.TempDir()
 	a.stop()
-	kt.OK(t, os.CopyFS(data, os.DirFS(a.path("data"))))
+	assert.OK(t, os.CopyFS(data, os.DirFS(a.path("data"))))
 	b.stop()
 	a.start().awaitVoters("a")
 	a.must(MemberEvict, "b", "--yes")
 	a.stop()
-	kt.OK(t, os.RemoveAll(a.path("data")))
-	kt.OK(t, os.CopyFS(a.path("data"), os.DirFS(data)))
-	kt.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), before, 0o600))
+	assert.OK(t, os.RemoveAll(a.path("data")))
+	assert.OK(t, os.CopyFS(a.path("data"), os.DirFS(data)))
+	assert.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), before, 0o600))
 	a.start().awaitVoters("a")
 	await.Until(t, "the eviction", func() bool { return trust.Names(a.record().List()) == "a" })
 }
@@ -172,12 +174,12 @@ func damagedExcerpt(t *testing.T) {
 	a.stop()
 	own, other := onlyExcerpt(t, place), place+"/revocations/v1/other.json"
 	for _, file := range []string{own, other} {
-		kt.OK(t, os.WriteFile(file, []byte("{"), 0o600))
+		assert.OK(t, os.WriteFile(file, []byte("{"), 0o600))
 	}
 	a.start().awaitVoters("a")
 	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), other+" is damaged") })
 	nodetest.Must[*trust.Excerpt](t)(trust.DecodeExcerpt(nodetest.Must[[]byte](t)(os.ReadFile(own))))
-	kt.OK(t, os.RemoveAll(place+"/revocations"))
+	assert.OK(t, os.RemoveAll(place+"/revocations"))
 	await.Success(t, "a new copy", func(context.Context) error { _, err := os.Stat(own); return err })
 	await.Until(t, "the end of the warning", func() bool { return a.condition(condition.BackupFailing) == "" })
 }
@@ -195,13 +197,13 @@ func excerptOfACopy(t *testing.T) {
 	}
 	e, ca := copied.Excerpt(), nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki")))
 	file := place + "/revocations/v1/" + e.ID() + ".json"
-	kt.OK(t, os.MkdirAll(filepath.Dir(file), 0o700))
-	kt.OK(t, os.WriteFile(file, nodetest.Must[[]byte](t)(e.Sign(ca)), 0o600))
+	assert.OK(t, os.MkdirAll(filepath.Dir(file), 0o700))
+	assert.OK(t, os.WriteFile(file, nodetest.Must[[]byte](t)(e.Sign(ca)), 0o600))
 	a.must(CertRevoke, "other") // after a change the server reads the backup at once
 	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), file) })
-	kt.OK(t, a.try(app))
+	assert.OK(t, a.try(app))
 	a.stop()
 	a.start().awaitVoters("a")
 	a.refuses("a certificate that the backup revokes", app)
-	kt.Equal(t, a.condition(condition.BackupFailing), "")
+	assert.Equal(t, a.condition(condition.BackupFailing), "")
 }

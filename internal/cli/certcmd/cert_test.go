@@ -18,15 +18,17 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 func TestCertificates(t *testing.T) {
+	sighting.Demand(t, "client_expiring", "rotation_unfinished")
 	bubble.Each(t, map[string]func(*testing.T){
 		"revocation":                        revocation,
 		"rotation":                          rotation,
@@ -47,17 +49,17 @@ func revocation(t *testing.T) {
 	contains(t, c.must(CertList), "alice", "now; lately from ")
 	c.stop()
 	out, err := a.run(CertRevoke, "alice")
-	kt.Fails(t, err, "failed")
+	assert.Fails(t, err, "failed")
 	contains(t, out, "Revoked 1 certificate", "c does not respond")
 	await.Value(t, "the end of the revoked watch", alices)
 	c.start().awaitVoters("a b c")
 	for _, m := range []*server{a, b, c} {
 		await.Until(t, "the refusal", func() bool { return m.try(alice) != nil })
-		kt.OK(t, m.try(bob))
+		assert.OK(t, m.try(bob))
 	}
-	kt.Equal(t, wait.Closed(bobs), false)
+	assert.Equal(t, wait.Closed(bobs), false)
 	_, err = a.run(CertRevoke, "b")
-	kt.Fails(t, err, "member evict b")
+	assert.Fails(t, err, "member evict b")
 }
 
 func rotation(t *testing.T) {
@@ -69,30 +71,30 @@ func rotation(t *testing.T) {
 
 	b.stop()
 	_, err := a.run(CertRotateCA)
-	kt.Fails(t, err, "b does not respond")
+	assert.Fails(t, err, "b does not respond")
 	b.start().awaitVoters("a b c")
 	contains(t, a.must(CertRotateCA), "a, b, c", "apiserver")
 	contains(t, c.condition("rotation_unfinished"), "still trusted")
-	kt.OK(t, b.try(forgotten))
+	assert.OK(t, b.try(forgotten))
 	restarted := b.issue("apiserver", dir)
-	kt.OK(t, a.try(restarted))
+	assert.OK(t, a.try(restarted))
 
 	out, err := b.run(CertRotateCA, "--finish")
-	kt.Fails(t, err, "failed")
+	assert.Fails(t, err, "failed")
 	contains(t, out, "apiserver", "now; lately from", "forgotten", "Nothing was changed")
-	kt.Equal(t, wait.Closed(watch), false)
+	assert.Equal(t, wait.Closed(watch), false)
 	b.must(CertRotateCA, "--finish", "--force")
 	await.Value(t, "the end of the old connection", watch)
 	for _, m := range []*server{a, b, c} {
-		kt.OK(t, m.try(running)) // it has only the old CA in memory
-		kt.OK(t, m.try(restarted))
+		assert.OK(t, m.try(running)) // it has only the old CA in memory
+		assert.OK(t, m.try(restarted))
 		if m.try(forgotten) == nil {
 			t.Fatalf("%s accepts the old CA", m.Name)
 		}
 		ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(m.path("pki", trust.SignerFile)))
-		kt.Equal(t, ca.ID() != oldCA && ca.ID() == a.record().NewestCA(), true)
+		assert.Equal(t, ca.ID() != oldCA && ca.ID() == a.record().NewestCA(), true)
 	}
-	kt.Equal(t, c.condition(condition.RotationUnfinished), "")
+	assert.Equal(t, c.condition(condition.RotationUnfinished), "")
 }
 
 func (m *server) serverCertificate() *x509.Certificate {
@@ -106,28 +108,28 @@ func renewal(t *testing.T) {
 	s.ahead.Store(int64(-2 * trust.ServerLifetime))
 	a := s.machine("a").found()
 	client := a.issue("app", t.TempDir())
-	kt.Fails(t, a.try(client), "expired")
+	assert.Fails(t, a.try(client), "expired")
 	s.ahead.Store(0)
 	await.Success(t, "the renewal", func(context.Context) error { return a.try(client) })
 
 	a.stop()
 	s.ahead.Store(int64(time.Until(time.Unix(60, 0))))
 	a.start().awaitVoters("a")
-	kt.OK(t, a.try(client))
-	kt.Equal(t, a.serverCertificate().NotAfter.Year(), 9999)
+	assert.OK(t, a.try(client))
+	assert.Equal(t, a.serverCertificate().NotAfter.Year(), 9999)
 	_, err := a.run(CertIssue, "app", "--out", t.TempDir())
-	kt.Fails(t, err, "set the clock")
+	assert.Fails(t, err, "set the clock")
 }
 
 func expiringClient(t *testing.T) {
 	s := newSite(t, "")
 	a := s.machine("a").found()
 	old := a.issue("app", t.TempDir(), "--valid-for=100d")
-	kt.Equal(t, a.condition("client_expiring"), "")
+	assert.Equal(t, a.condition("client_expiring"), "")
 	s.ahead.Store(int64(85 * 24 * time.Hour))
 	contains(t, a.condition(condition.ClientExpiring), "the client app expires in")
 	conn := s.connect(a.ClientURL, old)
-	kt.OK(t, put(t.Context(), conn))
+	assert.OK(t, put(t.Context(), conn))
 	a.issue("app", t.TempDir())
 	contains(t, a.condition(condition.ClientExpiring), "app") // the new files are not in use yet
 	conn.Close()
@@ -141,13 +143,13 @@ func lostLog(t *testing.T) {
 	a.must(CertRevoke, "app")
 	token := a.invite()
 	a.stop()
-	kt.OK(t, os.RemoveAll(a.path("data")))
+	assert.OK(t, os.RemoveAll(a.path("data")))
 	a.start().awaitVoters("a")
 	if a.try(client) == nil {
 		t.Fatal("the revocation is undone")
 	}
 	_, err := s.machine("b").newcomer(token).Check(t.Context())
-	kt.Fails(t, err, "a restore has voided it")
+	assert.Fails(t, err, "a restore has voided it")
 }
 
 func unwritableDirectory(t *testing.T) {
@@ -156,7 +158,7 @@ func unwritableDirectory(t *testing.T) {
 	b.join(a)
 	client := a.issue("app", t.TempDir())
 	obstacle := a.path("pki", trust.RecordFile+".new")
-	kt.OK(t, os.Mkdir(obstacle, 0o700))
+	assert.OK(t, os.Mkdir(obstacle, 0o700))
 	out, _ := a.run(CertRevoke, "app")
 	contains(t, out, "cannot be kept up to date")
 	if a.try(client) == nil {
@@ -166,20 +168,20 @@ func unwritableDirectory(t *testing.T) {
 	s.machine("c").join(a)
 	a.awaitLog("lacks the newest list")
 	a.awaitVoters("a")
-	kt.OK(t, os.Remove(obstacle))
+	assert.OK(t, os.Remove(obstacle))
 	a.awaitVoters("a b c")
-	kt.Equal(t, a.condition(condition.CertificateUnusable), "")
+	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }
 
 func foreignFilesStay(t *testing.T) {
 	a, dir := newSite(t, "").machine("a").found(), t.TempDir()
 	other := pki.EncodeCertificates(nodetest.Must[*trust.Signer](t)(trust.NewSigner()).Cert.Raw)
-	kt.OK(t, os.WriteFile(filepath.Join(dir, "ca.crt"), other, 0o644))
+	assert.OK(t, os.WriteFile(filepath.Join(dir, "ca.crt"), other, 0o644))
 	for out, want := range map[string]string{dir: "not issued by this cluster", a.path("pki"): "certificates of a server"} {
 		_, err := a.run(CertIssue, "app", "--out", out)
-		kt.Fails(t, err, want)
+		assert.Fails(t, err, want)
 	}
-	kt.Equal(t, len(a.record().Clients), 0)
+	assert.Equal(t, len(a.record().Clients), 0)
 }
 
 func noKeyLeaks(t *testing.T) {
@@ -187,10 +189,10 @@ func noKeyLeaks(t *testing.T) {
 	a := s.machine("a").found()
 	token := a.invite()
 	stream, err := pb.NewMaintenanceClient(s.connect(a.ClientURL, a.issue("app", t.TempDir()))).Snapshot(t.Context(), new(pb.SnapshotRequest))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	var snapshot []byte
 	for resp, err := stream.Recv(); err != io.EOF; resp, err = stream.Recv() {
-		kt.OK(t, err)
+		assert.OK(t, err)
 		snapshot = append(snapshot, resp.Blob...)
 	}
 	r := a.record()
@@ -211,9 +213,9 @@ func relaxedServer(t *testing.T) {
 	s := newSite(t, "sync: relaxed")
 	at := s.machine("unused").Address
 	a := s.machineAt("a", trust.Address{ClientURL: at.ClientURL}).found()
-	kt.OK(t, a.try(a.issue("app", t.TempDir())))
+	assert.OK(t, a.try(a.issue("app", t.TempDir())))
 	_, err := a.run(MemberInvite)
-	kt.Fails(t, err, "cannot have other members")
+	assert.Fails(t, err, "cannot have other members")
 	a.stop()
 	s.settings, a.Address = "", at
 	a.configure()
@@ -233,11 +235,11 @@ func TestPostgres(t *testing.T) {
 	client := a.issue("app", t.TempDir())
 	ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki", trust.SignerFile)))
 	founder := pki.Founder{Dir: b.path("pki"), Self: b.Self, Existing: a.record(), Machine: s.system}
-	kt.Fails(t, founder.Check(t.Context()), "has a CA already")
+	assert.Fails(t, founder.Check(t.Context()), "has a CA already")
 	founder.CA = ca
-	kt.OK(t, founder.Found(t.Context()))
+	assert.OK(t, founder.Found(t.Context()))
 	b.start().awaitVoters("a b")
-	kt.OK(t, b.try(client))
+	assert.OK(t, b.try(client))
 	await.Until(t, "a knows b", func() bool { return len(a.record().List()) == 2 })
 
 	watch := b.watch(client)
@@ -245,14 +247,14 @@ func TestPostgres(t *testing.T) {
 	renewed := b.issue("app", t.TempDir())
 	a.must(CertRotateCA, "--finish", "--force")
 	await.Value(t, "the end of the old connection", watch)
-	kt.OK(t, b.try(renewed))
+	assert.OK(t, b.try(renewed))
 	founder.Dir, founder.Self, founder.Existing = c.path("pki"), c.Self, a.record()
-	kt.Fails(t, founder.Check(t.Context()), "was rotated")
+	assert.Fails(t, founder.Check(t.Context()), "was rotated")
 
 	a.must(MemberEvict, "b", "--yes")
 	b.awaitLog("condition=evicted")
 
-	kt.OK(t, pki.Founder{Dir: c.path("pki"), Self: c.Self, Machine: s.system}.Found(t.Context()))
+	assert.OK(t, pki.Founder{Dir: c.path("pki"), Self: c.Self, Machine: s.system}.Found(t.Context()))
 	c.start().awaitLog("set up with a different CA")
-	kt.Equal(t, trust.Names(a.record().List()), "a")
+	assert.Equal(t, trust.Names(a.record().List()), "a")
 }

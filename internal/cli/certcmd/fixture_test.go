@@ -26,10 +26,12 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // site has the machines of one test. Its clock can be set ahead.
@@ -53,7 +55,7 @@ type server struct {
 	*site
 	pki.Self
 	dir     string
-	log     *kt.Log
+	log     *testlog.Log
 	running atomic.Pointer[process.Process]
 	stop    func()
 }
@@ -82,7 +84,7 @@ func (m *server) configure() {
 	if m.PeerURL != "" {
 		text += "initial-advertise-peer-urls: " + m.PeerURL
 	}
-	kt.OK(m.t, os.WriteFile(m.path("keelson.yaml"), []byte(text), 0o600))
+	assert.OK(m.t, os.WriteFile(m.path("keelson.yaml"), []byte(text), 0o600))
 }
 
 func (m *server) path(names ...string) string { return filepath.Join(m.dir, filepath.Join(names...)) }
@@ -90,8 +92,8 @@ func (m *server) path(names ...string) string { return filepath.Join(m.dir, file
 func (m *server) start() *server {
 	m.t.Helper()
 	opts, _, err := config.Load(config.Input{Machine: m.system, Args: []string{"--config-file", m.path("keelson.yaml")}})
-	kt.OK(m.t, err)
-	m.log = new(kt.Log)
+	assert.OK(m.t, err)
+	m.log = new(testlog.Log)
 	host := process.Host{Logger: m.log.Logger()}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -114,7 +116,7 @@ func (m *server) start() *server {
 
 func (m *server) found() *server {
 	m.t.Helper()
-	kt.OK(m.t, pki.Founder{Dir: m.path("pki"), Self: m.Self, Machine: m.system}.Found(m.t.Context()))
+	assert.OK(m.t, pki.Founder{Dir: m.path("pki"), Self: m.Self, Machine: m.system}.Found(m.t.Context()))
 	m.start().awaitVoters(m.Name)
 	return m
 }
@@ -149,9 +151,9 @@ func (m *server) join(member *server) pki.Outlook {
 	m.t.Helper()
 	n := m.newcomer(member.invite())
 	_, _, err := n.Claim(m.t.Context())
-	kt.OK(m.t, err)
+	assert.OK(m.t, err)
 	outlook, err := n.Enroll(m.t.Context())
-	kt.OK(m.t, err)
+	assert.OK(m.t, err)
 	m.start()
 	return outlook
 }
@@ -200,6 +202,7 @@ func (m *server) condition(name condition.Name) string {
 	list.Refresh(m.t.Context())
 	for _, c := range list.All() {
 		if c.Name == name {
+			sighting.Record(m.t, c.Name)
 			return c.Text
 		}
 	}
@@ -211,7 +214,7 @@ func (m *server) issue(name, dir string, args ...string) *tls.Config {
 	m.t.Helper()
 	m.must(CertIssue, append(args, name, "--out", dir)...)
 	c := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
-	kt.OK(m.t, pemfile.AddAuthorities(c.RootCAs, filepath.Join(dir, "ca.crt"), x509.ExtKeyUsageServerAuth))
+	assert.OK(m.t, pemfile.AddAuthorities(c.RootCAs, filepath.Join(dir, "ca.crt"), x509.ExtKeyUsageServerAuth))
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		pair, err := pemfile.LoadKeyPair(filepath.Join(dir, "client.crt"), filepath.Join(dir, "client.key"))
 		return &pair, err
@@ -221,7 +224,7 @@ func (m *server) issue(name, dir string, args ...string) *tls.Config {
 
 func (s *site) connect(url string, c *tls.Config) *grpc.ClientConn {
 	conn, err := grpc.NewClient("passthrough:///"+strings.TrimPrefix(url, "https://"), grpc.WithTransportCredentials(credentials.NewTLS(c)), bubble.DialOption(s.t))
-	kt.OK(s.t, err)
+	assert.OK(s.t, err)
 	s.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -242,10 +245,10 @@ func (m *server) try(c *tls.Config) error {
 func (m *server) watch(c *tls.Config) <-chan struct{} {
 	m.t.Helper()
 	stream, err := pb.NewWatchClient(m.connect(m.ClientURL, c)).Watch(m.t.Context())
-	kt.OK(m.t, err)
-	kt.OK(m.t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("idle")}}}))
+	assert.OK(m.t, err)
+	assert.OK(m.t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("idle")}}}))
 	_, err = stream.Recv()
-	kt.OK(m.t, err)
+	assert.OK(m.t, err)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/livecopy"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
 )
 
 // The image has the certificates too, so nothing on the machine knows of the other two.
@@ -18,17 +18,17 @@ func TestImageFromBeforeTheJoins(t *testing.T) {
 		a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")
 		client := a.issue("client", t.TempDir())
 		a.stop()
-		kt.OK(t, livecopy.CopyFS(image, os.DirFS(a.dir)))
+		assert.OK(t, livecopy.CopyFS(image, os.DirFS(a.dir)))
 		a.start().awaitVoters("a")
 		b.join(a)
 		c.join(a)
 		c.awaitVoters("a b c")
-		kt.OK(t, c.try(client))
+		assert.OK(t, c.try(client))
 
 		for _, pause := range []time.Duration{0, 700 * time.Millisecond, 1400 * time.Millisecond} { // the others call every two seconds
 			a.stop()
-			kt.OK(t, os.RemoveAll(a.dir))
-			kt.OK(t, livecopy.CopyFS(a.dir, os.DirFS(image)))
+			assert.OK(t, os.RemoveAll(a.dir))
+			assert.OK(t, livecopy.CopyFS(a.dir, os.DirFS(image)))
 			time.Sleep(10*time.Second + pause)
 			a.start().awaitVoters("a b c")
 			if log := a.log.String(); !comesFirst(log, "runs on an old copy", "this server is a member") {

@@ -14,13 +14,15 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 func TestMachines(t *testing.T) {
+	sighting.Demand(t, "eviction_unfinished", "evicted")
 	bubble.Each(t, map[string]func(*testing.T){
 		"the second waits for a third":       secondWaits,
 		"a pair":                             pair,
@@ -51,12 +53,12 @@ func TestLongerStories(t *testing.T) {
 func secondWaits(t *testing.T) {
 	s := newSite(t, "")
 	a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")
-	kt.Equal(t, b.join(a), pki.Outlook{Machines: 2})
+	assert.Equal(t, b.join(a), pki.Outlook{Machines: 2})
 	b.awaitLog("is a spare")
 	a.awaitVoters("a")
 
 	b.stop()
-	kt.Equal(t, c.join(a), pki.Outlook{Votes: true, Machines: 3})
+	assert.Equal(t, c.join(a), pki.Outlook{Votes: true, Machines: 3})
 	c.awaitLog("once these machines are running too: b")
 	a.awaitVoters("a") // two voters would both be needed
 	contains(t, a.condition(condition.MemberAway), "only 1 of its 3 members")
@@ -66,12 +68,12 @@ func secondWaits(t *testing.T) {
 func pair(t *testing.T) {
 	s := newSite(t, "witness: "+t.TempDir())
 	a, b := s.machine("a").found(), s.machine("b")
-	kt.Equal(t, b.join(a), pki.Outlook{Votes: true, Machines: 2})
+	assert.Equal(t, b.join(a), pki.Outlook{Votes: true, Machines: 2})
 	b.awaitVoters("a b")
 	a.awaitLog("the pair is healthy")
 	a.stop()
 	fresh := s.machine("a")
-	kt.Equal(t, fresh.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 2})
+	assert.Equal(t, fresh.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 2})
 	fresh.awaitVoters("a b")
 }
 
@@ -81,8 +83,8 @@ func refusedTokens(t *testing.T) {
 	refused := func(name string, token trust.Token, want string) {
 		t.Helper()
 		settings, _, err := s.machine(name).newcomer(token).Claim(t.Context())
-		kt.Fails(t, err, want)
-		kt.Equal(t, len(settings), 0)
+		assert.Fails(t, err, want)
+		assert.Equal(t, len(settings), 0)
 	}
 	token := a.invite()
 	wrong, misled := token, token
@@ -118,7 +120,7 @@ func onlyMachinesReachThePeerPort(t *testing.T) {
 		return err
 	}
 	own := nodetest.Must[tls.Certificate](t)(pemfile.LoadKeyPair(a.path("pki", trust.PeerFile), a.path("pki", trust.KeyFile)))
-	kt.OK(t, members(&tls.Config{Certificates: []tls.Certificate{own}}))
+	assert.OK(t, members(&tls.Config{Certificates: []tls.Certificate{own}}))
 	for name, c := range map[string]*tls.Config{
 		"no certificate":       {},
 		"a client named root":  a.issue("root", t.TempDir()),
@@ -132,10 +134,10 @@ func onlyMachinesReachThePeerPort(t *testing.T) {
 
 	// A machine of another cluster has the record, and with it the addresses and the fingerprints. It still cannot read or invite.
 	x := s.machine("x")
-	kt.OK(t, pki.Founder{Dir: x.path("pki"), Self: x.Self, Machine: s.system, Existing: a.record(),
+	assert.OK(t, pki.Founder{Dir: x.path("pki"), Self: x.Self, Machine: s.system, Existing: a.record(),
 		CA: nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki")))}.Found(t.Context()))
 	_, err := x.run(MemberInvite)
-	kt.Fails(t, err, "does not know the caller's key")
+	assert.Fails(t, err, "does not know the caller's key")
 }
 
 func (m *server) record() *trust.Record {
@@ -147,7 +149,7 @@ func emptiedFirstMachineWaits(t *testing.T) {
 	for _, m := range []*server{a, b, c} {
 		m.stop()
 	}
-	kt.OK(t, os.RemoveAll(a.path("data")))
+	assert.OK(t, os.RemoveAll(a.path("data")))
 	a.start().awaitLog("no new one is bootstrapped until all")
 	b.start()
 	c.start()
@@ -163,26 +165,26 @@ func replacedMachine(t *testing.T) {
 	client := a.issue("app", t.TempDir())
 	lost.stop()
 	c := s.machine("c")
-	kt.Equal(t, c.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 3})
+	assert.Equal(t, c.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 3})
 	c.awaitVoters("a b c")
-	kt.OK(t, c.try(client))
+	assert.OK(t, c.try(client))
 
 	lost.start().awaitLog("condition=evicted")
-	kt.Fails(t, lost.try(client), "refused")
+	assert.Fails(t, lost.try(client), "refused")
 	if _, err := lost.run(MemberInvite); !errors.Is(err, pki.ErrEvicted) {
 		t.Fatalf("an evicted machine invites: %v", err)
 	}
 	_, err := os.Stat(lost.path("data", "member", "keelson.db"))
-	kt.OK(t, err)
+	assert.OK(t, err)
 }
 
 func evictedLeader(t *testing.T) {
 	s := newSite(t, "")
 	a, b, c := s.three()
 	d := s.machine("d")
-	kt.Equal(t, d.join(c).Votes, false)
+	assert.Equal(t, d.join(c).Votes, false)
 	_, err := b.run(MemberEvict, "a")
-	kt.Fails(t, err, "--yes")
+	assert.Fails(t, err, "--yes")
 	contains(t, d.must(MemberEvict, "a", "--yes"), "These machines stay: b, c, d")
 	d.awaitVoters("b c d")
 	a.awaitLog("condition=evicted")
@@ -203,7 +205,7 @@ func absentMemberLearns(t *testing.T) {
 	// The only majority is c, d and e. Of the machines that c knows, only the emptied a runs, and that has no log to send.
 	b.stop()
 	a.stop()
-	kt.OK(t, os.RemoveAll(a.path("data")))
+	assert.OK(t, os.RemoveAll(a.path("data")))
 	a.start()
 	c.start().awaitVoters("a b c d e")
 }
@@ -215,7 +217,7 @@ func newAddress(t *testing.T) {
 	c.Address = s.machine("unused").Address
 	c.configure()
 	c.start().awaitVoters("a b c")
-	kt.OK(t, c.try(a.issue("app", t.TempDir())))
+	assert.OK(t, c.try(a.issue("app", t.TempDir())))
 	await.Until(t, "the others have the address", func() bool { m, _ := a.record().Named("c"); return m.Address == c.Address })
 }
 
@@ -226,7 +228,7 @@ func downToOne(t *testing.T) {
 		a.must(MemberEvict, name, "--yes")
 	}
 	a.awaitVoters("a")
-	kt.OK(t, a.try(a.issue("app", t.TempDir())))
+	assert.OK(t, a.try(a.issue("app", t.TempDir())))
 }
 
 func singleServerMoves(t *testing.T) {
@@ -235,7 +237,7 @@ func singleServerMoves(t *testing.T) {
 	b.join(a)
 	b.must(MemberEvict, "a", "--yes")
 	b.awaitVoters("b")
-	kt.OK(t, b.try(b.issue("app", t.TempDir())))
+	assert.OK(t, b.try(b.issue("app", t.TempDir())))
 }
 
 func unfinishedEviction(t *testing.T) {
@@ -243,15 +245,15 @@ func unfinishedEviction(t *testing.T) {
 	b.stop()
 	await.Until(t, "a misses b", func() bool { return a.condition(condition.MemberAway) != "" })
 	_, err := a.run(MemberEvict, "c", "--yes", "--timeout=3s")
-	kt.Fails(t, err, "is still trusted")
+	assert.Fails(t, err, "is still trusted")
 	contains(t, a.condition("eviction_unfinished"), "the eviction of c")
 	_, err = c.run(MemberInvite)
-	kt.Fails(t, err, "is leaving")
+	assert.Fails(t, err, "is leaving")
 	token := a.invite() // c could have written this one into the log
 	b.start().awaitVoters("a b")
-	c.awaitLog("condition=evicted")
+	await.Until(t, "c reports its eviction", func() bool { return c.condition(condition.Evicted) != "" })
 	_, err = a.machine("d").newcomer(token).Check(t.Context())
-	kt.Fails(t, err, "is void")
+	assert.Fails(t, err, "is void")
 }
 
 func oldDirectory(t *testing.T) {
@@ -262,7 +264,7 @@ func oldDirectory(t *testing.T) {
 	c.join(a)
 	c.awaitVoters("a b c")
 	a.stop()
-	kt.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", trust.RecordFile), old, 0o600)))
+	assert.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", trust.RecordFile), old, 0o600)))
 	a.start().awaitVoters("a b c")
 	if a.log.Has("bootstraps one") == nil {
 		t.Fatal("the first machine has founded a second cluster")
@@ -301,7 +303,7 @@ func clientMovesNoMember(t *testing.T) {
 	a := s.machine("a").found()
 	members := pb.NewClusterClient(s.connect(a.ClientURL, a.issue("app", t.TempDir())))
 	_, err := members.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: a.running.Load().Store().MemberID(), PeerURLs: []string{"http://127.0.0.1:2999"}})
-	kt.Fails(t, err, "announces its own address")
+	assert.Fails(t, err, "announces its own address")
 }
 
 // allMove follows docs/set-up/cluster.md.
@@ -317,11 +319,11 @@ func allMove(t *testing.T) {
 	a.start()
 	await.Until(t, "a has its new address", func() bool { m, _ := a.record().Named("a"); return m.Address == a.Address })
 	for _, m := range []*server{b, c} {
-		kt.OK(t, os.WriteFile(m.path("pki", trust.RecordFile), []byte(a.record().Encode()), 0o600))
+		assert.OK(t, os.WriteFile(m.path("pki", trust.RecordFile), []byte(a.record().Encode()), 0o600))
 		m.start()
 	}
 	for _, m := range []*server{a, b, c} {
 		m.awaitVoters("a b c")
-		kt.OK(t, m.try(client))
+		assert.OK(t, m.try(client))
 	}
 }

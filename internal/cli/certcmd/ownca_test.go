@@ -17,11 +17,11 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func TestEveryClientTakesTheCertificates(t *testing.T) {
@@ -67,7 +67,7 @@ func noEarlyDate(t *testing.T) {
 		old := certificatesIn(t, a.path("pki", name))[0]
 		old.NotBefore = time.Unix(0, 0).AddDate(0, 0, -1)
 		der := nodetest.Must[[]byte](t)(x509.CreateCertificate(rand.Reader, old, ca.Cert, old.PublicKey, ca.Key))
-		kt.OK(t, os.WriteFile(a.path("pki", name), pki.EncodeCertificates(der), 0o600))
+		assert.OK(t, os.WriteFile(a.path("pki", name), pki.EncodeCertificates(der), 0o600))
 	}
 	a.start().awaitVoters("a")
 	check()
@@ -80,9 +80,9 @@ func (m *server) foundWith(ca *testcert.Cert, certs ...*testcert.Cert) *server {
 	for _, c := range certs {
 		text += c.PEM()
 	}
-	kt.OK(m.t, os.WriteFile(m.path("given.pem"), []byte(text), 0o600))
+	assert.OK(m.t, os.WriteFile(m.path("given.pem"), []byte(text), 0o600))
 	given := nodetest.Must[*trust.Signer](m.t)(pki.ReadCA(m.path("given.pem")))
-	kt.OK(m.t, pki.Founder{Dir: m.path("pki"), Self: m.Self, CA: given, Machine: m.system}.Found(m.t.Context()))
+	assert.OK(m.t, pki.Founder{Dir: m.path("pki"), Self: m.Self, CA: given, Machine: m.system}.Found(m.t.Context()))
 	m.start().awaitVoters(m.Name)
 	return m
 }
@@ -112,7 +112,7 @@ func issuingCA(t *testing.T, rootFirst bool) {
 	if !slices.EqualFunc(certificatesIn(t, a.path("app", "ca.crt")), testcert.List(issuing, middle, root), (*x509.Certificate).Equal) {
 		t.Error("ca.crt does not lead from the issuing CA to the root")
 	}
-	kt.Equal(t, len(certificatesIn(t, b.path("pki", trust.ServerFile))), 3)
+	assert.Equal(t, len(certificatesIn(t, b.path("pki", trust.ServerFile))), 3)
 	stranger := trusting(client, root)
 	stranger.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		return new(root.Client("root").TLS()), nil
@@ -129,8 +129,8 @@ func issuingCA(t *testing.T, rootFirst bool) {
 		}
 	}
 	time.Sleep(time.Minute)
-	kt.Equal(t, a.condition(condition.CertificateExpiring), "") // the old CA has expired
-	kt.OK(t, a.try(a.issue("app", a.path("app"))))
+	assert.Equal(t, a.condition(condition.CertificateExpiring), "") // the old CA has expired
+	assert.OK(t, a.try(a.issue("app", a.path("app"))))
 }
 
 func limitedPath(t *testing.T) {
@@ -143,10 +143,10 @@ func limitedPath(t *testing.T) {
 		client := trusting(a.issue("app", t.TempDir()), file[len(file)-1])
 		for _, args := range [][]string{{"--dry-run"}, nil} {
 			_, err := a.run(CertRotateCA, args...)
-			kt.Fails(t, err, "(pathlen)")
+			assert.Fails(t, err, "(pathlen)")
 		}
-		kt.OK(t, a.try(client))
-		kt.Equal(t, a.condition(condition.CertificateUnusable), "")
+		assert.OK(t, a.try(client))
+		assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 	}
 }
 
@@ -158,26 +158,26 @@ func constrainedNames(t *testing.T) {
 	s := newSite(t, "")
 	a := s.machine("a.lan").foundWith(issuing, issuing, root)
 	client := trusting(a.issue("app", t.TempDir()), root)
-	kt.OK(t, a.try(client))
-	kt.Equal(t, a.serverCertificate().Subject.CommonName, "a-lan") // OpenSSL would take a.lan for a forbidden host
+	assert.OK(t, a.try(client))
+	assert.Equal(t, a.serverCertificate().Subject.CommonName, "a-lan") // OpenSSL would take a.lan for a forbidden host
 
 	b := s.machineAt("b", trust.Address{ClientURL: "https://127.0.0.2:2379", PeerURL: "https://127.0.0.2:2380"})
 	_, err := b.newcomer(a.invite()).Check(t.Context())
-	kt.Fails(t, err, "forbid the address 127.0.0.2")
+	assert.Fails(t, err, "forbid the address 127.0.0.2")
 
 	a.stop()
 	settings := string(nodetest.Must[[]byte](t)(os.ReadFile(a.path("keelson.yaml"))))
 	settings = strings.Replace(settings, "advertise-client-urls: "+a.ClientURL, "advertise-client-urls: "+a.ClientURL+",https://127.0.0.2:2379", 1)
-	kt.OK(t, os.WriteFile(a.path("keelson.yaml"), []byte(settings), 0o600))
+	assert.OK(t, os.WriteFile(a.path("keelson.yaml"), []byte(settings), 0o600))
 	a.start().awaitVoters("a.lan")
 	contains(t, a.condition(condition.CertificateUnusable), "forbid the address 127.0.0.2")
-	kt.OK(t, a.try(client))
+	assert.OK(t, a.try(client))
 
 	a.must(CertRotateCA)
-	kt.OK(t, a.try(client))
+	assert.OK(t, a.try(client))
 	a.must(CertRotateCA, "--finish", "--force")
-	kt.OK(t, a.serverCertificate().VerifyHostname("127.0.0.2"))
-	kt.Equal(t, a.condition(condition.CertificateUnusable), "")
+	assert.OK(t, a.serverCertificate().VerifyHostname("127.0.0.2"))
+	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }
 
 // clientsOnlyCA has a directory that init would refuse today.
@@ -188,12 +188,12 @@ func clientsOnlyCA(t *testing.T) {
 	limited := testcert.Root("corp", testcert.Like(ca), func(c *testcert.Cert) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} })
 	signer := nodetest.Must[*trust.Signer](t)(trust.SignerOf([][]byte{limited.Raw}, ca.Key))
 	r := nodetest.Must[*trust.Record](t)(trust.New(a.record().List()[0], signer))
-	kt.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), []byte(r.Encode()), 0o600))
-	kt.OK(t, os.RemoveAll(a.path("data")))
+	assert.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), []byte(r.Encode()), 0o600))
+	assert.OK(t, os.RemoveAll(a.path("data")))
 	a.start().awaitVoters("a")
 	contains(t, a.condition(condition.CertificateUnusable), "lacks serverAuth")
 	a.must(CertRotateCA)
 	client := a.issue("app", t.TempDir())
 	await.Success(t, "a client of the new CA", func(context.Context) error { return a.try(client) })
-	kt.Equal(t, a.condition(condition.CertificateUnusable), "")
+	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }

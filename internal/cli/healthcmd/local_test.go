@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 func TestBesideStoppedServer(t *testing.T) {

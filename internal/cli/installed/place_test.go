@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/installed"
-	"github.com/keelson-io/keelson/test/fakesystemd"
+	"github.com/keelson-io/keelson/test/kit/fakesystemd"
 )
 
 func packagePlace(t *testing.T) (*installed.Place, *fakesystemd.Machine) {

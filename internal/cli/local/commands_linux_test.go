@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // machine runs commands that see only this process. The servers run in it too, so the tests must not be parallel.

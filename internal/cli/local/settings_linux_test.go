@@ -11,7 +11,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/service/nameplate"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // The destination is encrypted, and has the backup of a second store.

@@ -17,35 +17,29 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/service/nameplate"
-	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/child"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // disguise returns a copy of /proc that has only this process. The entries of "other" lead elsewhere.
 func disguise(t *testing.T, other map[string]string) (proc string) {
 	proc = t.TempDir()
 	dir := filepath.Join(proc, strconv.Itoa(os.Getpid()))
-	check(t, os.Mkdir(dir, 0o700))
+	assert.OK(t, os.Mkdir(dir, 0o700))
 	for _, name := range []string{"fd", "status", "ns", "net", "root"} {
-		check(t, os.Symlink(cmp.Or(other[name], "/proc/self/"+name), filepath.Join(dir, name)))
+		assert.OK(t, os.Symlink(cmp.Or(other[name], "/proc/self/"+name), filepath.Join(dir, name)))
 	}
 	return proc
 }
 
 func TestWhoIsBelieved(t *testing.T) {
 	var plate nameplate.Plate
-	check(t, plate.Show(nameplate.Text{Name: "its own words"}))
+	assert.OK(t, plate.Show(nameplate.Text{Name: "its own words"}))
 	defer plate.Remove()
 	const stranger = 54321
 	dir, me := t.TempDir(), os.Geteuid()
-	check(t, os.WriteFile(dir+"/status", []byte("Uid:\t54321\t0\t0\t0\nGid:\t1\t1\t1\t1\n"), 0o600))
-	check(t, os.Symlink("net:[1]", dir+"/net"))
+	assert.OK(t, os.WriteFile(dir+"/status", []byte("Uid:\t54321\t0\t0\t0\nGid:\t1\t1\t1\t1\n"), 0o600))
+	assert.OK(t, os.Symlink("net:[1]", dir+"/net"))
 	for name, c := range map[string]struct {
 		other   map[string]string
 		trusted int
@@ -57,7 +51,7 @@ func TestWhoIsBelieved(t *testing.T) {
 		"handed over by another user": {map[string]string{"status": dir + "/status"}, stranger, "No server runs"},
 	} {
 		m, err := search(disguise(t, c.other), []int{c.trusted})
-		check(t, err)
+		assert.OK(t, err)
 		_, err = m.Only()
 		if text := fmt.Sprint(err); (err == nil) != (c.refusal == "") || !strings.Contains(text, c.refusal) || strings.Contains(text, "own words") {
 			t.Errorf("%s: got the error %v, want %q", name, err, c.refusal)
@@ -67,7 +61,7 @@ func TestWhoIsBelieved(t *testing.T) {
 
 func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
 	var plate nameplate.Plate
-	check(t, plate.Show(nameplate.Text{}))
+	assert.OK(t, plate.Show(nameplate.Text{}))
 	defer plate.Remove()
 	ctx, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
@@ -83,9 +77,9 @@ func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
 	proc := disguise(t, nil)
 	for range 200 {
 		m, err := Search(proc)
-		check(t, err)
+		assert.OK(t, err)
 		_, err = m.Only()
-		check(t, err)
+		assert.OK(t, err)
 	}
 }
 
@@ -99,11 +93,11 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 		{"http", "tcp", "127.0.0.1:0"}, {"http", "tcp", ":0"}, {"unix", "unix", dir + "/s"}, {"unix", "unix", "@" + dir},
 	} {
 		l, err := net.Listen(c.network, c.address)
-		check(t, err)
+		assert.OK(t, err)
 		defer l.Close()
 		text := nameplate.Text{Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
 		conn, err := (&Server{text, self}).Dial(t.Context(), "")
-		check(t, err)
+		assert.OK(t, err)
 		conn.Close()
 		if _, err := (&Server{text, other}).Dial(t.Context(), ""); !errors.Is(err, errNotListening) {
 			t.Errorf("%s: got the error %v for the socket of another process", c.address, err)
@@ -114,7 +108,7 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 func TestOnlyItsOwnDirectories(t *testing.T) {
 	dir := t.TempDir()
 	root := dir + "/root"
-	check(t, errors.Join(os.MkdirAll(root+"/private", 0o700), os.Chmod(root, 0o755), os.Symlink(dir, root+"/out")))
+	assert.OK(t, errors.Join(os.MkdirAll(root+"/private", 0o700), os.Chmod(root, 0o755), os.Symlink(dir, root+"/out")))
 	s := &Server{process: &process{dir: dir, uid: os.Geteuid()}}
 	for path, want := range map[string]string{"/private": root + "/private", "/out": "", dir: "", "/..": ""} {
 		if got, err := s.Dir(path); got != want {
@@ -149,7 +143,7 @@ func TestDatabaseOfAnotherUser(t *testing.T) {
 func TestOnlyItsOwnFiles(t *testing.T) {
 	dir := t.TempDir()
 	root := dir + "/root"
-	check(t, errors.Join(
+	assert.OK(t, errors.Join(
 		os.Mkdir(root, 0o755), os.Chmod(root, 0o755), syscall.Mkfifo(root+"/pipe", 0o600),
 		os.WriteFile(root+"/inside", []byte("a"), 0o640), os.WriteFile(dir+"/outside", []byte("b"), 0o644),
 		os.Symlink("inside", root+"/link"), os.Symlink(dir+"/outside", root+"/absolute"), os.Symlink("../outside", root+"/relative"),
@@ -165,7 +159,7 @@ func TestOnlyItsOwnFiles(t *testing.T) {
 		t.Errorf("got the error %v for a file that the server's user may not read", err)
 	}
 	// Only root can act as another user.
-	check(t, os.Chmod(root+"/inside", 0o640))
+	assert.OK(t, os.Chmod(root+"/inside", 0o640))
 	p.groups = []int{os.Getegid()}
 	if _, err := readFile(p, "/inside", os.ReadFile); (err == nil) != (os.Geteuid() == 0) {
 		t.Errorf("got the error %v for a file of the server's group", err)

@@ -6,16 +6,17 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 func TestBucket(t *testing.T) {
 	t.Parallel()
 	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { server.Kill() })
-	must(t, server.MakeBucket(t.Context(), "bucket"))
+	assert.OK(t, server.MakeBucket(t.Context(), "bucket"))
 	a, b := withPackage(t, "a"), withPackage(t, "b")
 	try := func(environ ...string) output {
 		a.environ = append(environ, "AWS_ENDPOINT_URL="+server.URL())

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func TestStatusUsesACertifiedAddress(t *testing.T) {

@@ -12,13 +12,14 @@ import (
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func (m *machine) revokedCount() (n int) {
 	m.t.Helper()
 	r, err := trust.Decode(read(m.t, m.state+"/pki/"+trust.RecordFile))
-	must(m.t, err)
+	assert.OK(m.t, err)
 	for _, c := range r.Clients {
 		if c.Revoked {
 			n++
@@ -39,7 +40,7 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 	current := copyCA()
 	stop()
 	ca, err := pki.ReadCA(current)
-	must(t, err)
+	assert.OK(t, err)
 	needed := ca.Cert.Subject.CommonName
 	inDir(t, "new").init("--from", backups, "--ca", retired, "--dry-run").want(t, 0, "unfinished rotation", needed)
 	inDir(t, "new").init("--from", backups, "--ca", current, "--dry-run").want(t, 0, "certificate of the old CA")
@@ -51,7 +52,7 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 	old.client("backup", "--backup-to", backups)
 	stop()
 	snapshots, err := filepath.Glob(backups + "/*.db")
-	must(t, err)
+	assert.OK(t, err)
 
 	for _, way := range [][]string{
 		{"--backup-to", backups}, {"--from", backups, "--to", "2"}, {"--from", snapshots[0]}, {"--from", "snapshot:" + snapshots[0]},
@@ -87,7 +88,7 @@ func TestInitTriesTheCA(t *testing.T) {
 	}
 	permit := func(network string) testcert.Option {
 		_, permitted, err := net.ParseCIDR(network)
-		must(t, err)
+		assert.OK(t, err)
 		return func(c *testcert.Cert) { c.PermittedIPRanges = []*net.IPNet{permitted} }
 	}
 	subjects := func(critical bool) testcert.Option { // permitted;dirName:O=x

@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestPostgres(t *testing.T) {
 	t.Parallel()
 	u, err := url.Parse(pg.Database(t, pg.Run(t, pg.Options{}), "kube"))
-	must(t, err)
+	assert.OK(t, err)
 	password, set := u.User.Password()
 	if !set {
 		password = "p@ss w/rd"

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // These tests make the edits of keelson.yaml that the manual names.
@@ -25,7 +27,7 @@ func (m *machine) edit(edits ...string) {
 func (m *machine) systemctl(verb string) {
 	m.t.Helper()
 	_, err := m.systemd.Systemctl(m.t.Context(), verb)
-	must(m.t, err)
+	assert.OK(m.t, err)
 }
 
 // wantWell waits for a healthy status that has the texts.
@@ -43,7 +45,7 @@ func TestEditsOfASingleServer(t *testing.T) {
 	dir := t.TempDir()
 	metrics, _ := freeAddress(t)
 	key, err := age.GenerateX25519Identity()
-	must(t, err)
+	assert.OK(t, err)
 	for _, edits := range [][]string{
 		{"sync: relaxed"}, // sd-card.md
 		{"sync-interval: 30s", "sync-relaxed-prefixes: /cache/"},
@@ -86,7 +88,7 @@ func TestEditsLetARelaxedServerGrow(t *testing.T) {
 	b.join(a.invite()).want(t, 0, "forms a pair", "All is well")
 	b.wantGreeting()
 
-	must(t, os.Mkdir(share+"/other", 0o700))
+	assert.OK(t, os.Mkdir(share+"/other", 0o700))
 	for _, m := range []*machine{a, b} {
 		m.edit("witness: " + share + "/other")
 		m.wantGreeting()
@@ -116,7 +118,7 @@ func TestEditAddsAWitness(t *testing.T) {
 	b.join(a.invite()).want(t, 0, "forms a pair")
 
 	// With a second machine, a missing directory is more likely a share that is not mounted.
-	must(t, os.RemoveAll(witness))
+	assert.OK(t, os.RemoveAll(witness))
 	a.invite()
 	if _, err := os.Stat(witness); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the invitation has created the witness again (%v)", err)

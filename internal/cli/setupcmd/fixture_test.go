@@ -15,9 +15,10 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/fakesystemd"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/fakesystemd"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // A test whose service has another user must not be parallel, because the checks change the user of the process.
@@ -49,7 +50,7 @@ func (l *serverLog) Write(data []byte) (int, error) {
 
 func freeAddress(t *testing.T) (client, peer string) {
 	port, err := ports.Pair()
-	must(t, err)
+	assert.OK(t, err)
 	return ports.At(port), ports.At(port + 1)
 }
 
@@ -188,7 +189,7 @@ func (m *machine) files() map[string]string {
 	if m.systemd != nil {
 		root = m.systemd.Root
 	}
-	must(m.t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+	assert.OK(m.t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if all[path] = ""; err == nil && d.Type().IsRegular() {
 			all[path] = read(m.t, path)
 		}
@@ -228,23 +229,16 @@ func (o output) moveFiles(t *testing.T) {
 	}
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func read(t *testing.T, path string) string {
 	t.Helper()
 	data, err := os.ReadFile(path)
-	must(t, err)
+	assert.OK(t, err)
 	return string(data)
 }
 
 func write(t *testing.T, path, text string) string {
 	t.Helper()
-	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	assert.OK(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	assert.OK(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }

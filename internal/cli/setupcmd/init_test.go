@@ -13,14 +13,15 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/testing/sweep"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func TestInitWithPackage(t *testing.T) {
 	t.Parallel()
 	m := withPackage(t, "a")
 	key, err := age.GenerateX25519Identity()
-	must(t, err)
+	assert.OK(t, err)
 	flags := []string{
 		"--backup-to", m.path("srv/new/prod"), "--backup-recipient", key.Recipient().String(),
 		"--backup-identity-file", write(t, m.path("root/key.txt"), key.String()),
@@ -41,7 +42,7 @@ func TestInitWithPackage(t *testing.T) {
 		Changed bool
 		Status  struct{ Well bool }
 	}
-	must(t, json.Unmarshal([]byte(m.init(append(flags, "--json")...).want(t, 0).stdout), &again))
+	assert.OK(t, json.Unmarshal([]byte(m.init(append(flags, "--json")...).want(t, 0).stdout), &again))
 	if again.Changed || !again.Status.Well {
 		t.Errorf("the second run: %+v", again)
 	}
@@ -65,14 +66,14 @@ func TestInitRefusals(t *testing.T) {
 		"data":    {func(m *machine) []string { write(m.t, m.state+"/data/member/x", ""); return nil }, 1, "--from"},
 		"port": {func(m *machine) []string {
 			l, err := net.Listen("tcp", m.address)
-			must(m.t, err)
+			assert.OK(m.t, err)
 			m.t.Cleanup(func() { l.Close() })
 			return nil
 		}, 1, "is in use"},
 		"hidden":    {func(m *machine) []string { return []string{"--backup-to", m.path("home/a/b")} }, 1, "sandbox hides /home"},
 		"read-only": {func(m *machine) []string { return []string{"--witness", m.path("etc/w")} }, 1, "/etc is read-only"},
 		"link": {func(m *machine) []string {
-			must(m.t, os.Symlink(filepath.Dir(write(m.t, m.path("root/x"), "")), m.path("link")))
+			assert.OK(m.t, os.Symlink(filepath.Dir(write(m.t, m.path("root/x"), "")), m.path("link")))
 			return []string{"--backup-to", m.path("link/b")}
 		}, 1, "sandbox hides /root"},
 		"source":   {func(m *machine) []string { return []string{"--from", write(m.t, m.path("x.db"), "junk")} }, 1, "--from"},
@@ -106,19 +107,19 @@ func TestInitChecksAsTheService(t *testing.T) {
 	const service = 54321
 	m.systemd.Unit["User"], m.systemd.Unit["Group"] = "54321", "54321"
 	m.systemd.Before = func(string) error { return errors.New("not now") }
-	must(t, errors.Join(os.Chmod(filepath.Dir(m.systemd.Root), 0o755), os.Chmod(m.systemd.Root, 0o755)))
-	must(t, errors.Join(os.Mkdir(m.path("share"), 0o700), os.Chown(m.path("share"), 777, 777)))
+	assert.OK(t, errors.Join(os.Chmod(filepath.Dir(m.systemd.Root), 0o755), os.Chmod(m.systemd.Root, 0o755)))
+	assert.OK(t, errors.Join(os.Mkdir(m.path("share"), 0o700), os.Chown(m.path("share"), 777, 777)))
 	m.init("--witness", m.path("share")).want(t, 1, "ID 777", "same user ID")
 	m.init("--backup-to", m.path("share/below")).want(t, 1, "may not enter")
 	link := m.state + "/pki"
-	must(t, errors.Join(os.MkdirAll(m.state, 0o755), os.Symlink(m.settings, link), os.Lchown(link, service, service)))
+	assert.OK(t, errors.Join(os.MkdirAll(m.state, 0o755), os.Symlink(m.settings, link), os.Lchown(link, service, service)))
 	m.init().want(t, 1, "is a link of the user")
-	must(t, os.Remove(link))
+	assert.OK(t, os.Remove(link))
 
 	m.init("--backup-to", m.path("srv/new/prod"), "--witness", m.path("srv/new/prod"), "--from", snapshot(t)).want(t, 1, "not now")
 	for path := range m.files() {
 		info, err := os.Stat(path)
-		must(t, err)
+		assert.OK(t, err)
 		if uid := info.Sys().(*syscall.Stat_t).Uid; (uid == service) != (strings.HasPrefix(path, m.state) || strings.HasPrefix(path, m.path("srv/new/prod"))) {
 			t.Errorf("%s belongs to %d", path, uid)
 		}
@@ -192,7 +193,7 @@ func TestInitFromTakesOverBackup(t *testing.T) {
 	flags := []string{"--from", file, "--backup-to", backups}
 	revision := func(m *machine) int64 {
 		var got struct{ Header struct{ Revision int64 } }
-		must(t, json.Unmarshal([]byte(m.client("get", "greeting", "-w", "json")), &got))
+		assert.OK(t, json.Unmarshal([]byte(m.client("get", "greeting", "-w", "json")), &got))
 		return got.Header.Revision
 	}
 	old, m := inDir(t, "old"), inDir(t, "new")
@@ -227,21 +228,21 @@ func TestInitContinuesAfterEachStep(t *testing.T) {
 		t.Run(step, func(t *testing.T) {
 			m := withPackage(t, "a")
 			key, err := age.GenerateX25519Identity()
-			must(t, err)
+			assert.OK(t, err)
 			others := []string{"--backup-to", m.path("srv/b"), "--backup-identity-file", write(t, m.path("root/key"), key.String())}
 			flags := append([]string{"--from", map[bool]string{true: "snapshot:"}[step == "migrated"] + file}, others...)
 			if strings.HasPrefix(step, "etc/") {
 				obstacle := write(t, m.path(step), "")
 				m.init(flags...).want(t, 1, filepath.Dir(obstacle))
-				must(t, os.RemoveAll(filepath.Dir(obstacle)))
+				assert.OK(t, os.RemoveAll(filepath.Dir(obstacle)))
 			} else {
 				m.systemd.Before = func(string) error { return errors.New("not now") }
 				m.init(flags...).want(t, 1, "not now", "The same command")
 				m.systemd.Before = nil
-				must(t, os.Rename(m.settings+"/keelson.yaml", m.settings+"/keelson.yaml.unfinished"))
+				assert.OK(t, os.Rename(m.settings+"/keelson.yaml", m.settings+"/keelson.yaml.unfinished"))
 			}
 			if step == "founded" {
-				must(t, os.RemoveAll(m.state+"/data"))
+				assert.OK(t, os.RemoveAll(m.state+"/data"))
 			}
 			if !strings.Contains(step, "keelson.env") {
 				env := strings.Split(read(t, m.settings+"/keelson.env"), "\n")
@@ -259,7 +260,7 @@ func TestInitContinuesAfterEachStep(t *testing.T) {
 func TestInitReportsFailedStart(t *testing.T) {
 	m := withPackage(t, "a")
 	write(t, m.path("bin/journalctl"), "#!/bin/sh\necho the cause\n")
-	must(t, os.Chmod(m.path("bin/journalctl"), 0o755))
+	assert.OK(t, os.Chmod(m.path("bin/journalctl"), 0o755))
 	t.Setenv("PATH", m.path("bin"))
 	m.systemd.Before = func(string) error { return os.WriteFile(m.settings+"/keelson.yaml", []byte("sync: broken"), 0o644) }
 	m.init().want(t, 1, "has stopped", "the cause")

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestJoinWaitsForAThird(t *testing.T) {
@@ -30,7 +32,7 @@ func TestJoinWaitsForAThird(t *testing.T) {
 	b.join(token).want(t, 0, "All is well")
 
 	_, err := b.systemd.Systemctl(t.Context(), "stop")
-	must(t, err)
+	assert.OK(t, err)
 	next := withPackage(t, "b")
 	token = a.invite()
 	next.insist(func() output { return next.join(token, "--dry-run") })
@@ -50,16 +52,16 @@ func TestJoinMakesAPair(t *testing.T) {
 	a.client("status")
 	file := write(t, filepath.Join(t.TempDir(), "token"), a.invite())
 
-	must(t, os.Rename(mount, mount+".away"))
+	assert.OK(t, os.Rename(mount, mount+".away"))
 	b.join("--token-file", file).want(t, 1, "is missing on this machine", "same command")
 	if _, err := os.Stat(mount); err == nil {
 		t.Fatal("the share was created")
 	}
-	must(t, errors.Join(os.MkdirAll(mount+"/witness", 0o700), os.MkdirAll(mount+"/backups", 0o700)))
+	assert.OK(t, errors.Join(os.MkdirAll(mount+"/witness", 0o700), os.MkdirAll(mount+"/backups", 0o700)))
 	b.join("--token-file", file).want(t, 1, "backups is empty")
 	write(t, mount+"/backups/something", "")
 	b.join("--token-file", file).want(t, 1, "witness is empty")
-	must(t, errors.Join(os.RemoveAll(mount), os.Rename(mount+".away", mount)))
+	assert.OK(t, errors.Join(os.RemoveAll(mount), os.Rename(mount+".away", mount)))
 
 	b.join("--token-file", file).want(t, 0, "forms a pair", "All is well")
 	b.wantGreeting()

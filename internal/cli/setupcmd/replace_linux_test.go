@@ -10,22 +10,23 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // typing runs a command on a terminal, on which the keys have been typed.
 func (m *machine) typing(keys string, run func() output) output {
 	t := m.t
 	outer, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	must(t, err)
+	assert.OK(t, err)
 	defer outer.Close()
-	must(t, unix.IoctlSetPointerInt(int(outer.Fd()), unix.TIOCSPTLCK, 0))
+	assert.OK(t, unix.IoctlSetPointerInt(int(outer.Fd()), unix.TIOCSPTLCK, 0))
 	number, err := unix.IoctlGetUint32(int(outer.Fd()), unix.TIOCGPTN)
-	must(t, err)
+	assert.OK(t, err)
 	tty, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	must(t, err)
+	assert.OK(t, err)
 	_, err = outer.WriteString(keys)
-	must(t, err)
+	assert.OK(t, err)
 	shown := make(chan []byte)
 	go func() {
 		text, _ := io.ReadAll(outer) // it ends with an error when tty is closed
@@ -34,7 +35,7 @@ func (m *machine) typing(keys string, run func() output) output {
 	m.prepare = func(p *command.Program) { p.Stdin, p.Stderr = tty, tty }
 	defer func() { m.prepare = nil }()
 	o := run()
-	must(t, tty.Close())
+	assert.OK(t, tty.Close())
 	o.stderr = string(<-shown)
 	return o
 }
@@ -76,7 +77,7 @@ func TestInitAsksBeforeItReplaces(t *testing.T) {
 	args := []string{"init", "--datastore", database, "--ca", a.state + "/pki/ca-and-key.pem"}
 	twin.unchanged(twin.unnamed(args...)).want(t, 1, a.address, "--name")
 	host, err := os.Hostname()
-	must(t, err)
+	assert.OK(t, err)
 	name, _, _ := strings.Cut(host, ".")
 	twin.unnamed(append(args, "--dry-run", "--name", name)...)().want(t, 0)
 	twin.typing("yes\n", twin.unnamed(args...)).want(t, 0, "is set up")

@@ -8,13 +8,14 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A kill leaves the files that exist at that moment. The test looks whenever init calls systemctl, which it does during its checks too.
 func TestInitKeepsSecretsOutOfTemporaryFiles(t *testing.T) {
 	m, backups, temp := withPackage(t, "a"), t.TempDir(), t.TempDir()
 	key, err := age.GenerateX25519Identity()
-	must(t, err)
+	assert.OK(t, err)
 	identity := write(t, m.path("root/key"), key.String()) // the service's sandbox hides it, so init makes a copy
 	t.Setenv("TMPDIR", temp)
 	m.prepare = func(p *command.Program) {

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestInitStandby(t *testing.T) {
@@ -28,7 +29,7 @@ func TestInitStandby(t *testing.T) {
 	a.unchanged(func() output { return a.init(append(flags, "--backup-to", backups)...) }).want(t, 1, "a standby begins empty")
 	a.unchanged(func() output { return a.init(append(flags, "--dry-run")...) }).want(t, 0, "The source is Keelson with 1 member", "https://"+old.address)
 	a.init(flags...).want(t, 0, "is a standby of", "keelson cutover --local")
-	must(t, os.RemoveAll(files)) // the servers have copies
+	assert.OK(t, os.RemoveAll(files)) // the servers have copies
 
 	b.join(a.invite()).want(t, 0)
 	c.join(a.invite()).want(t, 0, "3 machines")
@@ -44,7 +45,7 @@ func TestInitStandby(t *testing.T) {
 	stop()
 	for _, verb := range []string{"stop", "start"} {
 		_, err := a.systemd.Systemctl(t.Context(), verb)
-		must(t, err)
+		assert.OK(t, err)
 	}
 	a.client("put", "own", "write")
 	a.wantGreeting()
@@ -52,7 +53,7 @@ func TestInitStandby(t *testing.T) {
 	b.wantGreeting()
 
 	for _, m := range []*machine{a, b, c} {
-		must(t, os.Remove(m.settings+"/standby.key"))
+		assert.OK(t, os.Remove(m.settings+"/standby.key"))
 	}
 	d := withPackage(t, "d")
 	d.join(a.invite()).want(t, 0)

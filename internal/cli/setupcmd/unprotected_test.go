@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // tryServer runs a server until it exits. A server that becomes ready is stopped at once, and exits with 0.
@@ -48,7 +49,7 @@ func TestServerRefusesToDropClientCertificates(t *testing.T) {
 	stop()
 
 	link := filepath.Join(t.TempDir(), "link")
-	must(t, os.Symlink(data, link))
+	assert.OK(t, os.Symlink(data, link))
 	start := func(dataDir, scheme string, flags ...string) output {
 		url := scheme + "://" + m.address
 		return tryServer(t, []string{
@@ -76,10 +77,10 @@ func TestServerRefusesToDropClientCertificates(t *testing.T) {
 	start(data, "https", cert, key, ca).want(t, 0, readyLine)
 
 	// A server on Postgres, or one that has lost its data, would begin an empty store there.
-	must(t, os.Rename(data, data+".away"))
+	assert.OK(t, os.Rename(data, data+".away"))
 	start(data, "http").want(t, 1, "without client certificates")
-	must(t, os.Rename(data+".away", data))
+	assert.OK(t, os.Rename(data+".away", data))
 
-	must(t, os.Rename(pki, pki+".unused"))
+	assert.OK(t, os.Rename(pki, pki+".unused"))
 	start(data, "http").want(t, 0, readyLine)
 }

@@ -16,21 +16,25 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // serve runs the kine command until stop is called, or the test ends.
-func serve(t *testing.T, args ...string) (c *clientv3.Client, log *kt.Log, stop func()) {
+func serve(t *testing.T, args ...string) (c *clientv3.Client, log *testlog.Log, stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
-	log, done, socket := new(kt.Log), make(chan error, 1), "unix://"+kt.Dir(t)+"/s"
+	log, done, socket := new(testlog.Log), make(chan error, 1), "unix://"+shortdir.New(t)+"/s"
 	go func() {
 		done <- Program{Stderr: log}.Run(ctx, append(args, "--listen-address="+socket, "--metrics-bind-address=0"))
 	}()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		kt.Equal(t, <-done, nil)
+		assert.Equal(t, <-done, nil)
 	})
 	t.Cleanup(stop)
 	await.Success(t, "the server to start", func(context.Context) error {
@@ -39,16 +43,16 @@ func serve(t *testing.T, args ...string) (c *clientv3.Client, log *kt.Log, stop 
 		}
 		return log.Has("Kine available at " + socket)
 	})
-	return kt.Client(t, clientv3.Config{Endpoints: []string{socket}}), log, stop
+	return etcdtest.Client(t, clientv3.Config{Endpoints: []string{socket}}), log, stop
 }
 
 func TestVariables(t *testing.T) {
 	c := ParseConfig([]string{"-endpoint", "flag"}, []string{
 		"KINE_ENDPOINT=variable", "KINE_COMPACT_INTERVAL=1m", "KINE_COMPACT_MIN_RETAIN=", "KINE_EMULATED_ETCD_VERSION=", "KINE_VERSION=v1", "KINE_PORT=x", "LISTEN_ADDRESS=x",
 	})
-	kt.OK(t, c.parseErr)
-	kt.Equal(t, fmt.Sprintf("%s %v %d %q %s", c.Endpoint, c.CompactInterval, c.CompactMinRetain, c.EmulatedETCDVersion, c.Listener), `flag 1m0s 1000 "" 0.0.0.0:2379`)
-	kt.Fails(t, ParseConfig(nil, []string{"KINE_DEBUG=perhaps"}).parseErr, "KINE_DEBUG")
+	assert.OK(t, c.parseErr)
+	assert.Equal(t, fmt.Sprintf("%s %v %d %q %s", c.Endpoint, c.CompactInterval, c.CompactMinRetain, c.EmulatedETCDVersion, c.Listener), `flag 1m0s 1000 "" 0.0.0.0:2379`)
+	assert.Fails(t, ParseConfig(nil, []string{"KINE_DEBUG=perhaps"}).parseErr, "KINE_DEBUG")
 }
 
 // Every duration takes days, as a flag and as a variable. A bare number is refused, as in kine.
@@ -62,27 +66,27 @@ func TestDurations(t *testing.T) {
 		variable := "KINE_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
 		for text, want := range map[string]time.Duration{"0": 0, "-1s": -time.Second, "1.5h": 90 * time.Minute, "7d": 168 * time.Hour} {
 			byFlag, byVariable := newCommandLine(), newCommandLine()
-			kt.OK(t, errors.Join(byFlag.parse([]string{"--" + f.Name, text}, nil), byVariable.parse(nil, []string{variable + "=" + text})))
-			kt.Equal(t, byFlag.set.Lookup(f.Name).Value.String(), want.String())
-			kt.Equal(t, byVariable.set.Lookup(f.Name).Value.String(), want.String())
+			assert.OK(t, errors.Join(byFlag.parse([]string{"--" + f.Name, text}, nil), byVariable.parse(nil, []string{variable + "=" + text})))
+			assert.Equal(t, byFlag.set.Lookup(f.Name).Value.String(), want.String())
+			assert.Equal(t, byVariable.set.Lookup(f.Name).Value.String(), want.String())
 		}
-		kt.Fails(t, newCommandLine().parse([]string{"--" + f.Name, "30"}, nil), "7d")
+		assert.Fails(t, newCommandLine().parse([]string{"--" + f.Name, "30"}, nil), "7d")
 	})
-	kt.Equal(t, durations, 6)
-	kt.Equal(t, ParseConfig(nil, nil).NotifyInterval, 5*time.Second)
+	assert.Equal(t, durations, 6)
+	assert.Equal(t, ParseConfig(nil, nil).NotifyInterval, 5*time.Second)
 }
 
 func TestLogHasNoRawRPCErrors(t *testing.T) {
-	var log kt.Log
+	var log testlog.Log
 	newCommandLine().newLogger(&log).Warn("failed", "error", status.Error(codes.Unavailable, "no leader"))
-	kt.OK(t, log.Has(`level=warning msg=failed error="no leader"`))
+	assert.OK(t, log.Has(`level=warning msg=failed error="no leader"`))
 }
 
 func TestHelpAndVersion(t *testing.T) {
 	for arg, want := range map[string]string{"--help": "--s3-bucket", "help": "release", "h": "release", "-v": "kine version"} {
-		var out kt.Log
-		kt.OK(t, Program{Stdout: &out}.Run(t.Context(), []string{arg}))
-		kt.OK(t, out.Has(want))
+		var out testlog.Log
+		assert.OK(t, Program{Stdout: &out}.Run(t.Context(), []string{arg}))
+		assert.OK(t, out.Has(want))
 	}
 }
 
@@ -114,12 +118,12 @@ func TestRefusals(t *testing.T) {
 		"--listen-address=1":                           "host:port",
 		"--metrics-bind-address=1":                     "--metrics-bind-address",
 	} {
-		var log kt.Log
-		err := Program{Stderr: &log}.Run(kt.Context(t), []string{"--listen-address=unix://s", "--metrics-bind-address=0", "--debug", arg})
-		kt.Fails(t, err, want)
+		var log testlog.Log
+		err := Program{Stderr: &log}.Run(await.Context(t), []string{"--listen-address=unix://s", "--metrics-bind-address=0", "--debug", arg})
+		assert.Fails(t, err, want)
 		if left, _ := os.ReadDir("."); len(left) > 0 || strings.Contains(fmt.Sprint(err, &log), "SECRET") {
 			t.Errorf("%s: files %v, error %v", arg, left, err)
-			kt.OK(t, os.RemoveAll("db"))
+			assert.OK(t, os.RemoveAll("db"))
 		}
 	}
 }
@@ -127,33 +131,33 @@ func TestRefusals(t *testing.T) {
 func TestDefaultFileAndIgnoredFlags(t *testing.T) {
 	t.Chdir(t.TempDir())
 	c, log, _ := serve(t, "--s3-secret-key=SECRET", "--ca-file=a", "--key-file=", "--log-format=json", "--emulated-etcd-version=3.5.99", "--watch-progress-notify-interval=100ms")
-	kt.OK(t, log.Has(`"severity":"warning","message":"these flags have no effect in Keelson","flags":"--ca-file --s3-secret-key"`))
-	kt.Fails(t, log.Has("SECRET"), "lacks")
+	assert.OK(t, log.Has(`"severity":"warning","message":"these flags have no effect in Keelson","flags":"--ca-file --s3-secret-key"`))
+	assert.Fails(t, log.Has("SECRET"), "lacks")
 	_, err := os.Stat("db/state.db.keelson")
-	kt.OK(t, err)
-	status, err := c.Status(kt.Context(t), c.Endpoints()[0])
-	kt.OK(t, err)
-	kt.Equal(t, status.Version, "3.5.99")
-	kt.Create(t, c, "/large", strings.Repeat("x", 2_000_000))
-	r := <-c.Watch(kt.Context(t), "/a", clientv3.WithProgressNotify())
-	kt.Equal(t, r.IsProgressNotify(), true)
+	assert.OK(t, err)
+	status, err := c.Status(await.Context(t), c.Endpoints()[0])
+	assert.OK(t, err)
+	assert.Equal(t, status.Version, "3.5.99")
+	etcdtest.Create(t, c, "/large", strings.Repeat("x", 2_000_000))
+	r := <-c.Watch(await.Context(t), "/a", clientv3.WithProgressNotify())
+	assert.Equal(t, r.IsProgressNotify(), true)
 }
 
 func TestReleaseWhileServing(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		c, log, stop := serve(t, "--endpoint", d.Endpoint(), "--debug")
 		release := func() error {
-			return Program{Stdout: log, Stderr: log}.Run(kt.Context(t), []string{"release", "--endpoint", d.Endpoint()})
+			return Program{Stdout: log, Stderr: log}.Run(await.Context(t), []string{"release", "--endpoint", d.Endpoint()})
 		}
-		kt.Fails(t, release(), "release kine's table")
-		kt.Create(t, c, "/a", "v")
+		assert.Fails(t, release(), "release kine's table")
+		etcdtest.Create(t, c, "/a", "v")
 		stop()
-		kt.OK(t, release())
-		kt.OK(t, log.Has("Keelson's data is kept in"))
+		assert.OK(t, release())
+		assert.OK(t, log.Has("Keelson's data is kept in"))
 		if u, _ := url.Parse(d.URL); u.User != nil {
 			password, _ := u.User.Password()
-			kt.Fails(t, log.Has(password), "lacks")
-			kt.Fails(t, log.Has(u.User.String()), "lacks")
+			assert.Fails(t, log.Has(password), "lacks")
+			assert.Fails(t, log.Has(u.User.String()), "lacks")
 		}
 	})
 }
@@ -161,24 +165,24 @@ func TestReleaseWhileServing(t *testing.T) {
 func TestCreatesTheDatabase(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
 	c, _, _ := serve(t, "--endpoint", s.URL(""), "--datastore-max-open-connections=1", "--datastore-max-idle-connections=1")
-	kt.Create(t, c, "/a", "v")
-	kt.Equal(t, kt.Database{URL: s.URL("kubernetes")}.Rows(t), "")
+	etcdtest.Create(t, c, "/a", "v")
+	assert.Equal(t, kinetest.Database{URL: s.URL("kubernetes")}.Rows(t), "")
 }
 
 func TestCompaction(t *testing.T) {
 	c, _, _ := serve(t, "--endpoint=memory://", "--compact-interval=50ms", "--compact-min-retain=5")
 	var rev int64
 	for i := range 20 {
-		rev = kt.Create(t, c, fmt.Sprint(i), "v")
+		rev = etcdtest.Create(t, c, fmt.Sprint(i), "v")
 	}
 	await.Success(t, "the compaction", func(ctx context.Context) error {
 		_, err := c.Get(ctx, "0", clientv3.WithRev(rev-6))
 		if err == nil {
 			return errors.New("the history is not compacted")
 		}
-		kt.Fails(t, err, "compacted")
+		assert.Fails(t, err, "compacted")
 		return nil
 	})
 	_, err := c.Get(t.Context(), "0", clientv3.WithRev(rev-5))
-	kt.OK(t, err)
+	assert.OK(t, err)
 }

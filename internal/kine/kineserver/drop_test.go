@@ -7,16 +7,20 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
-func command(t *testing.T, d kt.Database, args ...string) error {
-	log := new(kt.Log)
-	return Program{Stdout: log, Stderr: log}.Run(kt.Context(t), append(args, "--endpoint", d.Endpoint()))
+func command(t *testing.T, d kinetest.Database, args ...string) error {
+	log := new(testlog.Log)
+	return Program{Stdout: log, Stderr: log}.Run(await.Context(t), append(args, "--endpoint", d.Endpoint()))
 }
 
 // leftover returns the size of the space that the deleted rows still take.
-func leftover(t *testing.T, d kt.Database) string {
+func leftover(t *testing.T, d kinetest.Database) string {
 	if d.File == "" {
 		return d.Query(t, "SELECT pg_relation_size('kine')")
 	}
@@ -24,55 +28,55 @@ func leftover(t *testing.T, d kt.Database) string {
 }
 
 func TestDrop(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 500)
 		d.Query(t, "UPDATE kine SET value = 'OLD SECRET', old_value = 'OLD SECRET'")
 		rows := d.Rows(t)
-		kt.Fails(t, command(t, d, "drop", "--yes"), "has not taken over")
+		assert.Fails(t, command(t, d, "drop", "--yes"), "has not taken over")
 		c, _, stop := serve(t, "--endpoint", d.Endpoint())
-		kt.Create(t, c, "/new", "v")
+		etcdtest.Create(t, c, "/new", "v")
 		stop()
-		kt.Fails(t, command(t, d, "drop"), "--yes")
-		kt.Equal(t, d.Rows(t) == rows, true)
+		assert.Fails(t, command(t, d, "drop"), "--yes")
+		assert.Equal(t, d.Rows(t) == rows, true)
 
 		for range 2 { // an interrupted command can be repeated
-			kt.OK(t, command(t, d, "drop", "--yes"))
+			assert.OK(t, command(t, d, "drop", "--yes"))
 		}
-		kt.Equal(t, d.Rows(t), "")
-		kt.Equal(t, leftover(t, d), "0")
+		assert.Equal(t, d.Rows(t), "")
+		assert.Equal(t, leftover(t, d), "0")
 		if d.File != "" {
 			for _, suffix := range []string{"", "-wal", "-journal"} {
 				b, _ := os.ReadFile(d.File + suffix)
-				kt.Equal(t, bytes.Contains(b, []byte("SECRET")), false)
+				assert.Equal(t, bytes.Contains(b, []byte("SECRET")), false)
 			}
 		}
 		_, err := d.Try(t, "INSERT INTO kine (id) VALUES (1)")
-		kt.Fails(t, err, "Keelson has taken over")
+		assert.Fails(t, err, "Keelson has taken over")
 
 		// A start creates a missing table again. It must not forget that the rows were dropped.
 		for _, statement := range []string{"SELECT 1", "DROP TABLE kine"} {
 			d.Query(t, statement)
 			c, _, stop = serve(t, "--endpoint", d.Endpoint())
-			kt.Equal(t, kt.Get(t, c, "/1")+kt.Get(t, c, "/new"), "OLD SECRETv")
+			assert.Equal(t, etcdtest.Get(t, c, "/1")+etcdtest.Get(t, c, "/new"), "OLD SECRETv")
 			stop()
-			kt.Fails(t, command(t, d, "release"), "keelson migrate")
+			assert.Fails(t, command(t, d, "release"), "keelson migrate")
 		}
 	})
 }
 
 // The rows must stay if the store cannot replace them.
 func TestDropNeedsASoundStore(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		rows := d.Rows(t)
 		_, _, stop := serve(t, "--endpoint", d.Endpoint())
 		stop()
 		store, log := d, "keelson.log"
 		if d.File != "" {
-			store, log = kt.Database{File: filepath.Join(d.File+".keelson", "member", "keelson.db")}, "log"
+			store, log = kinetest.Database{File: filepath.Join(d.File+".keelson", "member", "keelson.db")}, "log"
 		}
 		for _, c := range []struct {
-			in           kt.Database
+			in           kinetest.Database
 			sql, refusal string
 		}{
 			{d, "UPDATE keelson_takeover SET revision = 3", "written or replaced"},
@@ -80,14 +84,14 @@ func TestDropNeedsASoundStore(t *testing.T) {
 			{store, "UPDATE " + log + " SET value = meta WHERE length(value) = 1", "is damaged"},
 		} {
 			c.in.Query(t, c.sql)
-			kt.Fails(t, command(t, d, "drop", "--yes"), c.refusal)
+			assert.Fails(t, command(t, d, "drop", "--yes"), c.refusal)
 		}
 		if d.File == "" {
 			d.Query(t, "DROP SCHEMA keelson CASCADE")
 		} else {
-			kt.OK(t, os.RemoveAll(strings.TrimSuffix(store.File, "/member/keelson.db")))
+			assert.OK(t, os.RemoveAll(strings.TrimSuffix(store.File, "/member/keelson.db")))
 		}
-		kt.Fails(t, command(t, d, "drop", "--yes"), "is missing")
-		kt.Equal(t, d.Rows(t), rows)
+		assert.Fails(t, command(t, d, "drop", "--yes"), "is missing")
+		assert.Equal(t, d.Rows(t), rows)
 	})
 }

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -48,11 +49,11 @@ func FuzzSQLiteFile(f *testing.F) {
 		case err != nil:
 		// An empty path selects a store in memory. Choosing such a store by mistake would lose all data, so the DSN must ask for it.
 		case path == "":
-			kt.Equal(t, strings.Contains(dsn, "mem") || strings.Contains(dsn, "%"), true)
+			assert.Equal(t, strings.Contains(dsn, "mem") || strings.Contains(dsn, "%"), true)
 		default:
 			again, err := sqliteFile("file:" + url.PathEscape(path) + "?mode=rwc")
-			kt.OK(t, err)
-			kt.Equal(t, again, path)
+			assert.OK(t, err)
+			assert.Equal(t, again, path)
 		}
 	})
 }
@@ -69,21 +70,21 @@ func TestPostgresEndpoints(t *testing.T) {
 		"postgres://u:p@h/d?options=-c+a%3Db%20-c c=d": "u|p|h|d|-c a=b -c c=d",
 	} {
 		table, err := Config{Endpoint: endpoint}.table(quiet)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		c, err := table.Postgres.ConnConfig()
-		kt.OK(t, err)
-		kt.Equal(t, strings.Join([]string{c.User, c.Password, c.Host, c.Database, c.RuntimeParams["options"]}, "|"), want)
+		assert.OK(t, err)
+		assert.Equal(t, strings.Join([]string{c.User, c.Password, c.Host, c.Database, c.RuntimeParams["options"]}, "|"), want)
 	}
 }
 
 func TestPostgresTLSAndPool(t *testing.T) {
-	cert, key := kt.Certificate(t)
+	cert, key := kinetest.Certificate(t)
 	for query, mode := range map[string]string{"": "verify-full", "?sslmode=require": "require"} {
 		table, err := ParseConfig([]string{"--endpoint=postgres://h/d" + query, "--ca-file", cert, "--cert-file", cert, "--key-file", key,
 			"--datastore-max-open-connections=1", "--datastore-connection-max-lifetime=1m"}, nil).table(quiet)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		p := table.Postgres
-		kt.Equal(t, p.URL, "postgres://h/d?"+url.Values{"sslmode": {mode}, "sslrootcert": {cert}, "sslcert": {cert}, "sslkey": {key}}.Encode())
-		kt.Equal(t, fmt.Sprint(p.Connections, p.IdleConnections, p.Lifetime, p.IdleTime), "4 20 1m0s 2m0s")
+		assert.Equal(t, p.URL, "postgres://h/d?"+url.Values{"sslmode": {mode}, "sslrootcert": {cert}, "sslcert": {cert}, "sslkey": {key}}.Encode())
+		assert.Equal(t, fmt.Sprint(p.Connections, p.IdleConnections, p.Lifetime, p.IdleTime), "4 20 1m0s 2m0s")
 	}
 }

@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // For kine, the search path does select the store. This path leads to public, because the first schema does not exist.
 func TestSearchPathIsAccepted(t *testing.T) {
 	_, log, _ := serve(t, "--endpoint="+pg.Run(t, pg.Options{}).URL("postgres")+"&search_path=absent,public")
-	kt.Equal(t, strings.Contains(log.String(), "search_path"), false)
+	assert.Equal(t, strings.Contains(log.String(), "search_path"), false)
 }

@@ -5,23 +5,25 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 func TestPreviewsAndJSON(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		prints := func(args, want string) {
 			t.Helper()
 			var out strings.Builder
 			p := Program{Stdout: &out, Stderr: io.Discard, Environ: []string{"KINE_W=x", "KINE_ENDPOINT=" + d.Endpoint()}}
-			if err := p.Run(kt.Context(t), strings.Fields(args)); err != nil || !strings.Contains(out.String(), want) {
+			if err := p.Run(await.Context(t), strings.Fields(args)); err != nil || !strings.Contains(out.String(), want) {
 				t.Fatalf("%s: got %q and error %v, want %q", args, &out, err, want)
 			}
 		}
 		d.Fill(t, 3)
-		kt.Fails(t, command(t, d, "drop", "--dry-run"), "has not taken over")
-		kt.Fails(t, command(t, d, "accept", "--dry-run"), "is missing")
-		kt.Fails(t, command(t, d, "release", "-w", "yaml"), "simple or json")
+		assert.Fails(t, command(t, d, "drop", "--dry-run"), "has not taken over")
+		assert.Fails(t, command(t, d, "accept", "--dry-run"), "is missing")
+		assert.Fails(t, command(t, d, "release", "-w", "yaml"), "simple or json")
 		_, _, stop := serve(t, "--endpoint", d.Endpoint())
 		stop()
 		state := func() string { return d.Rows(t) + d.Query(t, "SELECT revision FROM keelson_takeover") }
@@ -29,7 +31,7 @@ func TestPreviewsAndJSON(t *testing.T) {
 		for _, word := range []string{"release", "drop", "drop --yes", "accept"} {
 			prints(word+" --dry-run", "\nNothing was changed.\n")
 			prints(word+" --dry-run --json", `{"changed":false`)
-			kt.Equal(t, state(), before)
+			assert.Equal(t, state(), before)
 		}
 		prints("accept -w json", `{"changed":true}`)
 		prints("release --write-out=json", `{"changed":true,`)

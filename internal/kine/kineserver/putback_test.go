@@ -4,21 +4,23 @@ import (
 	"os"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 func TestNightlyCopyIsRefused(t *testing.T) {
-	d := kt.File(t)
+	d := kinetest.File(t)
 	d.Fill(t, 1)
 	c, _, stop := serve(t, "--endpoint", d.Endpoint())
 	d.Query(t, "VACUUM INTO '"+d.File+".nightly'")
-	kt.Create(t, c, "/new", "v")
+	etcdtest.Create(t, c, "/new", "v")
 	stop()
-	kt.OK(t, os.Rename(d.File+".nightly", d.File))
-	kt.Fails(t, command(t, d, "--listen-address=127.0.0.1:0", "--metrics-bind-address=0"), "run: keelson kine accept --endpoint sqlite://"+d.File)
-	kt.OK(t, command(t, d, "accept", "--dry-run"))
-	kt.Fails(t, command(t, d, "drop", "--yes"), "was put back")
-	kt.OK(t, command(t, d, "accept"))
+	assert.OK(t, os.Rename(d.File+".nightly", d.File))
+	assert.Fails(t, command(t, d, "--listen-address=127.0.0.1:0", "--metrics-bind-address=0"), "run: keelson kine accept --endpoint sqlite://"+d.File)
+	assert.OK(t, command(t, d, "accept", "--dry-run"))
+	assert.Fails(t, command(t, d, "drop", "--yes"), "was put back")
+	assert.OK(t, command(t, d, "accept"))
 	c, _, _ = serve(t, "--endpoint", d.Endpoint())
-	kt.Equal(t, kt.Get(t, c, "/new"), "v")
+	assert.Equal(t, etcdtest.Get(t, c, "/new"), "v")
 }

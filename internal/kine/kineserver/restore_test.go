@@ -6,38 +6,43 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/process"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 func TestRestoreIfEmpty(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		place := t.TempDir()
 		// start starts a server, and returns the values of kine's key and of Keelson's. It then writes Keelson's key.
-		start := func(d kt.Database, place string) (string, error) {
-			c := Config{Endpoint: d.Endpoint(), Listener: "unix://" + kt.Dir(t) + "/s", Flags: nt.RestoreIfEmptyFlags(place)}
-			s, err := Start(kt.Context(t), c, Program{Host: process.Host{Logger: new(kt.Log).Logger()}})
+		start := func(d kinetest.Database, place string) (string, error) {
+			c := Config{Endpoint: d.Endpoint(), Listener: "unix://" + shortdir.New(t) + "/s", Flags: nt.RestoreIfEmptyFlags(place)}
+			s, err := Start(await.Context(t), c, Program{Host: process.Host{Logger: new(testlog.Log).Logger()}})
 			if err != nil {
 				return "", err
 			}
 			client := nt.ClientAs(t, "", s.ClientURLs()...)
-			values := kt.Get(t, client, "/1") + " " + kt.Get(t, client, "/new")
-			put, err := client.Put(kt.Context(t), "/new", "w")
-			kt.OK(t, err)
+			values := etcdtest.Get(t, client, "/1") + " " + etcdtest.Get(t, client, "/new")
+			put, err := client.Put(await.Context(t), "/new", "w")
+			assert.OK(t, err)
 			nt.AwaitBackup(t, place, put.Header.Revision)
 			_ = s.Close() // it may time out on a slow machine
 			<-s.Done()
 			return values, s.Close()
 		}
-		finds := func(d kt.Database, want string) {
+		finds := func(d kinetest.Database, want string) {
 			t.Helper()
 			got, err := start(d, place)
-			kt.OK(t, err)
-			kt.Equal(t, got, want)
+			assert.OK(t, err)
+			assert.Equal(t, got, want)
 		}
 		loseStore := func() {
 			if d.File != "" {
-				kt.OK(t, os.RemoveAll(d.File+takeover.Suffix))
+				assert.OK(t, os.RemoveAll(d.File+takeover.Suffix))
 			} else {
 				d.Query(t, "DROP SCHEMA keelson CASCADE")
 			}
@@ -48,12 +53,12 @@ func TestRestoreIfEmpty(t *testing.T) {
 		// Rows that were taken over are old. They do not replace the backup, even if that is missing.
 		loseStore()
 		_, err := start(d, t.TempDir())
-		kt.Fails(t, err, "Restore the store from a backup")
+		assert.Fails(t, err, "Restore the store from a backup")
 		finds(d, "v w")
 
-		finds(kt.File(t), "v w") // a new machine
+		finds(kinetest.File(t), "v w") // a new machine
 
-		own := kt.File(t)
+		own := kinetest.File(t)
 		own.Fill(t, 1)
 		finds(own, "v ") // kine's own data are data
 	})

@@ -6,8 +6,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // A takeover must not read kine's table on a standby, which may lack kine's last writes or the block.
@@ -15,31 +16,31 @@ func TestTakeoverProvesThePrimary(t *testing.T) {
 	t.Parallel()
 	ctx, primary := t.Context(), pg.Run(t, pg.Options{})
 	url := primary.URL("postgres")
-	kt.Database{URL: url}.Fill(t, 3)
+	kinetest.Database{URL: url}.Fill(t, 3)
 	balancer := pg.NewBalancer(t, primary)
 	config, err := pgconn.ParseConfig(url)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	config.DialFunc = balancer.Dial
 	table, err := kinetable.Connect(ctx, url, config)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer table.Close()
-	kt.OK(t, table.Block(ctx))
+	assert.OK(t, table.Block(ctx))
 
 	balancer.Divert("to_regclass")
 	_, err = table.Status(ctx)
-	kt.Fails(t, err, "during recovery")
+	assert.Fails(t, err, "during recovery")
 	balancer.Divert("COUNT(*)")
-	kt.Fails(t, table.All(ctx, func(*kinetable.Change) error { return nil }), "during recovery")
+	assert.Fails(t, table.All(ctx, func(*kinetable.Change) error { return nil }), "during recovery")
 
 	standbyURL := balancer.Standby.URL("postgres")
 	config, err = pgconn.ParseConfig(standbyURL)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	_, err = kinetable.Connect(ctx, standbyURL, config)
-	kt.Fails(t, err, "standby")
+	assert.Fails(t, err, "standby")
 
 	// A migration only reads, and may do that on a standby.
 	source, err := kinetable.Open(ctx, kinetable.Postgres, standbyURL)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer source.Close()
-	kt.OK(t, source.All(ctx, func(*kinetable.Change) error { return nil }))
+	assert.OK(t, source.All(ctx, func(*kinetable.Change) error { return nil }))
 }

@@ -10,14 +10,15 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 // damage spoils a part of kine's file, or the first page of a table. It returns the file's new content.
-func damage(t *testing.T, d kt.Database, part string) []byte {
+func damage(t *testing.T, d kinetest.Database, part string) []byte {
 	const pageSize, formatAt = 4096, 47
 	content, err := os.ReadFile(d.File)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	switch part {
 	case "first page":
 		clear(content[:pageSize])
@@ -27,10 +28,10 @@ func damage(t *testing.T, d kt.Database, part string) []byte {
 		content = content[:2*pageSize]
 	default:
 		page, err := strconv.Atoi(d.Query(t, "SELECT rootpage FROM sqlite_master WHERE name = '"+part+"'"))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		clear(content[(page-1)*pageSize:][:pageSize])
 	}
-	kt.OK(t, os.WriteFile(d.File, content, 0o600))
+	assert.OK(t, os.WriteFile(d.File, content, 0o600))
 	return content
 }
 
@@ -38,39 +39,39 @@ func TestRetiredFileIsDamaged(t *testing.T) {
 	for _, part := range []string{"first page", "format", "end", "keelson_takeover", "keelson_note_v1"} {
 		t.Run(part, func(t *testing.T) {
 			t.Parallel()
-			d := takenOver(t, kt.File(t))
+			d := takenOver(t, kinetest.File(t))
 			store := run(t, d)
 			content := damage(t, d, part)
-			kt.Equal(t, run(t, d), store)
+			assert.Equal(t, run(t, d), store)
 			preview := options(d)
 			preview.DryRun = true
-			kt.OK(t, Accept(t.Context(), preview))
+			assert.OK(t, Accept(t.Context(), preview))
 			conditions, stop := serve(t, d)
-			kt.Equal(t, conditions.Holds(condition.KineUnnoted), true)
+			assert.Equal(t, conditions.Holds(condition.KineUnnoted), true)
 
-			kt.OK(t, Accept(t.Context(), options(d)))
+			assert.OK(t, Accept(t.Context(), options(d)))
 			stop()
-			kt.Equal(t, conditions.Holds(condition.KineUnnoted), false)
+			assert.Equal(t, conditions.Holds(condition.KineUnnoted), false)
 			wantFinding(t, d, untouched)
 			wantSealed(t, d, true)
 			_, err := Release(t.Context(), options(d))
-			kt.Fails(t, err, "keelson migrate")
+			assert.Fails(t, err, "keelson migrate")
 			aside, _ := filepath.Glob(d.File + "-damaged-*[0-9]")
 			if len(aside) != 1 {
 				t.Fatalf("set aside: %q", aside)
 			}
 			kept, _ := os.ReadFile(aside[0])
-			kt.Equal(t, bytes.Equal(kept, content), true)
+			assert.Equal(t, bytes.Equal(kept, content), true)
 		})
 	}
 }
 
 // Without a store, the damaged file has the only data.
 func TestDamagedFileWithoutStore(t *testing.T) {
-	d := kt.File(t)
+	d := kinetest.File(t)
 	d.Fill(t, 3)
 	damage(t, d, "first page")
-	kt.Equal(t, errors.Is(Accept(t.Context(), options(d)), kinetable.ErrDamaged), true)
+	assert.Equal(t, errors.Is(Accept(t.Context(), options(d)), kinetable.ErrDamaged), true)
 	_, err := Run(t.Context(), options(d))
-	kt.Equal(t, errors.Is(err, kinetable.ErrDamaged), true)
+	assert.Equal(t, errors.Is(err, kinetable.ErrDamaged), true)
 }

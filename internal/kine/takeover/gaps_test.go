@@ -12,12 +12,14 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 // The store must show kine's create revisions although old rows were deleted by hand. It gives up only the history that it must.
 func TestRowsDeletedByHand(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 2)
 		const rows = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES
 			(4, '/1', 0, 0, 2, 2, 0, 'v'), (5, '/1', 0, 0, 2, 4, 0, 'v'),
@@ -31,15 +33,15 @@ func TestRowsDeletedByHand(t *testing.T) {
 			if want := fmt.Sprintf("map[/1:2 /2:7], revision 9, compact %d, 0 findings", compact); got != want {
 				t.Errorf("without the rows %s: got %s, want %s", ids, got, want)
 			}
-			_, err := Release(kt.Context(t), options(d))
-			kt.OK(t, err)
+			_, err := Release(await.Context(t), options(d))
+			assert.OK(t, err)
 		}
 	})
 }
 
 // describe returns the create revisions of a store's keys, and the result of its verification.
-func describe(t *testing.T, d kt.Database, store string) string {
-	ctx, o := kt.Context(t), options(d)
+func describe(t *testing.T, d kinetest.Database, store string) string {
+	ctx, o := await.Context(t), options(d)
 	var log draft
 	var err error
 	if d.File == "" {
@@ -47,12 +49,12 @@ func describe(t *testing.T, d kt.Database, store string) string {
 	} else {
 		log, err = openLog(ctx, sqlite.Options{Path: directory{path: store}.database(), ReadOnly: true, Logger: o.Logger})
 	}
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer log.Close()
 	created, dump := map[string]int64{}, mvcc.NewDump(mvcc.NewIndex())
-	kt.OK(t, log.Scan(ctx, drivers.ScanOptions{Values: true}, func(entries []drivers.Entry) error {
+	assert.OK(t, log.Scan(ctx, drivers.ScanOptions{Values: true}, func(entries []drivers.Entry) error {
 		for i := range entries {
-			kt.OK(t, dump.Add(&entries[i], func(r *mvcc.Row) error {
+			assert.OK(t, dump.Add(&entries[i], func(r *mvcc.Row) error {
 				var kv mvccpb.KeyValue
 				err := proto.Unmarshal(r.KeyValue, &kv)
 				created[string(kv.Key)] = kv.CreateRevision
@@ -63,6 +65,6 @@ func describe(t *testing.T, d kt.Database, store string) string {
 	}))
 	delete(created, "")
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { t.Log(f) }})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return fmt.Sprintf("%v, revision %d, compact %d, %d findings", created, sum.Revision, sum.Compact, sum.Findings)
 }

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // idleEnder ends all idle sessions before and after the copy, as idle_session_timeout does during a long takeover.
@@ -27,7 +27,7 @@ func (e idleEnder) create(ctx context.Context, fill func(opener) error) error {
 
 func TestIdleSessionsAreEnded(t *testing.T) {
 	t.Parallel()
-	d := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	d.Fill(t, 3)
 	block(t, d)
 	end := func() {
@@ -40,6 +40,6 @@ func TestIdleSessionsAreEnded(t *testing.T) {
 	}
 	at(t, d, func(s *tableAndStore) error {
 		s.store = idleEnder{s.store, end}
-		return s.takeOver(kt.Context(t))
+		return s.takeOver(await.Context(t))
 	})
 }

@@ -5,17 +5,18 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // Like kine, the takeover waits while a pooler refuses it.
 func TestWaitsForPooler(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	for _, code := range []string{"XX000", "08P01", "53300"} {
-		pooler, log, done := pg.RunRefuser(t, db, code, "not now"), new(kt.Log), make(chan error, 1)
-		ctx := kt.Context(t)
+		pooler, log, done := pg.RunRefuser(t, db, code, "not now"), new(testlog.Log), make(chan error, 1)
+		ctx := await.Context(t)
 		go func() {
 			_, err := Run(ctx, Options{Postgres: postgres.Options{URL: pooler.URL("postgres")}, Logger: log.Logger()})
 			done <- err
@@ -27,6 +28,6 @@ func TestWaitsForPooler(t *testing.T) {
 			return log.Has("waiting for the database")
 		})
 		pooler.Admit()
-		kt.OK(t, <-done)
+		assert.OK(t, <-done)
 	}
 }

@@ -9,12 +9,15 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-func takenOver(t *testing.T, d kt.Database) kt.Database {
+func takenOver(t *testing.T, d kinetest.Database) kinetest.Database {
 	d.Fill(t, 3)
 	block(t, d)
 	run(t, d)
@@ -22,7 +25,7 @@ func takenOver(t *testing.T, d kt.Database) kt.Database {
 }
 
 // serve does what a server does at its start. The test may leave out the stop, as a kill does.
-func serve(t *testing.T, d kt.Database) (conditions *condition.List, stop func()) {
+func serve(t *testing.T, d kinetest.Database) (conditions *condition.List, stop func()) {
 	t.Helper()
 	run(t, d)
 	w := &watcher{Options: options(d), conditions: condition.NewList(slog.New(slog.DiscardHandler))}
@@ -40,20 +43,20 @@ func shell(t *testing.T, dir, script string) {
 }
 
 // wantFinding checks what two starts find, and that Accept ends it.
-func wantFinding(t *testing.T, d kt.Database, want finding) {
+func wantFinding(t *testing.T, d kinetest.Database, want finding) {
 	t.Helper()
 	for range 2 {
 		if want == putBack {
-			_, err := Run(kt.Context(t), options(d))
-			kt.Fails(t, err, "keelson kine accept")
+			_, err := Run(await.Context(t), options(d))
+			assert.Fails(t, err, "keelson kine accept")
 			continue
 		}
 		conditions, stop := serve(t, d)
-		kt.Equal(t, conditions.Holds(condition.KinePutBack), want == changed)
+		assert.Equal(t, conditions.Holds(condition.KinePutBack), want == changed)
 		stop()
 	}
 	if want != untouched {
-		kt.OK(t, Accept(kt.Context(t), options(d)))
+		assert.OK(t, Accept(await.Context(t), options(d)))
 		wantFinding(t, d, untouched)
 	}
 }
@@ -79,9 +82,9 @@ func TestCopyPutBack(t *testing.T) {
 		for _, killed := range []bool{false, true} {
 			t.Run(fmt.Sprint(script, " ", killed), func(t *testing.T) {
 				t.Parallel()
-				dir := kt.Dir(t)
+				dir := shortdir.New(t)
 				shell(t, dir, "mkdir db")
-				d := takenOver(t, kt.Database{File: dir + "/db/state.db"})
+				d := takenOver(t, kinetest.Database{File: dir + "/db/state.db"})
 				d.Query(t, "PRAGMA journal_mode = WAL")
 				shell(t, dir, "cp db/state.db before-the-start")
 				_, stop := serve(t, d)
@@ -102,7 +105,7 @@ func TestCopyPutBack(t *testing.T) {
 // An operator, or the kubelet, sets the owner or mode of the whole directory after a restore.
 func TestCopyPutBackWithChmod(t *testing.T) {
 	t.Parallel()
-	d := takenOver(t, kt.File(t))
+	d := takenOver(t, kinetest.File(t))
 	if birthTime(d.File) == 0 {
 		t.Skip("the file system has no birth times")
 	}
@@ -113,7 +116,7 @@ func TestCopyPutBackWithChmod(t *testing.T) {
 
 func TestCopyPutBackWhileServing(t *testing.T) {
 	t.Parallel()
-	d := takenOver(t, kt.File(t))
+	d := takenOver(t, kinetest.File(t))
 	simtime.Test(t, func(t *testing.T) {
 		conditions := condition.NewList(slog.New(slog.DiscardHandler))
 		stop := Watch(t.Context(), options(d), conditions)
@@ -121,13 +124,13 @@ func TestCopyPutBackWhileServing(t *testing.T) {
 		holds := func(want bool) {
 			t.Helper()
 			time.Sleep(3 * watchInterval)
-			kt.Equal(t, conditions.Holds(condition.KinePutBack), want)
+			assert.Equal(t, conditions.Holds(condition.KinePutBack), want)
 		}
 		shell(t, filepath.Dir(d.File), "cp state.db a; cp a b; touch -d yesterday a")
 		holds(false)
 		shell(t, filepath.Dir(d.File), "mv a state.db")
 		holds(true)
-		kt.OK(t, Accept(t.Context(), options(d)))
+		assert.OK(t, Accept(t.Context(), options(d)))
 		holds(false)
 		shell(t, filepath.Dir(d.File), "cp b state.db")
 	})
@@ -136,7 +139,7 @@ func TestCopyPutBackWhileServing(t *testing.T) {
 
 func TestTablePutBack(t *testing.T) {
 	t.Parallel()
-	d := takenOver(t, kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
+	d := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
 	// reload does what reading a dump does to a table.
 	reload := func(table string) {
 		d.Query(t, "CREATE TABLE dumped AS TABLE "+table)
@@ -147,9 +150,9 @@ func TestTablePutBack(t *testing.T) {
 		d.Query(t, "VACUUM (FULL, FREEZE) kine, keelson_note_v1")
 		run(t, d)
 		reload("kine")
-		_, err := Run(kt.Context(t), options(d))
-		kt.Fails(t, err, "keelson kine accept")
-		kt.OK(t, Accept(kt.Context(t), options(d)))
+		_, err := Run(await.Context(t), options(d))
+		assert.Fails(t, err, "keelson kine accept")
+		assert.OK(t, Accept(await.Context(t), options(d)))
 		run(t, d)
 
 		reload("kine") // a dump of the whole database
@@ -160,9 +163,9 @@ func TestTablePutBack(t *testing.T) {
 	// The store is restored too, but the note is not: the operator follows the remedy, or the dump is older than the note.
 	reload("kine")
 	d.Query(t, "DROP SCHEMA keelson CASCADE")
-	kt.OK(t, options(d).withLock(kt.Context(t), func(s *tableAndStore) error { return s.makeStore(kt.Context(t)) }))
+	assert.OK(t, options(d).withLock(await.Context(t), func(s *tableAndStore) error { return s.makeStore(await.Context(t)) }))
 	run(t, d)
 	reload("kine")
-	_, err := Run(kt.Context(t), options(d))
-	kt.Fails(t, err, "keelson kine accept")
+	_, err := Run(await.Context(t), options(d))
+	assert.Fails(t, err, "keelson kine accept")
 }

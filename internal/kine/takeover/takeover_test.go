@@ -20,30 +20,33 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/server"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 const insert = `INSERT INTO kine VALUES (5, '/new', 1, 0, 0, 0, 0, 'v', NULL)`
 
-func options(d kt.Database) Options {
+func options(d kinetest.Database) Options {
 	return Options{File: d.File, Postgres: postgres.Options{URL: d.URL}, Logger: slog.New(slog.DiscardHandler)}
 }
 
-func at(t *testing.T, d kt.Database, fn func(*tableAndStore) error) {
+func at(t *testing.T, d kinetest.Database, fn func(*tableAndStore) error) {
 	t.Helper()
-	kt.OK(t, options(d).withLock(kt.Context(t), fn))
+	assert.OK(t, options(d).withLock(await.Context(t), fn))
 }
 
 // block sets the phase of the table to kinetable.Copying. Run then skips its slow check for a running kine.
-func block(t *testing.T, d kt.Database) {
+func block(t *testing.T, d kinetest.Database) {
 	at(t, d, func(s *tableAndStore) error { return s.table.Block(t.Context()) })
 }
 
-func run(t *testing.T, d kt.Database) string {
+func run(t *testing.T, d kinetest.Database) string {
 	t.Helper()
-	name, err := Run(kt.Context(t), options(d))
-	kt.OK(t, err)
+	name, err := Run(await.Context(t), options(d))
+	assert.OK(t, err)
 	return name
 }
 
@@ -53,7 +56,7 @@ type state struct {
 	store bool
 }
 
-func stateOf(t *testing.T, d kt.Database) (got state) {
+func stateOf(t *testing.T, d kinetest.Database) (got state) {
 	at(t, d, func(s *tableAndStore) error {
 		got = state{s.status.Phase, s.hasStore}
 		return nil
@@ -79,7 +82,7 @@ func TestStartupStates(t *testing.T) {
 		{"table emptied", state{free, true}, "DELETE FROM kine", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			kt.Each(t, func(t *testing.T, d kt.Database) {
+			kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 				d.Fill(t, 3)
 				block(t, d)
 				if c.store {
@@ -92,77 +95,77 @@ func TestStartupStates(t *testing.T) {
 				if c.sql != "" {
 					d.Query(t, c.sql)
 				}
-				kt.Equal(t, stateOf(t, d), c.state)
-				o, log := options(d), new(kt.Log)
+				assert.Equal(t, stateOf(t, d), c.state)
+				o, log := options(d), new(testlog.Log)
 				o.Logger = log.Logger()
-				_, err := Run(kt.Context(t), o)
+				_, err := Run(await.Context(t), o)
 				if c.refusal != "" {
-					kt.Fails(t, err, c.refusal)
-					kt.Equal(t, stateOf(t, d), c.state)
-					_, err = Release(kt.Context(t), o) // Release must work, because each of these errors recommends it
-					kt.OK(t, err)
-					kt.Equal(t, stateOf(t, d), state{})
+					assert.Fails(t, err, c.refusal)
+					assert.Equal(t, stateOf(t, d), c.state)
+					_, err = Release(await.Context(t), o) // Release must work, because each of these errors recommends it
+					assert.OK(t, err)
+					assert.Equal(t, stateOf(t, d), state{})
 					return
 				}
-				kt.OK(t, err)
-				kt.Equal(t, stateOf(t, d), state{owned, true})
-				kt.Equal(t, log.Has("is copied") != nil, c.store)
+				assert.OK(t, err)
+				assert.Equal(t, stateOf(t, d), state{owned, true})
+				assert.Equal(t, log.Has("is copied") != nil, c.store)
 				_, err = d.Try(t, insert)
-				kt.Fails(t, err, "keelson kine release")
+				assert.Fails(t, err, "keelson kine release")
 			})
 		})
 	}
 }
 
-func startTogether(t *testing.T, d kt.Database) {
+func startTogether(t *testing.T, d kinetest.Database) {
 	d.Fill(t, 3)
-	rows, o, log := d.Rows(t), options(d), new(kt.Log)
+	rows, o, log := d.Rows(t), options(d), new(testlog.Log)
 	o.Logger = log.Logger()
 	var g errgroup.Group
 	for range 3 {
 		g.Go(func() error {
-			_, err := Run(kt.Context(t), o)
+			_, err := Run(await.Context(t), o)
 			return err
 		})
 	}
-	kt.OK(t, g.Wait())
-	kt.Equal(t, strings.Count(log.String(), "is copied"), 1)
+	assert.OK(t, g.Wait())
+	assert.Equal(t, strings.Count(log.String(), "is copied"), 1)
 	for _, write := range []string{insert, "UPDATE kine SET lease = 1", "DELETE FROM kine"} {
 		_, err := d.Try(t, write)
-		kt.Fails(t, err, "keelson kine release")
+		assert.Fails(t, err, "keelson kine release")
 	}
-	kt.Equal(t, d.Rows(t), rows)
-	_, err := Release(kt.Context(t), o)
-	kt.OK(t, err)
+	assert.Equal(t, d.Rows(t), rows)
+	_, err := Release(await.Context(t), o)
+	assert.OK(t, err)
 	d.Query(t, insert)
 }
 
-func TestStartTogether(t *testing.T) { kt.Each(t, startTogether) }
+func TestStartTogether(t *testing.T) { kinetest.Each(t, startTogether) }
 
 func TestThroughPgbouncer(t *testing.T) {
 	t.Parallel()
 	b, err := pg.StartBouncer(t.Context(), pg.Run(t, pg.Options{}), pg.BouncerOptions{})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	defer b.Close()
-	startTogether(t, kt.Database{URL: b.URL("postgres")})
+	startTogether(t, kinetest.Database{URL: b.URL("postgres")})
 }
 
 func TestEveryReleaseKeepsItsStore(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		stores := map[string]bool{}
 		for range 3 {
 			block(t, d)
 			run(t, d)
-			r, err := Release(kt.Context(t), options(d))
-			kt.OK(t, err)
-			kt.Equal(t, r, Released{true, 4, r.Store})
+			r, err := Release(await.Context(t), options(d))
+			assert.OK(t, err)
+			assert.Equal(t, r, Released{true, 4, r.Store})
 			stores[r.Store] = true
 		}
-		kt.Equal(t, len(stores), 3)
-		r, err := Release(kt.Context(t), options(d))
-		kt.OK(t, err)
-		kt.Equal(t, r, Released{Revision: 4})
+		assert.Equal(t, len(stores), 3)
+		r, err := Release(await.Context(t), options(d))
+		assert.OK(t, err)
+		assert.Equal(t, r, Released{Revision: 4})
 	})
 }
 
@@ -192,9 +195,9 @@ func (f faultyDraft) Append(ctx context.Context, end drivers.End, b *drivers.Bat
 }
 
 func TestFailedTakeoverUnblocksTable(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
-		ctx, cancel := context.WithCancel(kt.Context(t))
+		ctx, cancel := context.WithCancel(await.Context(t))
 		defer cancel()
 		for _, fault := range []string{"lost row", "altered row", "interrupt"} {
 			block(t, d)
@@ -215,13 +218,13 @@ func TestFailedTakeoverUnblocksTable(t *testing.T) {
 				}
 				return nil
 			})
-			kt.Equal(t, stateOf(t, d), state{})
+			assert.Equal(t, stateOf(t, d), state{})
 		}
 		d.Query(t, "UPDATE kine SET name = '' WHERE id = 3")
 		block(t, d)
-		_, err := Run(kt.Context(t), options(d))
-		kt.Equal(t, errors.Is(err, kinetable.ErrDamaged), true)
-		kt.Equal(t, stateOf(t, d), state{})
+		_, err := Run(await.Context(t), options(d))
+		assert.Equal(t, errors.Is(err, kinetable.ErrDamaged), true)
+		assert.Equal(t, stateOf(t, d), state{})
 	})
 }
 
@@ -231,12 +234,12 @@ func TestVerificationComparesCopyWithTable(t *testing.T) {
 		"SELECT 1": true, insert: false, "DELETE FROM kine WHERE id = 3": false, "UPDATE kine SET value = 'w' WHERE id = 3": false,
 		"UPDATE kine SET name = '/x' WHERE id = 3": false, "UPDATE kine SET lease = 9 WHERE id = 3": false,
 	} {
-		d, ctx := kt.File(t), kt.Context(t)
+		d, ctx := kinetest.File(t), await.Context(t)
 		d.Fill(t, 3)
 		at(t, d, func(s *tableAndStore) error {
 			return s.store.create(ctx, func(open opener) error {
 				c := &copier{tableAndStore: s, written: xxhash.New(), state: kinetable.State{Current: 4}}
-				kt.OK(t, s.table.View(ctx, func(v *kinetable.View) error { return c.write(ctx, v, open) }))
+				assert.OK(t, s.table.View(ctx, func(v *kinetable.View) error { return c.write(ctx, v, open) }))
 				d.Query(t, change)
 				if err := s.table.View(ctx, func(v *kinetable.View) error { return c.verifyCopy(ctx, v, open) }); (err == nil) != equal {
 					t.Errorf("after %s the proof returns %v", change, err)
@@ -249,34 +252,34 @@ func TestVerificationComparesCopyWithTable(t *testing.T) {
 
 func TestSchemasAreIndependent(t *testing.T) {
 	t.Parallel()
-	public := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	public := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	names := map[string]bool{run(t, public): true}
 	for _, name := range []string{"a", `"B.b"`, strings.Repeat("c", 63)} {
 		public.Query(t, "CREATE SCHEMA "+name)
-		d := kt.Database{URL: public.URL + "&search_path=" + url.QueryEscape(name+",public")}
-		kt.Equal(t, stateOf(t, d), state{})
+		d := kinetest.Database{URL: public.URL + "&search_path=" + url.QueryEscape(name+",public")}
+		assert.Equal(t, stateOf(t, d), state{})
 		names[run(t, d)] = true
-		_, err := Release(kt.Context(t), options(d))
-		kt.OK(t, err)
+		_, err := Release(await.Context(t), options(d))
+		assert.OK(t, err)
 		d.Query(t, insert)
 		_, err = public.Try(t, insert)
-		kt.Fails(t, err, "keelson kine release")
-		kt.Equal(t, stateOf(t, public), state{kinetable.Owned, true})
+		assert.Fails(t, err, "keelson kine release")
+		assert.Equal(t, stateOf(t, public), state{kinetable.Owned, true})
 	}
-	kt.Equal(t, len(names), 4)
+	assert.Equal(t, len(names), 4)
 }
 
 func TestFileLinkedOrRemoved(t *testing.T) {
-	d, link := kt.File(t), kt.File(t)
+	d, link := kinetest.File(t), kinetest.File(t)
 	store := run(t, d)
-	kt.Equal(t, filepath.Dir(store), filepath.Dir(d.File))
-	kt.OK(t, os.Symlink(d.File, link.File))
-	kt.Equal(t, run(t, link), store)
-	kt.OK(t, os.Remove(d.File))
-	_, err := Run(kt.Context(t), options(d))
-	kt.Fails(t, err, "create an empty")
-	kt.OK(t, os.WriteFile(d.File, nil, 0o600))
-	kt.Equal(t, run(t, d), store)
+	assert.Equal(t, filepath.Dir(store), filepath.Dir(d.File))
+	assert.OK(t, os.Symlink(d.File, link.File))
+	assert.Equal(t, run(t, link), store)
+	assert.OK(t, os.Remove(d.File))
+	_, err := Run(await.Context(t), options(d))
+	assert.Fails(t, err, "create an empty")
+	assert.OK(t, os.WriteFile(d.File, nil, 0o600))
+	assert.Equal(t, run(t, d), store)
 }
 
 // A takeover must succeed while the program starts child processes. Between fork and exec, each child holds the program's file locks.
@@ -290,9 +293,9 @@ func TestTakeoverWhileProcessForks(t *testing.T) {
 			return err
 		})
 	}
-	t.Cleanup(func() { kt.OK(t, g.Wait()) })
+	t.Cleanup(func() { assert.OK(t, g.Wait()) })
 	for range 30 {
-		run(t, kt.File(t))
+		run(t, kinetest.File(t))
 	}
 }
 
@@ -300,46 +303,46 @@ func TestTakeoverWhileProcessForks(t *testing.T) {
 // would hide kine's table.
 func TestRoleNamedKeelson(t *testing.T) {
 	t.Parallel()
-	admin := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	admin := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	admin.Query(t, "CREATE ROLE keelson SUPERUSER")
-	d := kt.Database{URL: admin.URL + "&role=keelson"}
+	d := kinetest.Database{URL: admin.URL + "&role=keelson"}
 	d.Fill(t, 3)
 	rows := d.Rows(t)
 	block(t, d)
 	store := run(t, d)
-	kt.Equal(t, run(t, d), store)
-	kt.Equal(t, d.Rows(t), rows)
+	assert.Equal(t, run(t, d), store)
+	assert.Equal(t, d.Rows(t), rows)
 	// Create an empty store in the role's own schema, as a server without a takeover does. Run must then fail.
-	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
-	kt.OK(t, err)
-	kt.OK(t, log.Close())
-	_, err = Run(kt.Context(t), options(d))
-	kt.Fails(t, err, "hides kine's table")
+	log, err := postgres.Open(await.Context(t), options(d).Postgres)
+	assert.OK(t, err)
+	assert.OK(t, log.Close())
+	_, err = Run(await.Context(t), options(d))
+	assert.Fails(t, err, "hides kine's table")
 	d.URL += "&search_path=public"
-	kt.Equal(t, run(t, d), store)
-	r, err := Release(kt.Context(t), options(d))
-	kt.OK(t, err)
-	kt.Equal(t, r.Revision, 4)
+	assert.Equal(t, run(t, d), store)
+	r, err := Release(await.Context(t), options(d))
+	assert.OK(t, err)
+	assert.Equal(t, r.Revision, 4)
 	d.Query(t, insert)
 }
 
 func TestNoEmptyStoreBesideAnother(t *testing.T) {
 	t.Parallel()
-	inside := kt.Database{File: filepath.Join(run(t, kt.File(t)), "state.db")}
-	_, err := Run(kt.Context(t), options(inside))
-	kt.Fails(t, err, "is a data directory")
-	_, err = Run(kt.Context(t), options(inside)) // the first attempt created kine's file; Run must still fail
-	kt.Fails(t, err, "is a data directory")
+	inside := kinetest.Database{File: filepath.Join(run(t, kinetest.File(t)), "state.db")}
+	_, err := Run(await.Context(t), options(inside))
+	assert.Fails(t, err, "is a data directory")
+	_, err = Run(await.Context(t), options(inside)) // the first attempt created kine's file; Run must still fail
+	assert.Fails(t, err, "is a data directory")
 	_, err = server.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
-	kt.Fails(t, err, "is kine's directory")
+	assert.Fails(t, err, "is kine's directory")
 
-	d := kt.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
-	log, err := postgres.Open(kt.Context(t), options(d).Postgres)
-	kt.OK(t, err)
-	kt.OK(t, log.Close())
+	d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+	log, err := postgres.Open(await.Context(t), options(d).Postgres)
+	assert.OK(t, err)
+	assert.OK(t, log.Close())
 	d.Query(t, "CREATE SCHEMA a")
-	_, err = Run(kt.Context(t), options(kt.Database{URL: d.URL + "&search_path=a"}))
-	kt.Fails(t, err, "rename the schema to keelson_a")
-	kt.Equal(t, run(t, kt.Database{URL: d.URL + "&search_path=keelson"}), "keelson")
-	kt.Equal(t, run(t, d), "keelson")
+	_, err = Run(await.Context(t), options(kinetest.Database{URL: d.URL + "&search_path=a"}))
+	assert.Fails(t, err, "rename the schema to keelson_a")
+	assert.Equal(t, run(t, kinetest.Database{URL: d.URL + "&search_path=keelson"}), "keelson")
+	assert.Equal(t, run(t, d), "keelson")
 }

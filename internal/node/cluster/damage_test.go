@@ -13,9 +13,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // contents returns the files under dir, by path.

@@ -18,9 +18,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // garble changes the text in all files under the member directory whose paths match. It fails if none has the text.
@@ -30,7 +30,7 @@ func garble(t *testing.T, dir, pattern, text string) {
 	for _, path := range nt.Must[[]string](t)(filepath.Glob(filepath.Join(dir, "member", pattern))) {
 		data := nt.Must[[]byte](t)(os.ReadFile(path))
 		found = found || bytes.Contains(data, []byte(text))
-		kt.OK(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte(text), bytes.Repeat([]byte("?"), len(text))), 0o600))
+		assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte(text), bytes.Repeat([]byte("?"), len(text))), 0o600))
 	}
 	if !found {
 		t.Fatalf("%s lacks %q", pattern, text)
@@ -45,17 +45,17 @@ func renameKey(t *testing.T, dir, from, to string) {
 	db := nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: path, ReadOnly: true}))
 	bounds := db.Bounds()
 	altered, err := sqlite.NewCopy(path+".altered", sqlite.Options{})
-	kt.OK(t, err)
-	kt.OK(t, db.Rows(t.Context(), 0, bounds.End.Position, func(rows []sqlite.Row) error {
+	assert.OK(t, err)
+	assert.OK(t, db.Rows(t.Context(), 0, bounds.End.Position, func(rows []sqlite.Row) error {
 		for i := range rows {
 			rows[i].Meta = bytes.ReplaceAll(rows[i].Meta, []byte(from), []byte(to))
 			rows[i].Checked = false
 		}
 		return altered.Write(rows)
 	}))
-	kt.OK(t, db.Close())
-	kt.OK(t, altered.Finish(bounds.Scrubbed, bounds.End))
-	kt.OK(t, sqlite.Swap(path, path+".altered"))
+	assert.OK(t, db.Close())
+	assert.OK(t, altered.Finish(bounds.Scrubbed, bounds.End))
+	assert.OK(t, sqlite.Swap(path, path+".altered"))
 }
 
 // restoredCluster returns three servers that have begun with one snapshot, and have written "later". The last one is stopped.
@@ -121,13 +121,13 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 			garble(t, dir, "keelson.db", "first")
 			garble(t, dir, "raft/*", "first")
 		}),
-		"a cut file":  after(func(t *testing.T, dir string) { kt.OK(t, os.Truncate(datadir.Database.In(dir), 5000)) }),
-		"no Raft log": after(func(t *testing.T, dir string) { kt.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft"))) }),
+		"a cut file":  after(func(t *testing.T, dir string) { assert.OK(t, os.Truncate(datadir.Database.In(dir), 5000)) }),
+		"no Raft log": after(func(t *testing.T, dir string) { assert.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft"))) }),
 		"no Raft log before the first save": func(t *testing.T) {
 			s := stopped(t, 3)
 			member := filepath.Join(s.Dir[0], "member")
-			kt.OK(t, errors.Join(os.RemoveAll(member), os.Mkdir(member, 0o700)))
-			kt.OK(t, nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: datadir.Database.In(s.Dir[0])})).Close())
+			assert.OK(t, errors.Join(os.RemoveAll(member), os.Mkdir(member, 0o700)))
+			assert.OK(t, nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: datadir.Database.In(s.Dir[0])})).Close())
 			s.Start(0)
 			s.AwaitLog(0, "Its database is empty") // it does not serve the empty store as a cluster of its own
 			s.Start(1, 2)
@@ -239,7 +239,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			copyDir(t, filepath.Join(s.Dir[2], "member", "raft"), s.Dir[2]+".raft") // without the note of a clean stop
 			s.Stop(2)
 			copyDir(t, s.Dir[2]+".raft", filepath.Join(s.Dir[2], "member", "raft"))
-			kt.OK(t, os.WriteFile(datadir.Database.In(s.Dir[2]), newest, 0o600))
+			assert.OK(t, os.WriteFile(datadir.Database.In(s.Dir[2]), newest, 0o600))
 			s.Start(2)
 			s.AwaitLog(2, drivers.ErrDiverged.Error())
 			keeps(t, s, 2, "has diverged from the database")
@@ -268,7 +268,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			}
 			s.Put(2, "newest")
 			s.Stop(s.All()...)
-			kt.OK(t, os.Rename(datadir.Database.In(s.Dir[2]), datadir.Database.In(s.Dir[2]+".image")))
+			assert.OK(t, os.Rename(datadir.Database.In(s.Dir[2]), datadir.Database.In(s.Dir[2]+".image")))
 			for _, dir := range s.Dir {
 				copyDir(t, dir+".image", dir)
 			}

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/keelson-io/keelson/server/config"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // Without an authority for peers, a certificate must name the discovery domain. Go verifies the name that it asks the server for.

@@ -11,17 +11,18 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // stalledStart is a single server whose first write hangs.
 type stalledStart struct {
 	node *nt.Node
-	log  *kt.Log
+	log  *testlog.Log
 	// resume lets the disk go on. All writes to the Raft log then return the error, if there is one.
 	resume func(error)
 	stop   context.CancelFunc
@@ -30,7 +31,7 @@ type stalledStart struct {
 
 // stallStart returns when the server has reported the stall.
 func stallStart(t *testing.T) *stalledStart {
-	m, s := nt.NewMembers(t, 1), &stalledStart{log: new(kt.Log)}
+	m, s := nt.NewMembers(t, 1), &stalledStart{log: new(testlog.Log)}
 	m.Dir[0] = t.TempDir()
 	device := simdisk.New(m.Dir[0], 1)
 	t.Cleanup(device.Close)
@@ -55,7 +56,7 @@ func stallStart(t *testing.T) *stalledStart {
 		s.resume(nil)
 		stop()
 		if s.ended() == nil {
-			kt.OK(t, s.node.Close())
+			assert.OK(t, s.node.Close())
 		} else {
 			_ = s.node.Close() // repeats the failure
 		}
@@ -70,9 +71,9 @@ func TestStalledFirstWriteIsReported(t *testing.T) {
 		s := stallStart(t)
 		s.resume(nil)
 		nt.AwaitReady(t, s.node)
-		kt.OK(t, s.log.Has(`has ended" condition=storage_failing`))
+		assert.OK(t, s.log.Has(`has ended" condition=storage_failing`))
 		s.stop()
-		kt.OK(t, s.ended())
+		assert.OK(t, s.ended())
 	})
 }
 
@@ -85,7 +86,7 @@ func TestStopDuringStalledFirstWrite(t *testing.T) {
 			s.stop()
 			synctest.Wait()
 			s.resume(nil)
-			kt.OK(t, s.ended())
+			assert.OK(t, s.ended())
 		})
 	})
 	t.Run("failed disk", func(t *testing.T) {

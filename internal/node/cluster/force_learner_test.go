@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/bubble"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // highID is above the ID of the voter. Raft reserves the two highest IDs.

@@ -11,9 +11,9 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // lostLoneWrites returns a stopped pair whose first member has written "alone" by itself, and has then got an earlier copy of its disk.
@@ -99,10 +99,10 @@ func TestOldCopyOfAPair(t *testing.T) {
 		"the witness answers late": func(t *testing.T) {
 			s, _ := lostLoneWrites(t)
 			witness := s.Flags[0][len("--witness="):]
-			kt.OK(t, os.Rename(witness, witness+".away"))
+			assert.OK(t, os.Rename(witness, witness+".away"))
 			s.Start(0, 1)
 			s.WantKeys("first", 0, 1)
-			kt.OK(t, os.Rename(witness+".away", witness))
+			assert.OK(t, os.Rename(witness+".away", witness))
 			time.Sleep(time.Minute)
 			if s.Logs[0].Has("condition=superseded") != nil && s.Logs[1].Has("condition=superseded") != nil {
 				t.Error("the pair goes on without a word")
@@ -111,13 +111,13 @@ func TestOldCopyOfAPair(t *testing.T) {
 		"the witness answers after a planned stop": func(t *testing.T) {
 			s, _ := lostLoneWrites(t)
 			witness := s.Flags[0][len("--witness="):]
-			kt.OK(t, os.Rename(witness, witness+".away"))
+			assert.OK(t, os.Rename(witness, witness+".away"))
 			s.Start(0, 1)
 			s.WantKeys("first", 0, 1)
 			s.Stop(1)
 			s.Start(1)
 			s.WantKeys("first", 0, 1)
-			kt.OK(t, os.Rename(witness+".away", witness))
+			assert.OK(t, os.Rename(witness+".away", witness))
 			s.AwaitCondition(condition.Superseded, 1, 0)
 		},
 		"the partner has given up the pact": func(t *testing.T) {
@@ -255,17 +255,17 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Stop(1)
 			s.Put(0, "alone")
 			s.Stop(0)
-			kt.OK(t, os.Rename(witness, witness+".away"))
+			assert.OK(t, os.Rename(witness, witness+".away"))
 			s.Start(1)
 			order(t, s, datadir.RecoverWithLoss, 1)
 			s.Put(1, "recovered")
 			s.Stop(1)
-			kt.OK(t, os.Rename(witness+".away", witness))
+			assert.OK(t, os.Rename(witness+".away", witness))
 			s.Start(0)
 			s.WantKeys("alone first", 0)
 			s.StartWith(1, "--peers="+s.Names[0]+"="+nt.FreeURL(t)+","+s.Names[1]+"="+s.Peers[1], "--listen-peer-urls="+nt.FreeURL(t)) // no link
 			time.Sleep(3 * time.Second)
-			kt.OK(t, s.Logs[0].Has("n0 took over after revision 2"))
+			assert.OK(t, s.Logs[0].Has("n0 took over after revision 2"))
 		},
 		"a member that the witness has stopped learns of the other history": func(t *testing.T) {
 			s, _ := newPair(t)
@@ -299,7 +299,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Put(0, "more")
 			s.Stop(1)
 			copyDir(t, s.Dir[1]+".image", s.Dir[1])
-			kt.OK(t, cluster.NoteSupersession(s.Dir[1], &peerspb.Supersession{Why: "the witness says so"}))
+			assert.OK(t, cluster.NoteSupersession(s.Dir[1], &peerspb.Supersession{Why: "the witness says so"}))
 			s.Start(1)
 			awaitWhole(s, "first last more")
 		},
@@ -341,14 +341,14 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Stop(1)
 			s.Put(0, "alone")
 			s.Stop(0)
-			kt.OK(t, os.Rename(witness, witness+".away"))
+			assert.OK(t, os.Rename(witness, witness+".away"))
 			s.Start(1)
 			order(t, s, datadir.RecoverWithLoss, 1)
 			s.Put(1, "recovered")
 			s.Stop(1)
 			s.Start(1)
 			s.AwaitCondition(condition.WitnessFailing, 1, 1)
-			kt.OK(t, os.Rename(witness+".away", witness))
+			assert.OK(t, os.Rename(witness+".away", witness))
 			s.AwaitCondition(condition.WitnessFailing, 0, 1)
 			s.Stop(1) // so the two have no link
 			s.Start(0)

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/await"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // order repeats an order until the server accepts it. A preview comes first: a server that obeyed that would refuse the order.

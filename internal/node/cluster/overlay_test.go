@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // overlay is a stopped single server, and a copy of its directory from before the key "k" was deleted.

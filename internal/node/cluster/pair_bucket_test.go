@@ -10,9 +10,9 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 )
 
@@ -42,7 +42,7 @@ func siteWithBucket(t *testing.T) (*nt.Site, *bucketWitness) {
 	client, err := backup.OpenS3(backup.S3Options{
 		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Getenv: func(name string) string { return keys[name] },
 	})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	s := nt.NewSite(t, 2, "--witness=s3://witness")
 	s.Bucket = client
 	return s, b

@@ -13,9 +13,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // The simulator has the failures of a pair. These tests have what an operator does to one.
@@ -46,11 +46,11 @@ func crashWith(t *testing.T, s *nt.Site, others ...string) {
 	dirs := append([]string{s.Dir[0], s.Dir[1]}, others...)
 	synctest.Wait()
 	for _, dir := range dirs {
-		kt.OK(t, os.CopyFS(dir+".image", os.DirFS(dir)))
+		assert.OK(t, os.CopyFS(dir+".image", os.DirFS(dir)))
 	}
 	s.Stop(0, 1)
 	for _, dir := range dirs {
-		kt.OK(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
+		assert.OK(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
 	}
 }
 
@@ -71,7 +71,7 @@ func TestPair(t *testing.T) {
 		},
 		"a dead witness is replaced": func(t *testing.T) {
 			s, witness := newPair(t)
-			kt.OK(t, os.RemoveAll(witness))
+			assert.OK(t, os.RemoveAll(witness))
 			s.AwaitCondition(condition.WitnessFailing, 1, 0, 1)
 			s.Flags = []string{"--witness=" + t.TempDir()}
 			s.Stop(0)
@@ -87,7 +87,7 @@ func TestPair(t *testing.T) {
 		"a missing share is not made again with an unused --wal-dir": func(t *testing.T) {
 			s, witness := newPair(t)
 			s.Stop(1)
-			kt.OK(t, os.RemoveAll(witness))
+			assert.OK(t, os.RemoveAll(witness))
 			s.StartWith(1, "--wal-dir="+t.TempDir())
 			s.WantKeys("first", 1)
 			if _, err := os.Stat(witness); err == nil {
@@ -180,17 +180,17 @@ func TestPair(t *testing.T) {
 		},
 		"a copy from an outage of the witness": func(t *testing.T) {
 			s, witness := newPair(t)
-			kt.OK(t, os.Rename(witness, witness+".away"))
+			assert.OK(t, os.Rename(witness, witness+".away"))
 			s.Stop(1)
 			s.Stop(0)
-			kt.OK(t, os.CopyFS(s.Dir[0]+".image", os.DirFS(s.Dir[0])))
+			assert.OK(t, os.CopyFS(s.Dir[0]+".image", os.DirFS(s.Dir[0])))
 			s.Start(0, 1)
 			s.AwaitCondition(condition.NoFailover, 1, 0, 1)
-			kt.OK(t, os.Rename(witness+".away", witness))
+			assert.OK(t, os.Rename(witness+".away", witness))
 			awaitWholePair(s)
 			s.Empty(0)
 			s.Stop(1)
-			kt.OK(t, os.Rename(s.Dir[0]+".image", s.Dir[0]))
+			assert.OK(t, os.Rename(s.Dir[0]+".image", s.Dir[0]))
 			s.Start(0)
 			s.AwaitCondition(condition.Superseded, 1, 0)
 		},

@@ -8,10 +8,11 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // backedCluster is a cluster of three members with --restore-if-empty, authentication and the key "k".
@@ -35,7 +36,7 @@ func newBackedCluster(t *testing.T) *backedCluster {
 		})
 	}
 	nt.Users(t, c.Clients[0])
-	c.revision = kt.Create(t, nt.ClientAs(t, "root", c.Clients[0]), "k", "v")
+	c.revision = etcdtest.Create(t, nt.ClientAs(t, "root", c.Clients[0]), "k", "v")
 	nt.AwaitBackup(t, c.place, c.revision)
 	return c
 }
@@ -43,7 +44,7 @@ func newBackedCluster(t *testing.T) *backedCluster {
 func (c *backedCluster) begin(t *testing.T, i int, more ...string) *nt.Starting {
 	t.Helper()
 	o, err := c.Options(i, config.ClusterStateNew, slices.Concat(nt.RestoreIfEmptyFlags(c.place), more)...)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	c.running[i] = nt.Begin(t, o)
 	return c.running[i]
 }
@@ -52,8 +53,8 @@ func (c *backedCluster) begin(t *testing.T, i int, more ...string) *nt.Starting 
 func (c *backedCluster) lose(t *testing.T, members ...int) {
 	t.Helper()
 	for _, i := range members {
-		kt.OK(t, c.running[i].Stop())
-		kt.OK(t, os.RemoveAll(c.Dir[i]))
+		assert.OK(t, c.running[i].Stop())
+		assert.OK(t, os.RemoveAll(c.Dir[i]))
 	}
 }
 
@@ -66,8 +67,8 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 			_, err := n.Data.Linearizable(ctx)
 			return err
 		})
-		kt.Equal(t, n.Data.Index().Identity().Restored, c.revision+headroom.Revisions)
-		kt.Equal(t, kt.Get(t, nt.ClientAs(t, "root", c.Clients[i]), "k"), "v")
+		assert.Equal(t, n.Data.Index().Identity().Restored, c.revision+headroom.Revisions)
+		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "root", c.Clients[i]), "k"), "v")
 	}
 }
 
@@ -80,11 +81,11 @@ func TestClusterComesBack(t *testing.T) {
 		c.begin(t, 2).Waits(t, "the cluster may still run")
 		c.begin(t, 1, "--initial-cluster-state=existing")
 		c.restored(t, 1, 2)
-		next := kt.Create(t, nt.ClientAs(t, "root", c.Clients[1]), "later", "v")
+		next := etcdtest.Create(t, nt.ClientAs(t, "root", c.Clients[1]), "later", "v")
 		nt.AwaitBackup(t, c.place, next)
 		late := c.begin(t, 0)
 		c.restored(t, 0)
-		kt.OK(t, late.Log.Has("gets its data from the leader"))
+		assert.OK(t, late.Log.Has("gets its data from the leader"))
 
 		c.revision = next
 		c.lose(t, 0, 1, 2)
@@ -92,7 +93,7 @@ func TestClusterComesBack(t *testing.T) {
 			c.begin(t, i)
 		}
 		c.restored(t, 0, 1, 2)
-		kt.Equal(t, kt.Get(t, nt.ClientAs(t, "root", c.Clients[2]), "later"), "v")
+		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "root", c.Clients[2]), "later"), "v")
 	})
 }
 

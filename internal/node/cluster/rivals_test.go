@@ -12,11 +12,11 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/livecopy"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // stopped returns a stopped cluster whose members all have the key "first".
@@ -140,7 +140,7 @@ func TestRecoveryMeetsOldSide(t *testing.T) {
 			s := splitInTwo(t, func(s *nt.Site) {
 				s.WantKeys("first", 1)
 				_, err := pb.NewAuthClient(nt.PlainConn(t, strings.TrimPrefix(s.Clients[1], "http://"))).RoleAdd(nt.Patient(t), &pb.AuthRoleAddRequest{Name: "r"})
-				kt.OK(t, err)
+				assert.OK(t, err)
 			})
 			awaitSuperseded(t, s, 1, 2)
 		},
@@ -265,8 +265,8 @@ func TestUnrankedHistories(t *testing.T) {
 
 func copyDir(t *testing.T, from, to string) {
 	t.Helper()
-	kt.OK(t, os.RemoveAll(to))
-	kt.OK(t, livecopy.CopyFS(to, os.DirFS(from)))
+	assert.OK(t, os.RemoveAll(to))
+	assert.OK(t, livecopy.CopyFS(to, os.DirFS(from)))
 }
 
 func removeMember(ctx context.Context, conn *grpc.ClientConn, name string) error {

@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func touch(t *testing.T, path ...string) {
 	t.Helper()
-	kt.OK(t, os.WriteFile(filepath.Join(path...), nil, 0o600))
+	assert.OK(t, os.WriteFile(filepath.Join(path...), nil, 0o600))
 }
 
 // The files beside a Raft log must not reach the next member that uses the --wal-dir.
@@ -27,7 +27,7 @@ func TestSideFilesInWALDir(t *testing.T) {
 			s.StartWith(2, "--wal-dir="+wal)
 			s.Put(2, "first")
 			s.Stop(2)
-			kt.OK(t, os.CopyFS(filepath.Join(wal, "raft.old"), os.DirFS(filepath.Join(wal, "raft"))))
+			assert.OK(t, os.CopyFS(filepath.Join(wal, "raft.old"), os.DirFS(filepath.Join(wal, "raft"))))
 			touch(t, wal, "raft.forcing")
 			touch(t, wal, "raft.pact")
 			touch(t, s.Dir[2], "member", "removed")
@@ -42,7 +42,7 @@ func TestSideFilesInWALDir(t *testing.T) {
 			s := nt.NewSite(t, 1, append(nt.RestoreIfEmptyFlags(place), "--wal-dir="+wal)...)
 			for _, key := range []string{"new", "restored"} {
 				s.Empty(0)
-				kt.OK(t, os.RemoveAll(filepath.Join(wal, "raft")))
+				assert.OK(t, os.RemoveAll(filepath.Join(wal, "raft")))
 				touch(t, wal, "raft.forcing")
 				s.Start(0)
 				nt.AwaitBackup(t, place, s.Put(0, key))
@@ -68,7 +68,7 @@ func TestNotesHoldWithoutPeers(t *testing.T) {
 			n, err := m.Open(t, 0, config.ClusterStateNew)
 			if err == nil {
 				t.Errorf("%s: the server has started", note)
-				kt.OK(t, n.Close())
+				assert.OK(t, n.Close())
 			} else if !strings.Contains(err.Error(), "member/"+note) {
 				t.Errorf("%s: got %v", note, err)
 			}

@@ -11,10 +11,10 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // hungMember is the peer port of a member whose disk hangs. It refuses removed members from memory, but cannot answer a survey.
@@ -42,7 +42,7 @@ func TestReportAloneGivesNoDataUp(t *testing.T) {
 
 		guard := peer.NewGuard(peer.GuardOptions{
 			Cluster: id.Cluster, Self: id.Member, Origin: id.GetOrigin(), Removed: func(uint64) bool { return true },
-			Logger: new(kt.Log).Logger(),
+			Logger: new(testlog.Log).Logger(),
 		})
 		refuse := func(any, grpc.ServerStream) error { return status.Error(codes.Unavailable, "the disk hangs") }
 		g := grpc.NewServer(append(peer.ServerOptions(), grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(refuse))...)

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // releasedVacantText is what earlier releases send and match, for member 0xb of cluster 0xc1.
@@ -26,10 +26,10 @@ const releasedVacantText = "member b has no data, and waits to restore cluster c
 func peerPortWith(t *testing.T, answer error) string {
 	t.Helper()
 	listeners, err := listen.Open([]url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}, listen.Options{})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	o := Options{Logger: slog.New(slog.DiscardHandler), Listen: func() ([]*listen.Listener, error) { return listeners, nil }}
 	w, err := OpenWaiter(t.Context(), o, nil, answer)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(w.Close)
 	return "http://" + listeners[0].Addr().String()
 }

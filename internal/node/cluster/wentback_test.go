@@ -16,10 +16,10 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // headerOf returns the header of a linearizable read.
@@ -43,9 +43,9 @@ func wantAbove(t *testing.T, now, seen *pb.ResponseHeader) {
 func resume(t *testing.T, s *nt.Site, i int, after int64) (next func() *pb.WatchResponse) {
 	t.Helper()
 	stream, err := pb.NewWatchClient(nt.PlainConn(t, s.Clients[i][len("http://"):])).Watch(nt.Patient(t))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	create := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: after + 1}
-	kt.OK(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+	assert.OK(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
 	next = func() *pb.WatchResponse { return nt.Must[*pb.WatchResponse](t)(stream.Recv()) }
 	next()
 	return next
@@ -67,7 +67,7 @@ type backedUp struct {
 
 func newBackedUp(t *testing.T, count int, kind string) backedUp {
 	place := filepath.Join(t.TempDir(), "backups")
-	kt.OK(t, os.Mkdir(place, 0o700))
+	assert.OK(t, os.Mkdir(place, 0o700))
 	s := backedUp{nt.NewSite(t, count, "--backup-dir="+place, kind).Found(), t, place}
 	s.Put(0, "first")
 	s.awaitBackup()
@@ -164,16 +164,16 @@ func raisedLate(kind string) func(*testing.T) {
 		s := newBackedUp(t, 1, kind)
 		seen := s.goOn()
 		s.putImagesBack()
-		kt.OK(t, os.Rename(s.place, s.place+".away"))
-		kt.OK(t, os.WriteFile(s.place, nil, 0o600))
+		assert.OK(t, os.Rename(s.place, s.place+".away"))
+		assert.OK(t, os.WriteFile(s.place, nil, 0o600))
 		s.Start(0)
 		var last int64
 		for last <= seen.Revision {
 			last = s.Put(0, "unaware")
 		}
 		synced := resume(t, s.Site, 0, last)
-		kt.OK(t, os.Remove(s.place))
-		kt.OK(t, os.Rename(s.place+".away", s.place))
+		assert.OK(t, os.Remove(s.place))
+		assert.OK(t, os.Rename(s.place+".away", s.place))
 		time.Sleep(2 * time.Minute)
 		wantCompacted(t, synced())
 		wantAbove(t, headerOf(s.Site, 0), seen)
@@ -223,12 +223,12 @@ func shareIsMountedLate(kind string) func(*testing.T) {
 		s := newBackedUp(t, 1, kind)
 		seen := s.goOn()
 		s.putImagesBack()
-		kt.OK(t, os.Rename(s.place, s.place+".away"))
-		kt.OK(t, os.Mkdir(s.place, 0o700))
+		assert.OK(t, os.Rename(s.place, s.place+".away"))
+		assert.OK(t, os.Mkdir(s.place, 0o700))
 		s.Start(0)
 		s.awaitBackup()
-		kt.OK(t, os.RemoveAll(s.place))
-		kt.OK(t, os.Rename(s.place+".away", s.place))
+		assert.OK(t, os.RemoveAll(s.place))
+		assert.OK(t, os.Rename(s.place+".away", s.place))
 		time.Sleep(2 * time.Minute)
 		wantAbove(t, headerOf(s.Site, 0), seen)
 	}
@@ -364,7 +364,7 @@ func raftLogWasCut(t *testing.T) {
 	note := datadir.Committed.Beside(datadir.Dirs{DataDir: s.Dir[0]}.RaftDir())
 	committed := nt.Must[[]byte](t)(os.ReadFile(note))
 	copyDir(t, s.Dir[0]+".image", s.Dir[0])
-	kt.OK(t, os.WriteFile(note, committed, 0o600))
+	assert.OK(t, os.WriteFile(note, committed, 0o600))
 	s.Start(0)
 	first := s.Put(0, "next")
 	wantAbove(t, headerOf(s, 0), seen)
@@ -451,7 +451,7 @@ func restoredIfEmpty(t *testing.T) {
 		}
 		seen = headerOf(s, 0)
 		for _, server := range servers {
-			kt.OK(t, server.Stop())
+			assert.OK(t, server.Stop())
 		}
 		if round >= 2 {
 			s.Empty(0, 1, 2)

@@ -8,18 +8,18 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/node/equals"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // overwrite puts one key n times, and compacts after each put.
 func overwrite(t *testing.T, c *clientv3.Client, n int, opts ...clientv3.CompactOption) {
 	t.Helper()
 	for range n {
-		r := nt.Must[*clientv3.PutResponse](t)(c.Put(kt.Context(t), "k", largeValue))
-		nt.Must[*clientv3.CompactResponse](t)(c.Compact(kt.Context(t), r.Header.Revision, opts...))
+		r := nt.Must[*clientv3.PutResponse](t)(c.Put(await.Context(t), "k", largeValue))
+		nt.Must[*clientv3.CompactResponse](t)(c.Compact(await.Context(t), r.Header.Revision, opts...))
 	}
 }
 
@@ -51,7 +51,7 @@ func TestKeeperDecidesAtTheQuota(t *testing.T) {
 			await.Until(t, "the first server is the keeper", keeper.Store().Group.InCharge)
 			if c.backup {
 				await.Until(t, "the backup has begun", func() bool { covered, _ := keeper.Store().BackupCovers(1); return covered })
-				kt.OK(t, os.Rename(disk, disk+".away")) // an early upload would free the versions
+				assert.OK(t, os.Rename(disk, disk+".away")) // an early upload would free the versions
 			}
 			other, client := nt.StartEqual(t, url, quota, "--name=other", "--history-retention="+c.other)
 			overwrite(t, client, recent)

@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // If the database loses acknowledged commits, the server refuses requests but passes /livez.

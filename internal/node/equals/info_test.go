@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // released is the field that version 26e47f8 appends to its description, and looks for in those of the others.
@@ -19,10 +19,10 @@ var released = []byte{0xc0, 0xf3, 0x18, 0x01}
 func TestTraitsOfReleasedServers(t *testing.T) {
 	member := &pb.Member{ID: 7, Name: "a", ClientURLs: []string{"http://a:2379"}}
 	plain, err := proto.Marshal(member)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	// The bytes of the field prove nothing if they stand inside another field.
 	lookalike, err := proto.Marshal(&equalspb.Traits{Seat: released})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	for name, c := range map[string]struct {
 		info []byte
 		want bool
@@ -38,9 +38,9 @@ func TestTraitsOfReleasedServers(t *testing.T) {
 	}
 
 	info, err := encodeInfo(member, &equalspb.Traits{Authentication: true, Seat: []byte("seat")})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	if !bytes.HasPrefix(info, slices.Concat(plain, released)) {
 		t.Errorf("version 26e47f8 would not understand %x", info)
 	}
-	kt.Equal(t, string(traitsOf(drivers.Server{Info: info}).GetSeat()), "seat")
+	assert.Equal(t, string(traitsOf(drivers.Server{Info: info}).GetSeat()), "seat")
 }

@@ -11,16 +11,16 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func startProxy(t *testing.T, to pg.Target) *pg.Proxy {
 	t.Helper()
 	proxy, err := pg.StartProxy(to)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { _ = proxy.Close() })
 	return proxy
 }
@@ -54,7 +54,7 @@ func TestLostLink(t *testing.T) {
 		etcd            *clientv3.Client
 		strict, patient clientv3.WatchChan
 	}
-	ctx, servers := kt.Context(t), map[string]cutOff{}
+	ctx, servers := await.Context(t), map[string]cutOff{}
 	strict := clientv3.WithRequireLeader(ctx)
 	healthy, writer := nt.StartEqual(t, db.URL("postgres"), "--name=healthy")
 	for name := range faults {
@@ -79,29 +79,29 @@ func TestLostLink(t *testing.T) {
 			t.Errorf("%s: a read got %v, want no leader", name, err)
 		}
 		page := s.Page(t)
-		kt.Equal(t, page["etcd_server_has_leader"]+page["etcd_server_is_leader"], 0)
+		assert.Equal(t, page["etcd_server_has_leader"]+page["etcd_server_is_leader"], 0)
 	}
-	kt.Equal(t, healthy.Page(t)["etcd_server_has_leader"], 1)
+	assert.Equal(t, healthy.Page(t)["etcd_server_has_leader"], 1)
 	for _, s := range servers {
-		kt.OK(t, s.proxy.Heal())
+		assert.OK(t, s.proxy.Heal())
 		s.proxy.Cut()
 	}
 	for _, s := range servers {
 		awaitEvent(t, s.patient)
 		await.Success(t, "a new watch that requires a leader", func(context.Context) error { _, err := openWatch(strict, s.etcd); return err })
-		kt.Equal(t, s.Page(t)["etcd_server_has_leader"], 1)
+		assert.Equal(t, s.Page(t)["etcd_server_has_leader"], 1)
 	}
 }
 
 // A lock on the whole table, as during a defragmentation, stops the writes of all servers. So it ends no watch.
 func TestLockedTableIsNoLostLink(t *testing.T) {
 	t.Parallel()
-	db, ctx := pg.Run(t, pg.Options{}), kt.Context(t)
+	db, ctx := pg.Run(t, pg.Options{}), await.Context(t)
 	_, c := nt.StartEqual(t, db.URL("postgres"))
 	w := nt.Must[clientv3.WatchChan](t)(openWatch(clientv3.WithRequireLeader(ctx), c))
 	locker := nt.Must[*pgconn.PgConn](t)(pgconn.Connect(ctx, db.URL("postgres")))
 	defer locker.Close(ctx)
-	kt.OK(t, locker.Exec(ctx, "BEGIN; LOCK TABLE keelson.log").Close())
+	assert.OK(t, locker.Exec(ctx, "BEGIN; LOCK TABLE keelson.log").Close())
 	// A second server loses its link after the lock was taken. So when that server notices, the first has waited at least as long.
 	proxy := startProxy(t, db)
 	_, other := nt.StartEqual(t, proxy.URL("postgres"), "--datastore-name=other")
@@ -110,7 +110,7 @@ func TestLockedTableIsNoLostLink(t *testing.T) {
 	if r := <-clock; !errors.Is(r.Err(), rpctypes.ErrNoLeader) {
 		t.Errorf("the second server's watch got %v, want no leader", r.Err())
 	}
-	kt.OK(t, errors.Join(proxy.Heal(), locker.Exec(ctx, "COMMIT").Close()))
+	assert.OK(t, errors.Join(proxy.Heal(), locker.Exec(ctx, "COMMIT").Close()))
 	nt.Must[*clientv3.PutResponse](t)(c.Put(ctx, "k", "v"))
 	awaitEvent(t, w)
 }

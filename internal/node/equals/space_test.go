@@ -10,9 +10,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 var largeValue = strings.Repeat("v", 100_000)
@@ -20,19 +21,19 @@ var largeValue = strings.Repeat("v", 100_000)
 // fillQuota writes until the quota is reached. It uses the given number of keys in turn.
 func fillQuota(t *testing.T, c *clientv3.Client, keys int) {
 	t.Helper()
-	for i, ctx := 0, kt.Context(t); ; i++ {
+	for i, ctx := 0, await.Context(t); ; i++ {
 		_, err := c.Put(ctx, fmt.Sprint("k", i%keys), largeValue)
 		if errors.Is(err, rpctypes.ErrNoSpace) {
 			return
 		}
-		kt.OK(t, err)
+		assert.OK(t, err)
 	}
 }
 
 // compactAndDefragment compacts on one server, and defragments on another.
 func compactAndDefragment(t *testing.T, compacting, defragmenting *clientv3.Client) error {
 	t.Helper()
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	now := nt.Must[*clientv3.GetResponse](t)(compacting.Get(ctx, "none"))
 	nt.Must[*clientv3.CompactResponse](t)(compacting.Compact(ctx, now.Header.Revision))
 	_, err := defragmenting.Defragment(ctx, defragmenting.Endpoints()[0])
@@ -59,11 +60,11 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 					"--quota-backend-bytes=4000000", "--history-retention="+c.retention)
 			}
 			fillQuota(t, clients[0], 3)
-			kt.OK(t, compactAndDefragment(t, clients[c.compact], clients[c.defragment]))
-			nt.Must[*clientv3.AlarmResponse](t)(clients[c.defragment].AlarmDisarm(kt.Context(t), &clientv3.AlarmMember{}))
+			assert.OK(t, compactAndDefragment(t, clients[c.compact], clients[c.defragment]))
+			nt.Must[*clientv3.AlarmResponse](t)(clients[c.defragment].AlarmDisarm(await.Context(t), &clientv3.AlarmMember{}))
 			for _, client := range clients {
 				for range 5 {
-					nt.Must[*clientv3.PutResponse](t)(client.Put(kt.Context(t), "after", largeValue))
+					nt.Must[*clientv3.PutResponse](t)(client.Put(await.Context(t), "after", largeValue))
 				}
 			}
 		})
@@ -87,8 +88,8 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 				puts = append(puts, clientv3.OpPut(fmt.Sprint(i), strings.Repeat("v", c.bytes)))
 			}
 			for range c.quota * 3 / 2 / (c.keys * c.bytes) {
-				r := nt.Must[*clientv3.TxnResponse](t)(client.Txn(kt.Context(t)).Then(puts...).Commit())
-				nt.Must[*clientv3.CompactResponse](t)(client.Compact(kt.Context(t), r.Header.Revision))
+				r := nt.Must[*clientv3.TxnResponse](t)(client.Txn(await.Context(t)).Then(puts...).Commit())
+				nt.Must[*clientv3.CompactResponse](t)(client.Compact(await.Context(t), r.Header.Revision))
 			}
 		})
 	}
@@ -96,12 +97,12 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 		_, c := nt.StartEqual(t, db.URL("postgres"), "--quota-backend-bytes=4000000")
 		fillQuota(t, c, 1000)
 		err := compactAndDefragment(t, c, c)
-		kt.Fails(t, err, "delete keys and compact")
-		kt.Fails(t, err, "after the defragmentation the database still has") // released clients match this
+		assert.Fails(t, err, "delete keys and compact")
+		assert.Fails(t, err, "after the defragmentation the database still has") // released clients match this
 		if got := nt.SentReason(err); got != reason.StillFull {
 			t.Errorf("the reason is %q", got)
 		}
-		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(kt.Context(t), "k1", clientv3.WithPrefix()))
-		kt.OK(t, compactAndDefragment(t, c, c))
+		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(await.Context(t), "k1", clientv3.WithPrefix()))
+		assert.OK(t, compactAndDefragment(t, c, c))
 	})
 }

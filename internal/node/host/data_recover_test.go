@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // wantRecovery calls Recover. want has a part of each store's error, or else its state.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // One customer's store was purged, and another customer has got its name. The host then loses its catalog, and the operator creates the

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestCommandsOnFullDisk(t *testing.T) {

@@ -23,9 +23,9 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // fixture is a running host on a directory.

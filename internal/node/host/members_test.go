@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/testcert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // nameServer gives a store the server names NAME.test and NAME.example.

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // The remedies for damage depend on values that pass through the file of the findings, and through a store's overview.

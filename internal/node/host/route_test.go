@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // The rules change after they have admitted a connection, and before it is registered. The change cannot close that connection, so

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // The stores have one key for JWTs, and the same users (HO7).

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 type unlistedDir struct {
@@ -21,7 +21,7 @@ func (d unlistedDir) List(context.Context) ([]backup.Backup, error) { return nil
 
 func TestOnlyAForbiddenListingCountsAsPlain(t *testing.T) {
 	for failure, want := range map[error]error{syscall.EIO: syscall.EIO, context.Canceled: context.Canceled, syscall.EACCES: nil, fs.ErrNotExist: nil} {
-		var log kt.Log
+		var log testlog.Log
 		if _, err := snapshotsEncrypted(t.Context(), unlistedDir{err: failure}, log.Logger()); !errors.Is(err, want) {
 			t.Errorf("after %q: got %v, want %v", failure, err, want)
 		}

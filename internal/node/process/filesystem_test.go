@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/standin"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 // Every directory that a start creates must survive a loss of power. So must a directory that a script made just before the first start.

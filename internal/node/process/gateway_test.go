@@ -9,7 +9,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 type signalWriter struct {
@@ -93,7 +93,7 @@ func TestRepairDuringTheWait(t *testing.T) {
 	holder := opts
 	holder.WALDir = ""
 	old, err := nt.Open(t.Context(), holder, slog.New(slog.DiscardHandler))
-	kt.OK(t, err)
+	assert.OK(t, err)
 	waits := &signalWriter{text: "another process uses the data directory", seen: make(chan struct{})}
 	var noting sync.WaitGroup
 	defer noting.Wait()
@@ -108,7 +108,7 @@ func TestRepairDuringTheWait(t *testing.T) {
 	})
 	n, err := nt.Open(t.Context(), opts, slog.New(slog.NewTextHandler(waits, nil)))
 	if err == nil {
-		kt.OK(t, n.Close())
+		assert.OK(t, n.Close())
 	}
-	kt.Fails(t, err, "a repair of the data directory")
+	assert.Fails(t, err, "a repair of the data directory")
 }

@@ -11,10 +11,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // The server waits because the parent of its backup directory is missing. From its first answer on, no probe may fail.
@@ -28,10 +28,10 @@ func TestProbesWhileWaiting(t *testing.T) {
 			get := func(path string) string {
 				t.Helper()
 				resp, err := client.Get(scheme + "://" + address + path)
-				kt.OK(t, err)
+				assert.OK(t, err)
 				defer resp.Body.Close()
 				body, err := io.ReadAll(resp.Body)
-				kt.OK(t, err)
+				assert.OK(t, err)
 				return fmt.Sprintf("%d %s", resp.StatusCode, body)
 			}
 			has := func(path, want string) {
@@ -47,14 +47,14 @@ func TestProbesWhileWaiting(t *testing.T) {
 			has("/health", `503 {"health":"false","reason":"the server has no data: the destination cannot be read`)
 			has("/metrics", "\nkeelson_waiting 1\n")
 
-			kt.OK(t, os.Mkdir(parent, 0o700))
+			assert.OK(t, os.Mkdir(parent, 0o700))
 			await.Until(t, "readiness", func() bool {
 				has("/livez", "200 ok\n")
 				return get("/readyz") == "200 ok\n"
 			})
 			has("/metrics", "\nkeelson_waiting 0\n")
 			has("/metrics", "\netcd_server_has_leader 1\n")
-			kt.OK(t, s.Stop())
+			assert.OK(t, s.Stop())
 			if conn, err := net.Dial("tcp", address); err == nil {
 				conn.Close()
 				t.Error("the metrics port is open after the stop")

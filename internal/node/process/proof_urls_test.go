@@ -11,11 +11,12 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testcert"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 func askPromises(t *testing.T, n *nt.Node) condition.Answer {
@@ -91,7 +92,7 @@ func (c *tlsCluster) start(i int, more ...string) {
 }
 
 func (c *tlsCluster) trust(i int, pem string) {
-	kt.OK(c.t, os.WriteFile(c.dirs[i].File("ca.crt"), []byte(pem), 0o600))
+	assert.OK(c.t, os.WriteFile(c.dirs[i].File("ca.crt"), []byte(pem), 0o600))
 }
 
 func (c *tlsCluster) renew(i int, ca *testcert.Cert, more ...testcert.Option) *testcert.Cert {
@@ -164,7 +165,7 @@ func TestFaultsBehindOpenConnections(t *testing.T) {
 		c.wantWell()
 		before := c.wall.dials.Load()
 		c.nodes[0].Conditions().Ask(t.Context(), condition.Question{Effort: condition.Light, Within: time.Second})
-		kt.Equal(t, c.wall.dials.Load(), before)
+		assert.Equal(t, c.wall.dials.Load(), before)
 
 		c.stops[0]()
 		c.dirs[0].Save("out", c.ca.Client("out", testcert.Hosts("::1")))
@@ -186,9 +187,9 @@ func TestRotationOfPeerCA(t *testing.T) {
 		}
 		c.stops[1]()
 		c.stops[2]()
-		kt.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State.Well(), true)
+		assert.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State.Well(), true)
 		c.renew(0, next)
-		kt.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State, condition.NotKnown)
+		assert.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State, condition.NotKnown)
 	})
 }
 
@@ -218,7 +219,7 @@ func TestAdvertisedClientURLs(t *testing.T) {
 				"--listen-metrics-urls=http://127.0.0.1:73", "--cert-file="+d.File("s.crt"), "--key-file="+d.File("s.key"))
 			time.Sleep(5 * time.Second)
 			if c.want == notShown {
-				kt.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotShown)
+				assert.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotShown)
 			} else {
 				wantPromises(t, n, c.want, "")
 			}
@@ -248,10 +249,10 @@ func TestKnocksAreQuiet(t *testing.T) {
 	d.Save("s", testcert.Root("other").Server("s", testcert.Hosts("127.0.0.1")))
 	files := "--cert-file=" + d.File("s.crt") + " --key-file=" + d.File("s.key") + " --trusted-ca-file=" + d.File("ca.crt")
 	for _, flags := range []string{files, files + " --tls-max-version=TLS1.2", "--auto-tls"} {
-		m, log := nt.NewMembers(t, 1), new(kt.Log)
+		m, log := nt.NewMembers(t, 1), new(testlog.Log)
 		m.Clients[0] += "," + strings.Replace(nt.FreeURL(t), "http", "https", 1)
 		opts, err := m.Options(0, "new", strings.Fields(flags+" --datastore=memory:")...)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		n := nt.Must[*nt.Node](t)(nt.Open(t.Context(), opts, log.Logger()))
 		stop := nt.Run(t, n)
 		nt.AwaitReady(t, n)

@@ -6,8 +6,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // A backup is restored only after this server has seen it stand still, by the interval of the server that wrote it. No time in it counts.
@@ -22,15 +22,15 @@ func TestGrowingBackupIsNotRestored(t *testing.T) {
 				line.Notes = []*archive.Object{{Reason: archive.Writer, Settings: archive.Settings{Interval: c.noted}}}
 			}
 			store := &archive.Store{ID: 1, Timelines: []*archive.Timeline{line}}
-			kt.Equal(t, second.checkQuiet(store), errWatching)
+			assert.Equal(t, second.checkQuiet(store), errWatching)
 			for range 3 {
 				line.Logs = append(line.Logs, new(archive.Object))
-				kt.Equal(t, second.checkQuiet(store), errInUse)
+				assert.Equal(t, second.checkQuiet(store), errInUse)
 				time.Sleep(c.quiet - time.Second)
-				kt.Equal(t, second.checkQuiet(store), errInUse)
+				assert.Equal(t, second.checkQuiet(store), errInUse)
 			}
 			time.Sleep(time.Second)
-			kt.OK(t, second.checkQuiet(store))
+			assert.OK(t, second.checkQuiet(store))
 		})
 	}
 }

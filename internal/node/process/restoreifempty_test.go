@@ -23,9 +23,11 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // comingBack returns the options of a single server with a new data directory, which restores the backup in place.
@@ -34,7 +36,7 @@ func comingBack(t *testing.T, place string, more ...string) config.Options {
 	o, _, err := config.Load(config.Input{Args: slices.Concat(nt.RestoreIfEmptyFlags(place), []string{
 		"--data-dir=" + filepath.Join(t.TempDir(), "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1", "--bcrypt-cost=4",
 	}, more)})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return o
 }
 
@@ -45,15 +47,15 @@ func backedUp(t *testing.T, more ...string) (place string, store *archive.Store)
 	s := nt.Begin(t, comingBack(t, place, more...))
 	c := nt.ClientAs(t, "", s.Ready(t).Address())
 	nt.AwaitBackup(t, place, 1) // so the key is in a log object
-	store = nt.AwaitBackup(t, place, kt.Create(t, c, "k", "v"))
-	kt.OK(t, s.Stop())
+	store = nt.AwaitBackup(t, place, etcdtest.Create(t, c, "k", "v"))
+	assert.OK(t, s.Stop())
 	return place, store
 }
 
 func writeFile(t *testing.T, path, text string) {
 	t.Helper()
-	kt.OK(t, os.MkdirAll(filepath.Dir(path), 0o700))
-	kt.OK(t, os.WriteFile(path, []byte(text), 0o600))
+	assert.OK(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	assert.OK(t, os.WriteFile(path, []byte(text), 0o600))
 }
 
 // objectsIn returns the paths of a store's objects of one kind.
@@ -74,47 +76,47 @@ func objectsIn(place string, s *archive.Store, kind archive.Kind) (paths []strin
 // A server loses its data twice. Each time it comes back with keys, leases and logins, without alarms, and above all earlier revisions.
 func TestSecondLossIsRestoredLikeTheFirst(t *testing.T) {
 	t.Parallel()
-	ctx, place := kt.Context(t), filepath.Join(t.TempDir(), "backup")
+	ctx, place := await.Context(t), filepath.Join(t.TempDir(), "backup")
 	s := nt.Begin(t, comingBack(t, place))
 	n := s.Ready(t)
 	nt.Users(t, n.Address(), "ann")
 	c := nt.ClientAs(t, "root", n.Address())
 	lease, err := c.Grant(ctx, 600)
-	kt.OK(t, err)
-	created := kt.Create(t, c, "leased", "v", clientv3.WithLease(lease.ID))
+	assert.OK(t, err)
+	created := etcdtest.Create(t, c, "leased", "v", clientv3.WithLease(lease.ID))
 	id := nt.AwaitBackup(t, place, created).ID
 
 	for loss := range 2 {
-		kt.Create(t, c, fmt.Sprint("ann/", loss), "v")
-		kt.Create(t, c, "gone", "v")
+		etcdtest.Create(t, c, fmt.Sprint("ann/", loss), "v")
+		etcdtest.Create(t, c, "gone", "v")
 		_, err = pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 7, Alarm: pb.AlarmType_NOSPACE})
-		kt.OK(t, err)
+		assert.OK(t, err)
 		deleted, err := c.Delete(ctx, "gone")
-		kt.OK(t, err)
+		assert.OK(t, err)
 		last := deleted.Header.Revision
 		nt.AwaitBackup(t, place, last)
-		kt.OK(t, s.Stop())
+		assert.OK(t, s.Stop())
 
 		s = nt.Begin(t, comingBack(t, place))
 		n = s.Ready(t)
-		kt.OK(t, s.Log.Has("alarms_left_out=1"))
+		assert.OK(t, s.Log.Has("alarms_left_out=1"))
 		ix := n.Data.Index()
-		kt.Equal(t, ix.Rev, last+headroom.Revisions)
-		kt.Equal(t, ix.Keys(), int64(2+loss))
-		kt.Equal(t, archive.StoreID(ix.Identity().Store), id)
+		assert.Equal(t, ix.Rev, last+headroom.Revisions)
+		assert.Equal(t, ix.Keys(), int64(2+loss))
+		assert.Equal(t, archive.StoreID(ix.Identity().Store), id)
 		c = nt.ClientAs(t, "root", n.Address())
 		got, err := c.Get(ctx, "leased")
-		kt.OK(t, err)
-		kt.Equal(t, got.Kvs[0].ModRevision, created)
+		assert.OK(t, err)
+		assert.Equal(t, got.Kvs[0].ModRevision, created)
 		left, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
-		kt.OK(t, err)
-		kt.Equal(t, fmt.Sprintf("%d %s", left.GrantedTTL, left.Keys), "600 [leased]")
+		assert.OK(t, err)
+		assert.Equal(t, fmt.Sprintf("%d %s", left.GrantedTTL, left.Keys), "600 [leased]")
 		_, err = c.Get(ctx, "leased", clientv3.WithRev(last))
-		kt.Equal(t, err, error(rpctypes.ErrCompacted))
+		assert.Equal(t, err, error(rpctypes.ErrCompacted))
 		ann := nt.ClientAs(t, "ann", n.Address())
-		kt.Equal(t, kt.Get(t, ann, fmt.Sprint("ann/", loss)), "v")
+		assert.Equal(t, etcdtest.Get(t, ann, fmt.Sprint("ann/", loss)), "v")
 		_, err = ann.Get(ctx, "leased")
-		kt.Equal(t, err, rpctypes.ErrPermissionDenied)
+		assert.Equal(t, err, rpctypes.ErrPermissionDenied)
 	}
 }
 
@@ -124,7 +126,7 @@ func TestReasonsForWaiting(t *testing.T) {
 		place, store := backedUp(t)
 		for _, kind := range kinds {
 			for _, path := range objectsIn(place, store, kind) {
-				kt.OK(t, os.Remove(path))
+				assert.OK(t, os.Remove(path))
 			}
 		}
 		return place
@@ -151,12 +153,12 @@ func TestReasonsForWaiting(t *testing.T) {
 		{reason: "several stores", place: func(t *testing.T) string {
 			place, _ := backedUp(t)
 			other, _ := backedUp(t)
-			kt.OK(t, os.CopyFS(place, os.DirFS(other)))
+			assert.OK(t, os.CopyFS(place, os.DirFS(other)))
 			return place
 		}},
 		{reason: "keelson restore --to", place: func(t *testing.T) string {
 			place, store := backedUp(t)
-			kt.OK(t, os.Truncate(objectsIn(place, store, archive.KindLog)[0], 20))
+			assert.OK(t, os.Truncate(objectsIn(place, store, archive.KindLog)[0], 20))
 			return place
 		}},
 	} {
@@ -186,16 +188,16 @@ func TestRestoreWhenThePlaceAppears(t *testing.T) {
 	}
 	s := nt.Begin(t, o)
 	s.Waits(t, "cannot be read")
-	kt.OK(t, os.Rename(filepath.Dir(place), mount))
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k"), "v")
-	kt.OK(t, s.Stop())
+	assert.OK(t, os.Rename(filepath.Dir(place), mount))
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k"), "v")
+	assert.OK(t, s.Stop())
 	dir, err := datastore.Dirs(&o).FindRaftDir()
-	kt.OK(t, err)
-	kt.Equal(t, dir, filepath.Join(wal, "raft"))
+	assert.OK(t, err)
+	assert.Equal(t, dir, filepath.Join(wal, "raft"))
 
 	// With data, the place is not needed.
-	kt.OK(t, os.RemoveAll(mount))
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", nt.Begin(t, o).Ready(t).Address()), "k"), "v")
+	assert.OK(t, os.RemoveAll(mount))
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", nt.Begin(t, o).Ready(t).Address()), "k"), "v")
 }
 
 // A kubelet stops a restore that outlasts its startup probe. The log must show why the server never comes back.
@@ -220,7 +222,7 @@ func TestRefusalsOfRestoreIfEmpty(t *testing.T) {
 	t.Parallel()
 	keyFile := func() (flag string, key *age.X25519Identity) {
 		key, err := age.GenerateX25519Identity()
-		kt.OK(t, err)
+		assert.OK(t, err)
 		path := filepath.Join(t.TempDir(), "key")
 		writeFile(t, path, key.String())
 		return "--backup-identity-file=" + path, key
@@ -237,9 +239,9 @@ func TestRefusalsOfRestoreIfEmpty(t *testing.T) {
 		"--discovery-srv=example.invalid":  "not possible with discovery",
 		"--initial-cluster-state=existing": "needs the other members",
 	} {
-		kt.Fails(t, nt.Begin(t, comingBack(t, place, strings.Fields(flags)...)).Opened(t), want)
+		assert.Fails(t, nt.Begin(t, comingBack(t, place, strings.Fields(flags)...)).Opened(t), want)
 	}
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", nt.Begin(t, comingBack(t, place, right)).Ready(t).Address()), "k"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", nt.Begin(t, comingBack(t, place, right)).Ready(t).Address()), "k"), "v")
 }
 
 // Of several servers on an empty database, exactly one restores. None starts empty meanwhile, even if it sees no backup.
@@ -248,11 +250,11 @@ func TestOneOfSeveralEqualsRestores(t *testing.T) {
 	place, _ := backedUp(t)
 	url := pg.Run(t, pg.Options{}).URL("postgres")
 	draft, err := postgres.NewDraft(t.Context(), postgres.Options{URL: url})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	blind := nt.Begin(t, nt.EqualOptions(t, url, nt.RestoreIfEmptyFlags(t.TempDir())...))
 	blind.Waits(t, "another server is making the store")
-	kt.Equal(t, errors.Is(blind.Stop(), context.Canceled), true)
-	kt.OK(t, draft.Discard())
+	assert.Equal(t, errors.Is(blind.Stop(), context.Canceled), true)
+	assert.OK(t, draft.Discard())
 
 	var all []*nt.Starting
 	for range 3 {
@@ -260,8 +262,8 @@ func TestOneOfSeveralEqualsRestores(t *testing.T) {
 	}
 	restores := 0
 	for _, s := range all {
-		kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k"), "v")
+		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k"), "v")
 		restores += strings.Count(s.Log.String(), "the backup is restored")
 	}
-	kt.Equal(t, restores, 1)
+	assert.Equal(t, restores, 1)
 }

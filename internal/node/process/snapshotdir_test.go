@@ -8,17 +8,17 @@ import (
 	"strings"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
 	parent := t.TempDir()
-	kt.OK(t, os.WriteFile(filepath.Join(parent, "file"), nil, 0o600))
-	kt.OK(t, os.Symlink("/proc", filepath.Join(parent, "read-only"))) // not even root can write there
+	assert.OK(t, os.WriteFile(filepath.Join(parent, "file"), nil, 0o600))
+	assert.OK(t, os.Symlink("/proc", filepath.Join(parent, "read-only"))) // not even root can write there
 	for own, want := range map[string]string{"new": parent, "file": os.TempDir(), "read-only": os.TempDir()} {
 		var log bytes.Buffer
 		dirs := snapshotDirs{given: parent, logger: slog.New(slog.NewTextHandler(&log, nil))}
-		kt.Equal(t, dirs.choose(own), filepath.Join(want, own))
-		kt.Equal(t, strings.Contains(log.String(), "--snapshot-dir"), want != parent)
+		assert.Equal(t, dirs.choose(own), filepath.Join(want, own))
+		assert.Equal(t, strings.Contains(log.String(), "--snapshot-dir"), want != parent)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // Everybody can read the command line. It must show no password, and nothing of a program that embeds the server.

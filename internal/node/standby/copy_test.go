@@ -23,10 +23,10 @@ import (
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestCopy(t *testing.T) {
@@ -149,7 +149,7 @@ func TestCopy(t *testing.T) {
 			defer snapshot.Close()
 			var revisions []int64
 			for row, err := range snapshot.Rows() {
-				kt.OK(t, err)
+				assert.OK(t, err)
 				revisions = append(revisions, row.Main)
 			}
 			if got := snapshot.Meta().Revision; got != stopped.Whole || !slices.Equal(revisions, []int64{2, 3}) {
@@ -220,7 +220,7 @@ func TestSourceGoesBack(t *testing.T) {
 			source, standby := pair(t)
 			source.stop()
 			old := t.TempDir() + "/old"
-			kt.OK(t, os.CopyFS(old, os.DirFS(source.members.Dir[0])))
+			assert.OK(t, os.CopyFS(old, os.DirFS(source.members.Dir[0])))
 			source.start().put("a", "lost")
 			source.put("c", "lost")
 			standby.awaitEqual(source)

@@ -20,10 +20,10 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestCutover(t *testing.T) {
@@ -33,7 +33,7 @@ func TestCutover(t *testing.T) {
 		"an idle watch learns its revision": func(t *testing.T) {
 			source, standby := pair(t)
 			watch := nodetest.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(standby.conn).Watch(standby.ctx()))
-			kt.OK(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("idle")}}}))
+			assert.OK(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("idle")}}}))
 			created := nodetest.Must[*pb.WatchResponse](t)(watch.Recv())
 			source.put("b", "2")
 			source.compact()
@@ -198,7 +198,7 @@ func TestCutover(t *testing.T) {
 			}
 			source.stop()
 			standby.acceptLoss()
-			forward(t, source.url(), standby.Address(), func(int, int) {})
+			forward(t, source.url(), bubble.To(t, standby.Address()), nil)
 			time.Sleep(time.Minute)
 			standby.put("k", "v")
 			standby.awaitCondition(condition.OldSource, "but to this store")
@@ -294,7 +294,7 @@ func TestCutover(t *testing.T) {
 			direct := source.put("direct", "")
 			for _, s := range []*server{source, standby} {
 				watch := nodetest.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(s.conn).Watch(s.ctx()))
-				kt.OK(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}}))
+				assert.OK(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}}))
 				nodetest.Must[*pb.WatchResponse](t)(watch.Recv())
 			}
 			time.Sleep(5 * time.Second) // an expiry is no client's write
@@ -379,7 +379,7 @@ func leasesGoOn(t *testing.T) {
 	source.grant(4, 10)
 	stream := nodetest.Must[pb.Lease_LeaseKeepAliveClient](t)(standby.LeaseKeepAlive(t.Context()))
 	renew := func(id int64) int64 {
-		kt.OK(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id}))
+		assert.OK(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id}))
 		return nodetest.Must[*pb.LeaseKeepAliveResponse](t)(stream.Recv()).TTL
 	}
 	for range 5 {

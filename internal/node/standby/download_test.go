@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 const freeQuota = 100e6

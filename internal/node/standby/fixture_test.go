@@ -3,10 +3,8 @@ package standby_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,10 +16,11 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // server is a single server that keeps its directory and its URL across restarts.
@@ -59,7 +58,7 @@ func (s *server) connect(n *nodetest.Node) *server {
 
 func (s *server) stop() {
 	s.t.Helper()
-	kt.OK(s.t, s.running.Stop())
+	assert.OK(s.t, s.running.Stop())
 }
 
 func standbyOf(source *server) string { return "--standby-of=" + source.url() }
@@ -182,47 +181,13 @@ func (s *server) do(request any) {
 	nodetest.Must[any](s.t)(s.Data.Do(s.ctx(), request, 0))
 }
 
-// forward joins each connection at a URL to an address. Before it passes a piece of an answer on, it calls sent with the number of bytes
-// that the connection has passed on, and the piece's length. cutOlder closes all connections but the newest.
-func forward(t *testing.T, url, address string, sent func(before, n int)) (cutOlder func()) {
-	dial := bubble.Dialer(t)
-	return forwardTo(t, url, func() (net.Conn, error) { return dial(context.Background(), address) }, sent)
-}
-
-func forwardTo(t *testing.T, url string, dial func() (net.Conn, error), sent func(before, n int)) (cutOlder func()) {
-	var mu sync.Mutex
-	var accepted []net.Conn
-	l := bubble.Listen(t, strings.TrimPrefix(url, "http://"))
-	pass := func(to, from net.Conn, sent func(before, n int)) {
-		defer to.Close()
-		for piece, before := make([]byte, 32<<10), 0; ; {
-			n, err := from.Read(piece)
-			sent(before, n)
-			if _, failed := to.Write(piece[:n]); err != nil || failed != nil {
-				return
-			}
-			before += n
+// forward joins each connection at a URL to a target. It calls sent before it passes a piece of a response on.
+func forward(t *testing.T, url string, target relay.Dialer, sent func(relay.Piece)) *relay.Relay {
+	r := &relay.Relay{Dial: target, Before: func(_ context.Context, p relay.Piece) {
+		if p.Response && sent != nil {
+			sent(p)
 		}
-	}
-	go func() {
-		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
-			out, err := dial()
-			if err != nil {
-				in.Close()
-				continue
-			}
-			mu.Lock()
-			accepted = append(accepted, in)
-			mu.Unlock()
-			go pass(in, out, sent)
-			go pass(out, in, func(int, int) {})
-		}
-	}()
-	return func() {
-		mu.Lock()
-		defer mu.Unlock()
-		for _, in := range accepted[:len(accepted)-1] {
-			in.Close()
-		}
-	}
+	}}
+	r.Start(t, bubble.Listen(t, strings.TrimPrefix(url, "http://")))
+	return r
 }

@@ -11,16 +11,17 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // watchStream opens a stream of its own with one watch.
 func (s *server) watchStream(key string) pb.Watch_WatchClient {
 	s.t.Helper()
 	stream := nodetest.Must[pb.Watch_WatchClient](s.t)(pb.NewWatchClient(s.conn).Watch(s.ctx()))
-	kt.OK(s.t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
+	assert.OK(s.t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
 	nodetest.Must[*pb.WatchResponse](s.t)(stream.Recv())
 	return stream
 }
@@ -61,7 +62,7 @@ func TestCallsDoNotReachAnotherCluster(t *testing.T) {
 		var target atomic.Pointer[server]
 		target.Store(source)
 		dial := bubble.Dialer(t)
-		forwardTo(t, front, func() (net.Conn, error) { return dial(context.Background(), target.Load().Address()) }, func(int, int) {})
+		forward(t, front, func(ctx context.Context) (net.Conn, error) { return dial(ctx, target.Load().Address()) }, nil)
 		standby := newServer(t).start("--standby-of=" + front)
 		standby.awaitEqual(source)
 		target.Store(other)
@@ -76,7 +77,7 @@ func TestRenewalsDoNotWaitForEachOther(t *testing.T) {
 	const leases, ttl = 150, 8
 	bubble.Test(t, func(t *testing.T) {
 		source, distant := newServer(t).start(), nodetest.FreeURL(t)
-		forward(t, distant, source.Address(), func(int, int) { time.Sleep(100 * time.Millisecond) })
+		forward(t, distant, bubble.To(t, source.Address()), func(relay.Piece) { time.Sleep(100 * time.Millisecond) })
 		standby := newServer(t).start("--standby-of=" + distant)
 		standby.awaitEqual(source)
 		for id := range int64(leases) {
@@ -84,7 +85,7 @@ func TestRenewalsDoNotWaitForEachOther(t *testing.T) {
 		}
 		stream := nodetest.Must[pb.Lease_LeaseKeepAliveClient](t)(standby.LeaseKeepAlive(standby.ctx()))
 		for id := range int64(leases) {
-			kt.OK(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id + 1}))
+			assert.OK(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id + 1}))
 		}
 		for id := range int64(leases) {
 			if r, err := stream.Recv(); r.GetID() != id+1 || r.GetTTL() != ttl {

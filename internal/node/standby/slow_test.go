@@ -16,10 +16,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/standby"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // The source takes writes and compacts them whenever a connection has carried a megabyte. So no download, and no page of a proof, ends
@@ -34,11 +35,11 @@ func TestSourceCompactsFasterThanItIsRead(t *testing.T) {
 		source.put("small", "v") // the watch begins with this change, and so never carries a megabyte
 		var rounds, downloads atomic.Int64
 		slow := nodetest.FreeURL(t)
-		forward(t, slow, source.Address(), func(before, n int) {
-			if before/megabyte == (before+n)/megabyte {
+		forward(t, slow, bubble.To(t, source.Address()), func(p relay.Piece) {
+			if p.Offset/megabyte == (p.Offset+p.Size)/megabyte {
 				return
 			}
-			if before < megabyte {
+			if p.Offset < megabyte {
 				downloads.Add(1)
 			}
 			if err := writeAndCompact(source, rounds.Add(1)); err != nil {
@@ -67,8 +68,11 @@ func TestSourceCompactsFasterThanItIsRead(t *testing.T) {
 type heldDownload struct {
 	source, standby *server
 	held, resume    chan struct{}
-	cutWatch        func()
+	relay           *relay.Relay
 }
+
+// cutWatch closes all connections but the download's, which is the newest.
+func (h *heldDownload) cutWatch() { h.relay.CutFirst(h.relay.Connections() - 1) }
 
 func holdDownload(t *testing.T, source *server) *heldDownload {
 	const large = 40 << 10
@@ -76,8 +80,8 @@ func holdDownload(t *testing.T, source *server) *heldDownload {
 	source.put("small", "v")
 	h := &heldDownload{source: source, standby: newServer(t), held: make(chan struct{}), resume: make(chan struct{})}
 	slow := nodetest.FreeURL(t)
-	h.cutWatch = forward(t, slow, source.Address(), func(before, n int) {
-		if before < large && before+n >= large {
+	h.relay = forward(t, slow, bubble.To(t, source.Address()), func(p relay.Piece) {
+		if p.Reaches(large) {
 			select {
 			case h.held <- struct{}{}:
 				<-h.resume
@@ -95,10 +99,10 @@ func TestWatchBreaksDuringACopy(t *testing.T) {
 	bubble.Each(t, map[string]func(*testing.T){
 		"another watch goes on": func(t *testing.T) {
 			h := holdDownload(t, newServer(t).start())
-			kt.OK(t, writeAndCompact(h.source, 1))
+			assert.OK(t, writeAndCompact(h.source, 1))
 			h.cutWatch()
 			time.Sleep(3 * time.Second)
-			kt.OK(t, errors.Join(writeAndCompact(h.source, 2), writeAndCompact(h.source, 3)))
+			assert.OK(t, errors.Join(writeAndCompact(h.source, 2), writeAndCompact(h.source, 3)))
 			h.standby.awaitCondition(condition.StandbyBehind, "a snapshot")
 			h.resume <- struct{}{}
 			h.standby.awaitEqual(h.source) // a second download would be held
@@ -120,7 +124,7 @@ func TestWatchBreaksDuringACopy(t *testing.T) {
 		"the source goes back": func(t *testing.T) {
 			source, old := newServer(t).start(), t.TempDir()+"/old"
 			source.stop()
-			kt.OK(t, os.CopyFS(old, os.DirFS(source.members.Dir[0])))
+			assert.OK(t, os.CopyFS(old, os.DirFS(source.members.Dir[0])))
 			h := holdDownload(t, source.start())
 			source.put("lost", "1")
 			time.Sleep(time.Second)

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // backlog answers a watch as etcd does: with all revisions in one response, unless it is asked for fragments. Those split revisions.

@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/history/historypb"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // runDamaged returns a client of a store with the history below. The value of k/b at revision 3 has the given damage. The store has
@@ -51,7 +51,7 @@ func runDamaged(t *testing.T, d memory.Damage) *clientv3.Client {
 		}
 		return nil
 	})
-	kt.Equal(t, err, nil)
+	assert.Equal(t, err, nil)
 	mem.Damage(position, d)
 	return c
 }
@@ -86,11 +86,11 @@ func TestDamagedValueIsDataLoss(t *testing.T) {
 	wantDataLoss(t, "history", lastError(historypb.NewHistoryClient(conn).Changes(ctx, changes)), aboutB)
 	_, err = c.Txn(ctx).Then(clientv3.OpPut("done", ""), clientv3.OpGet("k/b", clientv3.WithRev(3))).Commit()
 	wantDataLoss(t, "write", err, "the request has taken effect")
-	kt.Equal(t, nt.Must[*clientv3.GetResponse](t)(c.Get(ctx, "done")).Count, 1)
+	assert.Equal(t, nt.Must[*clientv3.GetResponse](t)(c.Get(ctx, "done")).Count, 1)
 	// The leader of the election "k" is its oldest key, k/a. The election does not need the damaged value.
 	leader := nt.Must[*v3electionpb.LeaderResponse](t)(v3electionpb.NewElectionClient(conn).Leader(ctx, &v3electionpb.LeaderRequest{Name: []byte("k")}))
-	kt.Equal(t, string(leader.Kv.Value), "k/a@6")
-	kt.Equal(t, len(nt.Must[*pb.StatusResponse](t)(pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})).Errors), 0)
+	assert.Equal(t, string(leader.Kv.Value), "k/a@6")
+	assert.Equal(t, len(nt.Must[*pb.StatusResponse](t)(pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})).Errors), 0)
 }
 
 func TestDamagedMetaIsDataLoss(t *testing.T) {
@@ -100,7 +100,7 @@ func TestDamagedMetaIsDataLoss(t *testing.T) {
 	// The scan of the log fails, but these watchers do not need the entry.
 	stream := nt.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(c.ActiveConnection()).Watch(ctx))
 	got := watchAll(t, ctx, c, stream, &pb.WatchCreateRequest{Key: []byte("k/c"), RangeEnd: []byte{0}, StartRevision: 2})
-	kt.Equal(t, got[0], "k/c@3 k/d@5 "+others+"z ")
+	assert.Equal(t, got[0], "k/c@3 k/d@5 "+others+"z ")
 }
 
 // others is what watchAll returns for the key "other".
@@ -116,7 +116,7 @@ var others = func() (s string) {
 func watchAll(t *testing.T, ctx context.Context, c *clientv3.Client, stream pb.Watch_WatchClient, requests ...*pb.WatchCreateRequest) []string {
 	t.Helper()
 	for _, r := range requests {
-		kt.Equal(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}), nil)
+		assert.Equal(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}), nil)
 	}
 	nt.Must[*clientv3.TxnResponse](t)(c.Txn(ctx).Then(clientv3.OpPut("k/c", "z"), clientv3.OpPut("z", "z")).Commit())
 	got, ended := make([]string, len(requests)), map[int64]bool{}

@@ -16,10 +16,12 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 const (
@@ -31,7 +33,7 @@ const (
 func rootFlag(t *testing.T, password string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "password")
-	kt.OK(t, os.WriteFile(path, []byte(password+"\r\n"), 0o600))
+	assert.OK(t, os.WriteFile(path, []byte(password+"\r\n"), 0o600))
 	return "--initial-root-password-file=" + path
 }
 
@@ -49,7 +51,7 @@ func awaitLog(t *testing.T, s *nt.Starting, text string) {
 // earlyRead sends a read without a login as soon as the server accepts it. The function that it returns wants that read refused.
 func earlyRead(t *testing.T, url string) (check func()) {
 	kv, answer := pb.NewKVClient(nt.PlainConn(t, strings.TrimPrefix(url, "http://"))), make(chan error, 1)
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	go func() {
 		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true}, grpc.WaitForReady(true))
 		answer <- err
@@ -64,16 +66,16 @@ func earlyRead(t *testing.T, url string) (check func()) {
 
 func TestFirstRootNeverUndoesAChange(t *testing.T) {
 	t.Parallel()
-	m, ctx := nt.NewMembers(t, 1), kt.Context(t)
+	m, ctx := nt.NewMembers(t, 1), await.Context(t)
 	s := beginMember(t, m, 0, rootFlag(t, "root"))
-	kt.OK(t, s.Opened(t))
+	assert.OK(t, s.Opened(t))
 	earlyRead(t, m.Clients[0])()
 	awaitLog(t, s, inForce)
 	root := nt.ClientAs(t, "root", m.Clients[0])
 	_, err := root.UserChangePassword(ctx, "root", "other")
-	kt.OK(t, err)
+	assert.OK(t, err)
 	awaitLog(t, s, otherPassword)
-	kt.OK(t, s.Stop())
+	assert.OK(t, s.Stop())
 
 	s = beginMember(t, m, 0, rootFlag(t, "hush-hush"), "--log-level=debug")
 	s.Ready(t)
@@ -81,14 +83,14 @@ func TestFirstRootNeverUndoesAChange(t *testing.T) {
 	auth := pb.NewAuthClient(nt.PlainConn(t, s.Ready(t).Address()))
 	login := nt.Must[*pb.AuthenticateResponse](t)(auth.Authenticate(ctx, &pb.AuthenticateRequest{Name: "root", Password: "other"}))
 	_, err = auth.AuthDisable(nt.WithToken(ctx, login.Token), &pb.AuthDisableRequest{})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	awaitLog(t, s, authOff)
-	kt.OK(t, s.Stop())
-	kt.Equal(t, strings.Contains(s.Log.String(), "hush"), false)
+	assert.OK(t, s.Stop())
+	assert.Equal(t, strings.Contains(s.Log.String(), "hush"), false)
 
 	s = beginMember(t, m, 0, rootFlag(t, "other"))
 	awaitLog(t, s, authOff)
-	kt.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), false)
+	assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), false)
 }
 
 func TestFirstRootWaitsForAllMembers(t *testing.T) {
@@ -100,16 +102,16 @@ func TestFirstRootWaitsForAllMembers(t *testing.T) {
 	for path, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable, "/health": http.StatusServiceUnavailable} {
 		resp := nt.Must[*http.Response](t)(http.Get(metrics + path))
 		body, err := io.ReadAll(resp.Body)
-		kt.OK(t, errors.Join(err, resp.Body.Close()))
+		assert.OK(t, errors.Join(err, resp.Body.Close()))
 		if resp.StatusCode != want || path == "/readyz" && !strings.Contains(string(body), "--initial-root-password-file") {
 			t.Errorf("%s: got %d and %q, want %d", path, resp.StatusCode, body, want)
 		}
 	}
-	kt.OK(t, all[1].Stop()) // a server that waits stops cleanly
+	assert.OK(t, all[1].Stop()) // a server that waits stops cleanly
 	all[1] = beginMember(t, m, 1, flag)
 	all, checks = append(all, beginMember(t, m, 2, flag)), append(checks, earlyRead(t, m.Clients[2]))
 	for i, s := range all {
-		kt.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
+		assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
 		checks[i]()
 		awaitLog(t, s, inForce)
 	}
@@ -126,14 +128,14 @@ func TestFirstRootInARollingRestart(t *testing.T) {
 	i := slices.IndexFunc(nodes, func(n *nt.Node) bool { return !n.Group.InCharge() })
 	stops[i]()
 	s := nt.Begin(t, nt.Must[config.Options](t)(m.Options(i, config.ClusterStateNew, rootFlag(t, "root"))))
-	kt.OK(t, s.Opened(t))
+	assert.OK(t, s.Opened(t))
 	earlyRead(t, m.Clients[i])()
 	for _, n := range nodes {
 		if n != nodes[i] {
 			await.Until(t, "the other members to enable authentication", func() bool { return n.Data.Index().AuthEnabled() })
 		}
 	}
-	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "root", m.Clients[i]), "k"), "v")
+	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "root", m.Clients[i]), "k"), "v")
 }
 
 // The servers have different passwords, so that the test sees that exactly one of them wins.
@@ -146,19 +148,19 @@ func TestFirstRootOnPostgres(t *testing.T) {
 	}
 	winners := 0
 	for _, s := range all {
-		kt.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
+		assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
 		await.Until(t, "the log to report on root's password", func() bool { return s.Log.Has(inForce) == nil || s.Log.Has(otherPassword) == nil })
 		if s.Log.Has(inForce) == nil {
 			winners++
 		}
 	}
-	kt.Equal(t, winners, 1)
+	assert.Equal(t, winners, 1)
 }
 
 func TestFirstRootWithPeers(t *testing.T) {
 	t.Parallel()
 	m, flag := nt.NewMembers(t, 3), rootFlag(t, "root")
-	cert, key := kt.Certificate(t)
+	cert, key := kinetest.Certificate(t)
 	var peers []string
 	for i, name := range m.Names {
 		peers = append(peers, name+"="+strings.Replace(m.Peers[i], "http", "https", 1))
@@ -168,25 +170,25 @@ func TestFirstRootWithPeers(t *testing.T) {
 			"--name=" + m.Names[i], "--data-dir=" + t.TempDir(), "--listen-client-urls=" + m.Clients[i], "--peers=" + strings.Join(peers, ","),
 			"--peer-cert-file=" + cert, "--peer-key-file=" + key, "--peer-trusted-ca-file=" + cert, "--bcrypt-cost=4", flag,
 		}})
-		kt.OK(t, err)
+		assert.OK(t, err)
 		return nt.Begin(t, opts)
 	}
 	all := []*nt.Starting{begin(0), begin(1), begin(2)}
 	var checks []func()
 	for i, s := range all {
-		kt.OK(t, s.Opened(t))
+		assert.OK(t, s.Opened(t))
 		checks = append(checks, earlyRead(t, m.Clients[i]))
 	}
 	for i, s := range all {
-		kt.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
+		assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
 		checks[i]()
 		awaitLog(t, s, inForce)
 	}
 	// A member that has lost its disk joins anew, and must not serve its empty index meanwhile.
-	kt.OK(t, all[2].Stop())
+	assert.OK(t, all[2].Stop())
 	s := begin(2)
-	kt.OK(t, s.Opened(t))
+	assert.OK(t, s.Opened(t))
 	earlyRead(t, m.Clients[2])()
 	awaitLog(t, s, inForce)
-	kt.Equal(t, strings.Contains(s.Log.String(), authOff), false)
+	assert.Equal(t, strings.Contains(s.Log.String(), authOff), false)
 }

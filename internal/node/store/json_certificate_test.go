@@ -11,9 +11,9 @@ import (
 	"github.com/gorilla/websocket"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // A JSON client whose certificate has a common name logs in with a password, as Patroni does. The name itself gives no permission.
@@ -67,14 +67,14 @@ func TestJSONWithNamedCertificate(t *testing.T) {
 
 	// Patroni lists the members first, and logs in only after exactly this error.
 	_, refusal := post("/v3/cluster/member/list", "{}", http.Header{})
-	kt.Equal[any](t, refusal["error"], rpctypes.ErrUserEmpty.Error())
-	kt.Equal[any](t, refusal["message"], rpctypes.ErrUserEmpty.Error())
+	assert.Equal[any](t, refusal["error"], rpctypes.ErrUserEmpty.Error())
+	assert.Equal[any](t, refusal["message"], rpctypes.ErrUserEmpty.Error())
 
 	dialer := websocket.Dialer{TLSClientConfig: config}
 	for _, header := range []http.Header{with, {"Cookie": {"token=" + token}}, {"Sec-WebSocket-Protocol": {"Bearer, " + token}}} {
 		conn, _, err := dialer.DialContext(nt.Patient(t), "wss://"+address+"/v3/watch", header)
-		kt.OK(t, err)
-		kt.OK(t, conn.WriteMessage(websocket.TextMessage, []byte(watch)))
+		assert.OK(t, err)
+		assert.OK(t, conn.WriteMessage(websocket.TextMessage, []byte(watch)))
 		if _, got, err := conn.ReadMessage(); err != nil || !strings.Contains(string(got), "created") || strings.Contains(string(got), "canceled") {
 			t.Errorf("a WebSocket with %v: got %s and the error %v", header, got, err)
 		}

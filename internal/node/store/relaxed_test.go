@@ -19,9 +19,10 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
@@ -50,7 +51,7 @@ func (b *board) options() config.Options {
 	o, _, err := config.Load(config.Input{Machine: bubble.Machine(b.t), Args: append([]string{
 		"--sync=relaxed", "--data-dir=" + b.disk.Dir(), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
 	}, b.flags...)})
-	kt.OK(b.t, err)
+	assert.OK(b.t, err)
 	return o
 }
 
@@ -58,7 +59,7 @@ func (b *board) afterPowerCut() *board {
 	synctest.Wait()
 	dir := b.t.TempDir()
 	b.disk.Image(simdisk.PowerCut, dir)
-	kt.OK(b.t, b.stop())
+	assert.OK(b.t, b.stop())
 	return startBoard(b.t, dir, b.flags...)
 }
 
@@ -79,24 +80,24 @@ func crashWithoutBackup(t *testing.T, flag string) {
 	share := t.TempDir()
 	unmount := func() {
 		synctest.Wait()
-		kt.OK(t, os.Rename(share, share+".away"))
-		kt.OK(t, os.WriteFile(share, nil, 0o600))
+		assert.OK(t, os.Rename(share, share+".away"))
+		assert.OK(t, os.WriteFile(share, nil, 0o600))
 	}
 	b := startBoard(t, t.TempDir(), flag, "--backup-dir="+filepath.Join(share, "backups"))
 	time.Sleep(90 * time.Second)
 	unmount()
 	const earlierCrashes = 248
 	_, err := b.Data.Do(sqllog.WithCaller(t.Context(), mvcc.ServerItself), &mvcc.Bump{By: earlierCrashes * sqllog.ReservedRevisions}, 0)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	b = b.afterPowerCut()
 	b.wantStrictUntil("")
 	b = b.afterPowerCut().afterPowerCut()
 	b.wantStrictUntil("the next backup succeeds")
-	kt.Equal(t, b.Data.Index().Rev, 1+headroom.Revisions/4)
+	assert.Equal(t, b.Data.Index().Rev, 1+headroom.Revisions/4)
 
 	synctest.Wait()
-	kt.OK(t, os.Remove(share))
-	kt.OK(t, os.Rename(share+".away", share))
+	assert.OK(t, os.Remove(share))
+	assert.OK(t, os.Rename(share+".away", share))
 	time.Sleep(90 * time.Second)
 	b.wantStrictUntil("")
 	unmount()
@@ -106,7 +107,7 @@ func crashWithoutBackup(t *testing.T, flag string) {
 func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := startBoard(t, t.TempDir())
-		kt.OK(t, b.stop())
+		assert.OK(t, b.stop())
 		b.disk.OnOp(func(op disk.Op) error {
 			if op.Kind == disk.Write && strings.HasSuffix(op.Path, "db-journal") {
 				return syscall.ENOSPC
@@ -138,12 +139,12 @@ func TestStartOnFullDiskServesOrExits(t *testing.T) {
 
 // startOnFlickeringDisk starts a board after a power cut. For a while the database is full. The Raft log gets a few
 // lucky writes once the start has begun to wait, and is then full too.
-func startOnFlickeringDisk(t *testing.T, lucky int) *kt.Log {
+func startOnFlickeringDisk(t *testing.T, lucky int) *testlog.Log {
 	b, dir := startBoard(t, t.TempDir()), t.TempDir()
 	nt.Must[any](t)(b.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("only in the Raft log")}, 0))
 	synctest.Wait()
 	b.disk.Image(simdisk.PowerCut, dir)
-	kt.OK(t, b.stop())
+	assert.OK(t, b.stop())
 	b.disk = simdisk.New(dir, 1)
 	t.Cleanup(b.disk.Close)
 	var mu sync.Mutex
@@ -166,7 +167,7 @@ func startOnFlickeringDisk(t *testing.T, lucky int) *kt.Log {
 		}
 		return nil
 	})
-	log := new(kt.Log)
+	log := new(testlog.Log)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	n, err := nt.Open(ctx, b.options(), log.Logger())

@@ -24,8 +24,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/sqllog"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // pipes is a front without a socket.
@@ -87,12 +87,12 @@ func TestTwoStoresWithoutSockets(t *testing.T) {
 	ids := map[uint64]bool{}
 	for name, c := range stores {
 		put := nt.Must[*clientv3.PutResponse](t)(c.Put(ctx, "k", name))
-		kt.Equal(t, put.Header.Revision, 2)
+		assert.Equal(t, put.Header.Revision, 2)
 		ids[put.Header.ClusterId] = true
 	}
-	kt.Equal(t, len(ids), 2)
+	assert.Equal(t, len(ids), 2)
 	for name, c := range stores {
-		kt.Equal(t, string(nt.Must[*clientv3.GetResponse](t)(c.Get(ctx, "k")).Kvs[0].Value), name)
+		assert.Equal(t, string(nt.Must[*clientv3.GetResponse](t)(c.Get(ctx, "k")).Kvs[0].Value), name)
 		w := <-c.Watch(ctx, "k", clientv3.WithRev(1))
 		if len(w.Events) != 1 || string(w.Events[0].Kv.Value) != name {
 			t.Errorf("the watch of %s got %v, %v", name, w.Events, w.Err())
@@ -100,7 +100,7 @@ func TestTwoStoresWithoutSockets(t *testing.T) {
 		// Each store has a lock of this name, and leases of its own.
 		lease := nt.Must[*clientv3.LeaseGrantResponse](t)(c.Grant(ctx, 100))
 		nt.Must[*v3lockpb.LockResponse](t)(v3lockpb.NewLockClient(c.ActiveConnection()).Lock(ctx, &v3lockpb.LockRequest{Name: []byte("l"), Lease: int64(lease.ID)}))
-		kt.Equal(t, len(nt.Must[*clientv3.LeaseLeasesResponse](t)(c.Leases(ctx)).Leases), 1)
+		assert.Equal(t, len(nt.Must[*clientv3.LeaseLeasesResponse](t)(c.Leases(ctx)).Leases), 1)
 	}
 
 	nt.Must[*clientv3.CompactResponse](t)(red.Compact(ctx, 3, clientv3.WithCompactPhysical()))
@@ -108,7 +108,7 @@ func TestTwoStoresWithoutSockets(t *testing.T) {
 		t.Errorf("a read before the compaction: %v", err)
 	}
 	stopRed()
-	kt.Equal(t, string(nt.Must[*clientv3.GetResponse](t)(blue.Get(ctx, "k", clientv3.WithRev(2))).Kvs[0].Value), "blue")
+	assert.Equal(t, string(nt.Must[*clientv3.GetResponse](t)(blue.Get(ctx, "k", clientv3.WithRev(2))).Kvs[0].Value), "blue")
 	nt.Must[*clientv3.PutResponse](t)(blue.Put(ctx, "k", "later"))
 }
 
@@ -131,7 +131,7 @@ func TestSharedSlots(t *testing.T) {
 	// Another store holds both slots.
 	shared.Snapshots <- struct{}{}
 	shared.Hashing <- struct{}{}
-	kt.Equal(t, status.Code(snapshot()), codes.ResourceExhausted)
+	assert.Equal(t, status.Code(snapshot()), codes.ResourceExhausted)
 	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
 	if addUser(short, "a") == nil {
@@ -139,6 +139,6 @@ func TestSharedSlots(t *testing.T) {
 	}
 	<-shared.Snapshots
 	<-shared.Hashing
-	kt.OK(t, snapshot())
-	kt.OK(t, addUser(ctx, "b"))
+	assert.OK(t, snapshot())
+	assert.OK(t, addUser(ctx, "b"))
 }

@@ -10,14 +10,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // TestOverlay compares an overlay with a plain log that gets the same calls.
 func TestOverlay(t *testing.T) {
@@ -30,7 +24,7 @@ func TestOverlay(t *testing.T) {
 			for range 1 + r.IntN(3) {
 				b.Entries = append(b.Entries, drivers.Entry{Kind: 1, Meta: fmt.Append(nil, r.Int()), Value: fmt.Append(nil, r.Int())})
 			}
-			check(t, errors.Join(log.Append(ctx, end, b), model.Append(ctx, end, b)))
+			assert.OK(t, errors.Join(log.Append(ctx, end, b), model.Append(ctx, end, b)))
 			if err := log.Append(ctx, end, b); !errors.Is(err, drivers.ErrConflict) {
 				t.Fatalf("a second append after %d: got %v", end.Position, err)
 			}
@@ -41,7 +35,7 @@ func TestOverlay(t *testing.T) {
 		}
 		before := read(t, past, drivers.ScanOptions{}, nil)
 		o, err := newOverlay(ctx, past)
-		check(t, err)
+		assert.OK(t, err)
 		for range 30 {
 			somewhere := func() int64 { return r.Int64N(end.Position + 2) }
 			switch positions := []int64{somewhere(), somewhere()}; r.IntN(4) {
@@ -67,9 +61,9 @@ func TestOverlay(t *testing.T) {
 // read returns a log's bounds, the result of a scan, and some values, as text.
 func read(t *testing.T, log drivers.Log, opts drivers.ScanOptions, positions []int64) string {
 	bounds, err := log.ReadIndex(t.Context())
-	check(t, err)
+	assert.OK(t, err)
 	var all []drivers.Entry
-	check(t, log.Scan(t.Context(), opts, func(entries []drivers.Entry) error {
+	assert.OK(t, log.Scan(t.Context(), opts, func(entries []drivers.Entry) error {
 		all = append(all, entries...)
 		return nil
 	}))
@@ -77,7 +71,7 @@ func read(t *testing.T, log drivers.Log, opts drivers.ScanOptions, positions []i
 	if err := log.Values(t.Context(), positions, values); errors.Is(err, drivers.ErrScrubbed) {
 		values = nil
 	} else {
-		check(t, err)
+		assert.OK(t, err)
 	}
 	return fmt.Sprint(bounds, all, values)
 }

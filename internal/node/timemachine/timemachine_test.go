@@ -19,7 +19,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // bucket is a past that counts the reads of values, and fails them on request.
@@ -59,17 +60,17 @@ func newPast(t *testing.T) *bucket {
 		batch.Entries = append(batch.Entries, e)
 		return nil
 	})
-	check(t, r.Add(&mvcc.Row{Main: 2, KeyValue: mvcc.AppendKeyValue(nil, "a", &mvcc.Version{Main: 2, Create: 2, Count: 1, Lease: 7}, []byte("old a"))}))
-	check(t, r.Add(&mvcc.Row{Main: 3, KeyValue: mvcc.AppendKeyValue(nil, "b", &mvcc.Version{Main: 3, Create: 3, Count: 1}, []byte("old b"))}))
+	assert.OK(t, r.Add(&mvcc.Row{Main: 2, KeyValue: mvcc.AppendKeyValue(nil, "a", &mvcc.Version{Main: 2, Create: 2, Count: 1, Lease: 7}, []byte("old a"))}))
+	assert.OK(t, r.Add(&mvcc.Row{Main: 3, KeyValue: mvcc.AppendKeyValue(nil, "b", &mvcc.Version{Main: 3, Create: 3, Count: 1}, []byte("old b"))}))
 	hash, err := bcrypt.GenerateFromPassword([]byte("root"), bcrypt.MinCost)
-	check(t, err)
-	check(t, r.Finish(&mvcc.Metadata{
+	assert.OK(t, err)
+	assert.OK(t, r.Finish(&mvcc.Metadata{
 		Leases: []mvcc.Lease{{ID: 7, TTL: 60, Remaining: 1}},
 		Alarms: []mvcc.Alarm{{Member: 5, Type: int32(pb.AlarmType_NOSPACE)}, {Member: 5, Type: int32(pb.AlarmType_CORRUPT)}},
 		Users:  []*authpb.User{{Name: []byte("root"), Password: hash, Roles: []string{"root"}}}, AuthRev: 3, AuthEnabled: true,
 	}))
 	log := memory.NewDatastore()
-	check(t, log.Append(t.Context(), drivers.End{}, batch))
+	assert.OK(t, log.Append(t.Context(), drivers.End{}, batch))
 	return &bucket{Log: log}
 }
 
@@ -85,12 +86,12 @@ func serve(t *testing.T, past drivers.Log, url string) *Machine {
 		url = "unix://socket"
 	}
 	o.URLs = urls(t, url)
-	check(t, o.Validate())
+	assert.OK(t, o.Validate())
 	m, err := Open(t.Context(), past, o, slog.New(slog.DiscardHandler))
-	check(t, err)
+	assert.OK(t, err)
 	done := make(chan error, 1)
 	go func() { done <- m.Run(t.Context()) }()
-	t.Cleanup(func() { check(t, errors.Join(<-done, m.Close())) })
+	t.Cleanup(func() { assert.OK(t, errors.Join(<-done, m.Close())) })
 	select {
 	case <-m.Store().Ready():
 	case <-nodetest.Patient(t).Done():
@@ -101,7 +102,7 @@ func serve(t *testing.T, past drivers.Log, url string) *Machine {
 
 func get(t *testing.T, c *clientv3.Client) string {
 	resp, err := c.Get(t.Context(), "a", clientv3.WithFromKey())
-	check(t, err)
+	assert.OK(t, err)
 	var values []string
 	for _, kv := range resp.Kvs {
 		values = append(values, string(kv.Value))
@@ -123,9 +124,9 @@ func TestWritesAreForgotten(t *testing.T) {
 		}
 		reads := past.reads.Load()
 		_, err := c.Put(t.Context(), "b", "new b")
-		check(t, err)
+		assert.OK(t, err)
 		_, err = c.Compact(t.Context(), 4, clientv3.WithCompactPhysical())
-		check(t, err)
+		assert.OK(t, err)
 		if n := past.reads.Load() - reads; n > 0 {
 			t.Errorf("a write and a compaction read values %d times", n)
 		}
@@ -153,11 +154,11 @@ func TestBucketAway(t *testing.T) {
 	}
 	past.away.Store(false)
 	_, err := c.Put(t.Context(), "c", "new c")
-	check(t, err)
+	assert.OK(t, err)
 	if got := get(t, c); got != "4 [old a old b new c]" {
 		t.Errorf("got %s", got)
 	}
-	check(t, m.Store().LinearizableRead(t.Context()))
+	assert.OK(t, m.Store().LinearizableRead(t.Context()))
 }
 
 func TestQuota(t *testing.T) {
@@ -173,8 +174,8 @@ func TestLoginOnLoopback(t *testing.T) {
 	past := newPast(t)
 	one, other := serve(t, past, "http://127.0.0.1:0").Sockets()[0].String(), serve(t, past, "http://127.0.0.1:0").Sockets()[0].String()
 	login, err := pb.NewAuthClient(nodetest.PlainConn(t, one)).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "root", Password: "root"})
-	check(t, err)
-	check(t, nodetest.ReadWith(t, one, login.Token))
+	assert.OK(t, err)
+	assert.OK(t, nodetest.ReadWith(t, one, login.Token))
 	if err := nodetest.ReadWith(t, other, login.Token); !errors.Is(err, rpctypes.ErrInvalidAuthToken) {
 		t.Errorf("the token of another server: got %v", err)
 	}
@@ -222,11 +223,11 @@ func TestPastOfStandbyServesItsCopy(t *testing.T) {
 		batch.Entries = append(batch.Entries, e)
 		return nil
 	})
-	check(t, r.Finish(&mvcc.Metadata{AuthRev: 1, Standby: mvcc.Standby{Phase: mvcc.Following, ID: 1, Source: 2}}))
-	check(t, past.Append(t.Context(), nodetest.Must[drivers.Bounds](t)(past.ReadIndex(t.Context())).End, batch))
+	assert.OK(t, r.Finish(&mvcc.Metadata{AuthRev: 1, Standby: mvcc.Standby{Phase: mvcc.Following, ID: 1, Source: 2}}))
+	assert.OK(t, past.Append(t.Context(), nodetest.Must[drivers.Bounds](t)(past.ReadIndex(t.Context())).End, batch))
 	c := nodetest.ClientAs(t, "", serve(t, past, "").ClientURLs()...)
 	_, err := c.Put(t.Context(), "b", "new b")
-	check(t, err)
+	assert.OK(t, err)
 	if got := get(t, c); got != "4 [old a new b]" {
 		t.Errorf("got %s", got)
 	}

@@ -24,9 +24,10 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/bubble"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 const continuous, scheduled = "--backup-continuous=5s", "--backup-schedule=@every 1h"
@@ -122,15 +123,15 @@ func (s *site) want(want string) *condition.Reach {
 func (s *site) accept() {
 	flags := regexp.MustCompile(`(?:--backup-store=(\w+) )?--lost=(\w+)`).FindStringSubmatch(s.remedies)
 	id, err := audit.ParseLossID(flags[2])
-	kt.OK(s.t, err)
+	assert.OK(s.t, err)
 	accept, err := audit.PrepareAccept(s.t.Context(), s.bucket, flags[1], id)
-	kt.OK(s.t, err)
-	kt.OK(s.t, accept())
+	assert.OK(s.t, err)
+	assert.OK(s.t, accept())
 }
 
 func (s *site) files(pattern string) []string {
 	all, err := filepath.Glob(filepath.Join(s.dir, pattern))
-	kt.OK(s.t, err)
+	assert.OK(s.t, err)
 	return all
 }
 
@@ -164,21 +165,21 @@ func TestDeletedBackup(t *testing.T) {
 		before := s.want("kept")
 		s.write(1, time.Second)
 		away := filepath.Join(t.TempDir(), "away")
-		kt.OK(t, os.Rename(s.dir, away))
-		kt.Equal(t, s.unloaded(), condition.Broken)
+		assert.OK(t, os.Rename(s.dir, away))
+		assert.Equal(t, s.unloaded(), condition.Broken)
 		s.want("backup_lost")
-		kt.Equal(t, s.unloaded(), condition.Kept)
+		assert.Equal(t, s.unloaded(), condition.Kept)
 		s.restart(func() {})
 		s.want("backup_lost")
-		kt.OK(t, os.CopyFS(s.dir, os.DirFS(away)))
+		assert.OK(t, os.CopyFS(s.dir, os.DirFS(away)))
 		s.want("kept")
 
 		s.write(1, time.Second)
-		s.restart(func() { kt.OK(t, os.RemoveAll(s.dir)) })
+		s.restart(func() { assert.OK(t, os.RemoveAll(s.dir)) })
 		s.AwaitCondition(condition.BackupLost, 1, 0)
 		s.want("backup_lost")
 		s.accept()
-		kt.Equal(t, s.want("kept").Oldest.After(before.Oldest), true)
+		assert.Equal(t, s.want("kept").Oldest.After(before.Oldest), true)
 	})
 }
 
@@ -188,7 +189,7 @@ func TestLossOutlastsTheLeader(t *testing.T) {
 		s.want("kept")
 		s.running[0], s.running[s.inCharge] = s.inCharge, 0 // a real status asks all at once
 		s.write(1, time.Second)
-		kt.OK(t, os.RemoveAll(s.dir))
+		assert.OK(t, os.RemoveAll(s.dir))
 		s.want("backup_lost")
 		former := s.inCharge
 		s.Stop(former)
@@ -237,12 +238,12 @@ func TestDamagedFiles(t *testing.T) {
 				})
 				path := s.files(c.pattern)[c.index]
 				data, err := os.ReadFile(path)
-				kt.OK(t, err)
-				s.restart(func() { kt.OK(t, harm(path, data)) })
+				assert.OK(t, err)
+				s.restart(func() { assert.OK(t, harm(path, data)) })
 				s.want("backup_lost")
-				kt.OK(t, os.WriteFile(path, data, 0o600))
+				assert.OK(t, os.WriteFile(path, data, 0o600))
 				s.want("kept")
-				kt.OK(t, harm(path, data))
+				assert.OK(t, harm(path, data))
 				s.want("backup_lost")
 				s.accept()
 				s.want("kept")
@@ -302,15 +303,15 @@ func TestFailingDestination(t *testing.T) {
 
 func TestUselessBackup(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		recipient, key := kt.AgeKey(t)
-		_, otherKey := kt.AgeKey(t)
+		recipient, key := agetest.Key(t)
+		_, otherKey := agetest.Key(t)
 		s := newSite(t, 1, continuous, scheduled, "--backup-recipient="+recipient, "--backup-identity-file="+key)
 		s.want("kept")
 		s.bucket.unreadable.Store(true)
 		s.want("backup_failing")
 		s.bucket.unreadable.Store(false)
 		s.want("kept")
-		kt.OK(t, os.Rename(otherKey, key))
+		assert.OK(t, os.Rename(otherKey, key))
 		s.want("backup_failing")
 
 		s.restart(func() { s.Flags = []string{continuous, "--backup-to=" + filepath.Join(s.Dir[0], "backup")} })
@@ -340,10 +341,10 @@ func TestRegularChecksAskNoBucket(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		before := s.bucket.listings.Load()
 		time.Sleep(80 * time.Second)
-		kt.Equal(t, s.bucket.listings.Load(), before)
+		assert.Equal(t, s.bucket.listings.Load(), before)
 		page, err := s.Page(t.Context(), 0, "/metrics")
-		kt.OK(t, err)
-		kt.Equal(t, strings.Contains(page, `keelson_promise{name="restore",state="kept"} 1`), true)
+		assert.OK(t, err)
+		assert.Equal(t, strings.Contains(page, `keelson_promise{name="restore",state="kept"} 1`), true)
 	})
 }
 
@@ -353,16 +354,16 @@ func TestSnapshotDatedAhead(t *testing.T) {
 		s.want("kept")
 		s.restart(func() { time.Sleep(24 * time.Hour) })
 		s.want("kept")
-		kt.OK(t, os.Remove(s.files("*.db")[0])) // as a lifecycle rule does
+		assert.OK(t, os.Remove(s.files("*.db")[0])) // as a lifecycle rule does
 		s.want("kept")
 		path := s.files("*.db")[0]
 		b, _ := backup.Parse(filepath.Base(path))
 		b.Time = b.Time.Add(24*time.Hour + 30*time.Minute)
-		kt.OK(t, os.Link(path, filepath.Join(s.dir, b.Name())))
+		assert.OK(t, os.Link(path, filepath.Join(s.dir, b.Name())))
 		s.restart(func() { time.Sleep(24 * time.Hour) })
 		s.want("kept")
-		kt.Equal(t, len(s.files("*.db")), 3)
-		kt.Equal(t, s.backup.LastUnixMs <= time.Now().UnixMilli(), true)
+		assert.Equal(t, len(s.files("*.db")), 3)
+		assert.Equal(t, s.backup.LastUnixMs <= time.Now().UnixMilli(), true)
 	})
 }
 
@@ -371,7 +372,7 @@ func TestCause(t *testing.T) {
 		`Put "https://me:secret@s3/b?X-Amz-Signature=1": read tcp 10.0.0.1:5012->10.0.0.2:443: reset`: `Put "https://s3/b": read tcp 10.0.0.2:443: reset`,
 		"write /b/continuous/v1/0123456789abcdef/1-0a/log-1-77: full\nopen /\xff.":                    "write /b/continuous/v1/0123456789abcdef/…: full; open /\ufffd",
 	} {
-		kt.Equal(t, audit.Cause(errors.New(text)), want)
+		assert.Equal(t, audit.Cause(errors.New(text)), want)
 	}
 }
 
@@ -383,19 +384,19 @@ func TestExpiryBehindAcceptedTimeline(t *testing.T) {
 			for _, lifetime := range []time.Duration{time.Minute, 5 * time.Minute} {
 				s.write(1, lifetime)
 				s.want("kept")
-				s.restart(func() { kt.OK(t, os.RemoveAll(s.Dir[0])) })
+				s.restart(func() { assert.OK(t, os.RemoveAll(s.Dir[0])) })
 			}
 			s.want("kept")
-			kt.Equal(t, len(s.listed().Timelines), 3)
+			assert.Equal(t, len(s.listed().Timelines), 3)
 			second := s.listed().Timelines[1]
-			kt.OK(t, second.PutNote(t.Context(), s.bucket, s.listed().NewNote(second, archive.Accepted)))
+			assert.OK(t, second.PutNote(t.Context(), s.bucket, s.listed().NewNote(second, archive.Accepted)))
 			for i := 0; i < 32 && len(s.listed().Timelines) == 3; i++ {
 				s.write(1, 15*time.Second)
 			}
-			kt.Equal(t, len(s.listed().Timelines), 2)
+			assert.Equal(t, len(s.listed().Timelines), 2)
 			if fate == "deleted" {
-				kt.OK(t, os.RemoveAll(filepath.Join(s.dir, filepath.Dir(second.Claims[0].Name()))))
-				kt.Equal(t, len(s.listed().Timelines), 1)
+				assert.OK(t, os.RemoveAll(filepath.Join(s.dir, filepath.Dir(second.Claims[0].Name()))))
+				assert.Equal(t, len(s.listed().Timelines), 1)
 			}
 			s.want("kept")
 			s.NeverLogged("backup_lost", 0)
@@ -405,6 +406,6 @@ func TestExpiryBehindAcceptedTimeline(t *testing.T) {
 
 func (s *site) listed() *archive.Store {
 	catalog, err := archive.List(s.t.Context(), s.bucket)
-	kt.OK(s.t, err)
+	assert.OK(s.t, err)
 	return catalog.Stores[0]
 }

@@ -21,16 +21,10 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/livecopy"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/livecopy"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
-
-func ok(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // must panics on an error, so that it can wrap any call.
 func must[T any](v T, err error) T {
@@ -125,7 +119,7 @@ func (s *store) age() {
 // clone copies the files. If the server is running and idle, the copy is what a kill would leave.
 func (s *store) clone(t *testing.T) *store {
 	c := &store{T: t, dir: t.TempDir(), written: maps.Clone(s.written)}
-	ok(t, livecopy.CopyFS(c.dir, os.DirFS(s.dir)))
+	assert.OK(t, livecopy.CopyFS(c.dir, os.DirFS(s.dir)))
 	return c
 }
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/past/source"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/pg"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestDatastore(t *testing.T) {

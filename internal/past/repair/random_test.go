@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var damages = flag.Int("damages", 16, "the number of cases in TestRandomDamage")
@@ -56,7 +57,7 @@ func TestRandomDamage(t *testing.T) {
 			if err != nil && strings.Contains(err.Error(), restoreInstead) && !strings.Contains(err.Error(), "still have a fault") || r.Sound && r.EndUncertain {
 				return // too little is left, or a server warns that writes may be missing
 			}
-			ok(t, err)
+			assert.OK(t, err)
 			if r.Applied {
 				repaired++
 			}

@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // threeKeys returns a running store with the revisions 2 to 4.
@@ -237,10 +238,10 @@ func TestFreedValueIsNoLoss(t *testing.T) {
 	rev := s.put("key", "the-second-value")
 	s.age()
 	// Append the compaction directly, so that no scrub follows it.
-	ok(t, os.RemoveAll(s.raftDir()))
+	assert.OK(t, os.RemoveAll(s.raftDir()))
 	db := must(sqlite.Open(t.Context(), sqlite.Options{Path: s.database()}))
-	ok(t, db.Append(t.Context(), db.Bounds().End, &drivers.Batch{Entries: []drivers.Entry{{Kind: 5, Meta: []byte{byte(rev)}}}}))
-	ok(t, db.Close())
+	assert.OK(t, db.Append(t.Context(), db.Bounds().End, &drivers.Batch{Entries: []drivers.Entry{{Kind: 5, Meta: []byte{byte(rev)}}}}))
+	assert.OK(t, db.Close())
 	s.ruin(s.database(), "the-first-value")
 	s.wantLoss(s.repaired(nil, "", "already freed"), false)
 }
@@ -337,13 +338,13 @@ func TestMember(t *testing.T) {
 		s := base.clone(t)
 		s.ruin(s.segment(), "the-value")
 		s.wantRefusal(nil, "etcdctl member remove", "--name "+members.Names[0]+" --force-new-cluster")
-		ok(t, os.RemoveAll(s.raftDir()))
+		assert.OK(t, os.RemoveAll(s.raftDir()))
 		s.wantRefusal(nil, "etcdctl member remove")
 	})
 	base.ruin(base.database(), "the-value")
 	raftLog := fingerprint(base.raftDir())
 	r, err := base.repair(nil)
-	ok(t, err)
+	assert.OK(t, err)
 	if base.wantLoss(r, false); fingerprint(base.raftDir()) != raftLog {
 		t.Error("the member's Raft log has changed")
 	}
@@ -359,8 +360,8 @@ func TestRaftLogOfAnotherStore(t *testing.T) {
 	s.stop()
 	other.stop()
 	s.ruin(s.database(), "value-two")
-	ok(t, os.RemoveAll(s.raftDir()))
-	ok(t, os.Rename(other.raftDir(), s.raftDir()))
+	assert.OK(t, os.RemoveAll(s.raftDir()))
+	assert.OK(t, os.Rename(other.raftDir(), s.raftDir()))
 	s.wantRefusal(nil, "does not belong")
 }
 
@@ -372,10 +373,10 @@ func TestKilledAtEachStep(t *testing.T) {
 	for steps := 1; ; steps++ {
 		s, left := base.clone(t), steps
 		s.walDir = t.TempDir()
-		ok(t, os.Rename(filepath.Join(s.dir, "member", "raft"), s.raftDir()))
-		ok(t, os.Chmod(s.database(), 0o640))
+		assert.OK(t, os.Rename(filepath.Join(s.dir, "member", "raft"), s.raftDir()))
+		assert.OK(t, os.Chmod(s.database(), 0o640))
 		if os.Getuid() == 0 {
-			ok(t, os.Chown(s.database(), 1234, 1234))
+			assert.OK(t, os.Chown(s.database(), 1234, 1234))
 		}
 		owner := must(os.Stat(s.database())).Sys().(*syscall.Stat_t).Uid
 		o := Options{DataDir: s.dir, WALDir: s.walDir, Apply: true, stepped: func() error {
@@ -475,7 +476,7 @@ func TestEmptyValueCannotBeLost(t *testing.T) {
 	s.put("key-empty", "")
 	s.age()
 	db := must(sqlite.Salvage(t.Context(), s.database()))
-	ok(t, db.Close())
+	assert.OK(t, db.Close())
 	for _, row := range db.Rows {
 		if bytes.Contains(row.Meta, []byte("key-empty")) {
 			damaged := stored(&row, nil)
@@ -517,7 +518,7 @@ func TestLostDeletion(t *testing.T) {
 	s.put("key-after", "value")
 	s.age()
 	db := must(sqlite.Salvage(t.Context(), s.database()))
-	ok(t, db.Close())
+	assert.OK(t, db.Close())
 	for _, row := range db.Rows[len(db.Rows)-3:][:2] {
 		s.ruin(s.database(), string(binary.BigEndian.AppendUint64(nil, row.Sums)))
 	}

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/etcd34"
+	"github.com/keelson-io/keelson/test/kit/etcd34"
 )
 
 // After a clean stop, the log of etcd 3.4 is ahead of its database. Adopt must refuse only if the database lacks a change.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/etcd34"
+	"github.com/keelson-io/keelson/test/kit/etcd34"
 )
 
 func TestAdoptRefusesVersion2Keys(t *testing.T) {

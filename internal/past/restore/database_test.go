@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // The restored log equals the file. An existing log is not touched, and a failed restore leaves no schema.

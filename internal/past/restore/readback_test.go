@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // The read-back notices a value that the disk has changed, and any state that the copy lacks.
@@ -33,7 +33,7 @@ func TestReadBackOfBackup(t *testing.T) {
 		write := func(log drivers.Log, value string) drivers.End {
 			w := &writer{ctx: t.Context(), log: log}
 			r := mvcc.NewRestorer(9, w.add)
-			kt.OK(t, errors.Join(r.Put("k", &mvcc.Version{Main: 2, Create: 2, Count: 1, Size: 1}, []byte(value)),
+			assert.OK(t, errors.Join(r.Put("k", &mvcc.Version{Main: 2, Create: 2, Count: 1, Size: 1}, []byte(value)),
 				r.Add(&mvcc.Row{Main: 9}), r.Finish(&mvcc.Metadata{}), r.Identify(copied.identity()), w.flush()))
 			return w.end
 		}
@@ -41,9 +41,9 @@ func TestReadBackOfBackup(t *testing.T) {
 		write(log, c.value)
 		err := copied.readBack(t.Context(), log, write(nil, "v"))
 		if name == "" {
-			kt.OK(t, err)
+			assert.OK(t, err)
 		} else {
-			kt.Fails(t, err, errDiffersFromBackup.Error()+": "+name)
+			assert.Fails(t, err, errDiffersFromBackup.Error()+": "+name)
 		}
 	}
 }

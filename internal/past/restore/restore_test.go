@@ -15,23 +15,24 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func newDestination(t *testing.T, flags ...string) restore.Destination {
 	t.Helper()
 	o, _, err := config.Load(config.Input{Args: append(flags,
 		"--data-dir="+t.TempDir(), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1")})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return restore.Destination{Flags: &o, Logger: slog.New(slog.DiscardHandler), AtStart: true}
 }
 
 func wantData(t *testing.T, s restore.Destination, want bool) {
 	t.Helper()
 	has, err := s.HasData(t.Context())
-	kt.OK(t, err)
-	kt.Equal(t, has, want)
+	assert.OK(t, err)
+	assert.Equal(t, has, want)
 }
 
 // largeValue is too large to be read with an object's table.
@@ -46,14 +47,14 @@ func newBackup(t *testing.T) (b restore.Request, object string) {
 	nt.AwaitBackup(t, place, 1)
 	value := make([]byte, largeValue)
 	_, _ = rand.Read(value)
-	rev := kt.Create(t, c, "k", string(value))
-	kt.OK(t, s.Stop())
+	rev := etcdtest.Create(t, c, "k", string(value))
+	assert.OK(t, s.Stop())
 	store := nt.AwaitBackup(t, place, rev)
 	logs := store.Timelines[0].Logs
 	listed, err := archive.List(t.Context(), returning{backup.NewReadDir(place)})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	from, err := source.FromListing(listed, source.Options{})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	b = restore.Request{From: from, Revision: 100}
 	return b, filepath.Join(place, logs[len(logs)-1].Name())
 }
@@ -64,21 +65,21 @@ func TestConfirmAndHasData(t *testing.T) {
 	s, refusal := newDestination(t, "--wal-dir="+t.TempDir()), errors.New("no")
 	b.Confirm = func() error {
 		wantData(t, s, false)
-		kt.Equal(t, errors.Is(s.Clear(t.Context()), restore.ErrBusy), true)
+		assert.Equal(t, errors.Is(s.Clear(t.Context()), restore.ErrBusy), true)
 		return refusal
 	}
 	_, err := s.Restore(t.Context(), b)
-	kt.Equal(t, errors.Is(err, refusal), true)
-	kt.OK(t, restore.Vacant(s.Flags))
+	assert.Equal(t, errors.Is(err, refusal), true)
+	assert.OK(t, restore.Vacant(s.Flags))
 
 	b.Confirm = nil
 	_, err = s.Restore(t.Context(), b)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	wantData(t, s, true)
-	kt.OK(t, os.Remove(datadir.Database.In(s.Flags.DataDir)))
+	assert.OK(t, os.Remove(datadir.Database.In(s.Flags.DataDir)))
 	wantData(t, s, true)
 	_, err = s.Restore(t.Context(), b)
-	kt.Equal(t, errors.Is(err, restore.ErrHasData), true)
+	assert.Equal(t, errors.Is(err, restore.ErrHasData), true)
 }
 
 // A running server may replace an object while it is being restored. The restore then opens the moment again.
@@ -87,13 +88,13 @@ func TestObjectVanishesDuringRestore(t *testing.T) {
 	opened := 0
 	b.Opened = func(*source.State) {
 		if opened++; opened == 1 {
-			kt.OK(t, os.Rename(object, object+".away"))
+			assert.OK(t, os.Rename(object, object+".away"))
 		}
 	}
 	r, err := newDestination(t).Restore(t.Context(), b)
-	kt.OK(t, err)
-	kt.Equal(t, r.Keys, 1)
-	kt.Equal(t, opened, 2)
+	assert.OK(t, err)
+	assert.Equal(t, r.Keys, 1)
+	assert.Equal(t, opened, 2)
 }
 
 // returning is a place in which an object with the suffix .away comes back when a moment is opened. Reads of the large value

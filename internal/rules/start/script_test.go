@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // TestScripts runs the files in testdata. A line "== title" begins the start of the server a, without facts. Each other line has facts
@@ -29,7 +29,7 @@ func TestScripts(t *testing.T) {
 	seen := map[Action]bool{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		kt.OK(t, err)
+		assert.OK(t, err)
 		var s *script
 		for i, line := range strings.Split(string(text), "\n") {
 			words, want, ok := strings.Cut(line, "=>")
@@ -183,7 +183,7 @@ func (s *script) store(list []string) *Store {
 		}
 	}
 	b, results := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{founders})
-	kt.OK(s.t, results[0].Err)
+	assert.OK(s.t, results[0].Err)
 	store.Index = b.Index(drivers.End{})
 	return store
 }

@@ -10,7 +10,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // published returns the cluster's excerpt as a reader gets it.
@@ -33,7 +34,7 @@ func clusterWith(ca *Signer) cluster {
 
 func TestExcerptOfEachKindOfKey(t *testing.T) {
 	_, edwards, err := ed25519.GenerateKey(rand.Reader)
-	ok(t, err)
+	assert.OK(t, err)
 	for _, key := range []crypto.Signer{must(NewKey()), edwards, must(rsa.GenerateKey(rand.Reader, 1024))} {
 		ca := must(SignerOf([][]byte{testcert.Root("corp", testcert.Key(key)).Raw}, key))
 		old, next := clusterWith(ca), clusterWith(ca)
@@ -52,9 +53,9 @@ func TestExcerptOfEachKindOfKey(t *testing.T) {
 func TestExcerptNeedsAuthority(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	stale, foreign := c.copy(), newCluster(t, "a")
-	ok(t, c.Rotate(c.signer()))
-	ok(t, stale.Rotate(stale.signer()))
-	ok(t, stale.Evict("b"))
+	assert.OK(t, c.Rotate(c.signer()))
+	assert.OK(t, stale.Rotate(stale.signer()))
+	assert.OK(t, stale.Evict("b"))
 	stale.Retire()
 	foreign.revokeNew("alice")
 	before := c.Encode()
@@ -81,10 +82,10 @@ func TestClientIsNoSuccessor(t *testing.T) {
 func TestExcerptKeepsTheList(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	old := c.copy()
-	ok(t, c.add("c", "c"))
-	ok(t, c.Evict("a"))
+	assert.OK(t, c.add("c", "c"))
+	assert.OK(t, c.Evict("a"))
 	first := c.published()
-	ok(t, c.Evict("b"))
+	assert.OK(t, c.Evict("b"))
 	if old.Heed(c.published()); len(old.Staying()) != 2 {
 		t.Errorf("only %s would stay", Names(old.Staying()))
 	}
@@ -98,8 +99,8 @@ func TestExcerptCovers(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	var earlier []*Excerpt
 	for i, step := range []func(){
-		func() { c.revokeNew("alice") }, func() { ok(t, c.Evict("b")); c.Advance(c.Leaving()[0].ID(), Evicted) },
-		func() { ok(t, c.Rotate(c.signer())) }, c.Retire, func() { c.revokeNew("bob") },
+		func() { c.revokeNew("alice") }, func() { assert.OK(t, c.Evict("b")); c.Advance(c.Leaving()[0].ID(), Evicted) },
+		func() { assert.OK(t, c.Rotate(c.signer())) }, c.Retire, func() { c.revokeNew("bob") },
 	} {
 		step()
 		for j, e := range earlier {

@@ -14,6 +14,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var today = time.Date(2027, 1, 2, 0, 0, 0, 0, time.UTC)
@@ -23,13 +24,6 @@ func must[T any](v T, err error) T {
 		panic(err)
 	}
 	return v
-}
-
-func ok(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func fails(t *testing.T, err error, text string) {
@@ -56,7 +50,7 @@ func newCluster(t *testing.T, names ...string) cluster {
 	first, seal := newMachine(names[0], names[0])
 	c := cluster{must(New(first, must(NewSigner()))), map[string]*age.X25519Identity{first.ID(): seal}}
 	for _, name := range names[1:] {
-		ok(t, c.add(name, name))
+		assert.OK(t, c.add(name, name))
 	}
 	return c
 }
@@ -174,8 +168,8 @@ func TestForeignRecordsDoNotMerge(t *testing.T) {
 func TestList(t *testing.T) {
 	c := newCluster(t, "a", "b", "c", "d")
 	lost := c.id("a")
-	ok(t, c.add("a", "elsewhere"))
-	ok(t, c.Evict("b"))
+	assert.OK(t, c.add("a", "elsewhere"))
+	assert.OK(t, c.Evict("b"))
 	roll := c.Roll(lost)
 	if got := Names(c.List()); got != "a, c, d, b" || roll.Staying != 3 || !roll.Evicted || roll.Peers[0].URL != "https://elsewhere:2380" {
 		t.Fatalf("got the list %s, and %+v", got, roll)
@@ -199,7 +193,7 @@ func TestEvictedMachineGetsNoNewKey(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	thief := c.id("b")
 	c.Advance(thief, Evicted)
-	ok(t, c.Rotate(c.signer()))
+	assert.OK(t, c.Rotate(c.signer()))
 	for id := range c.Machines {
 		if _, err := c.Unseal(id, c.seals[thief]); err == nil {
 			t.Fatal("the thief can unseal the new key")
@@ -232,10 +226,10 @@ func TestInvitations(t *testing.T) {
 				t.Fatalf("the token begins with %v", token.Members[0])
 			}
 			if test.meanwhile != nil {
-				ok(t, test.meanwhile(c, token.Secret[:]))
+				assert.OK(t, test.meanwhile(c, token.Secret[:]))
 			}
 			if err := c.Claim(token.Secret[:], "me", today.Add(test.after)); test.want == "" {
-				ok(t, err)
+				assert.OK(t, err)
 			} else {
 				fails(t, err, test.want)
 			}
@@ -257,7 +251,7 @@ func TestOldClientsVerifyNewServers(t *testing.T) {
 	roots := x509.NewCertPool()
 	roots.AddCert(c.signer().Cert)
 	for rotations := 1; rotations <= maxChain+1; rotations++ {
-		ok(t, c.Rotate(c.signer()))
+		assert.OK(t, c.Rotate(c.signer()))
 		c.Retire()
 		ca, sent := c.signer(), x509.NewCertPool()
 		for _, der := range ca.Chain {
@@ -338,7 +332,7 @@ func TestIntroductions(t *testing.T) {
 			r = must(New(m, must(NewSigner())))
 			stale = r.Clone()
 		} else {
-			ok(t, errors.Join(m.VouchedBy(all[i-1].ID(), sponsor), r.Add(m)))
+			assert.OK(t, errors.Join(m.VouchedBy(all[i-1].ID(), sponsor), r.Add(m)))
 		}
 		all, sponsor = append(all, m), key
 	}
@@ -348,7 +342,7 @@ func TestIntroductions(t *testing.T) {
 	if !stale.Accepts(last, chain) || stale.Accepts(last, chain[:1]) || stale.Accepts(stranger.ID(), chain) {
 		t.Fatal("only the whole chain must introduce its own machine")
 	}
-	ok(t, stale.Add(all[1]))
+	assert.OK(t, stale.Add(all[1]))
 	if stale.Advance(all[1].ID(), Evicted); stale.Accepts(last, chain) {
 		t.Fatal("an evicted machine has introduced another")
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func newBudget(bytes int64) *Budget {

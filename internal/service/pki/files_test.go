@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/test/kit/standin"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
-	"github.com/keelson-io/keelson/test/standin"
 )
 
 // The file has the new record once it is renamed. A second attempt must not take that for the success of the first (LS1).

@@ -10,15 +10,16 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/spans"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/collector"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/collector"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
-func open(t *testing.T, c *collector.Collector, perMillion int) (*Tracer, *kt.Log) {
-	log := new(kt.Log)
+func open(t *testing.T, c *collector.Collector, perMillion int) (*Tracer, *testlog.Log) {
+	log := new(testlog.Log)
 	tracer, err := Open(Options{Address: c.Address, PerMillion: perMillion, Logger: log.Logger()})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	tracer.grace = time.Hour
 	return tracer, log
 }
@@ -34,9 +35,9 @@ func TestCloseSendsTheLastSpans(t *testing.T) {
 	end(status.Error(codes.Unavailable, "\xff"))
 	tracer.Close()
 	got := c.Spans()
-	kt.Equal(t, len(got), spans.MaxSteps+1)
-	kt.Equal(t, got[spans.MaxSteps].Attribute("rpc.response.status_code").GetStringValue(), "UNAVAILABLE")
-	kt.Equal(t, got[spans.MaxSteps].Status.Message, `"\xff"`)
+	assert.Equal(t, len(got), spans.MaxSteps+1)
+	assert.Equal(t, got[spans.MaxSteps].Attribute("rpc.response.status_code").GetStringValue(), "UNAVAILABLE")
+	assert.Equal(t, got[spans.MaxSteps].Status.Message, `"\xff"`)
 }
 
 func TestFailuresAreLoggedOnceAMinute(t *testing.T) {
@@ -71,6 +72,6 @@ func TestRateIsPerMillion(t *testing.T) {
 func TestValid(t *testing.T) {
 	long := strings.Repeat("k", maxText-1)
 	for in, want := range map[string]string{"": "", "/ä\x00": "/ä\x00", "a\xff": `"a\xff"`, long + "k": long + "k", long + "ä": long + "…"} {
-		kt.Equal(t, valid(in), want)
+		assert.Equal(t, valid(in), want)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
@@ -18,12 +18,12 @@ import (
 func withFiles(t *testing.T, paths string) (Dirs, func() string) {
 	root := t.TempDir()
 	for path := range strings.FieldsSeq(paths) {
-		kt.OK(t, os.MkdirAll(filepath.Dir(filepath.Join(root, path)), 0o700))
-		kt.OK(t, os.WriteFile(filepath.Join(root, path), nil, 0o600))
+		assert.OK(t, os.MkdirAll(filepath.Dir(filepath.Join(root, path)), 0o700))
+		assert.OK(t, os.WriteFile(filepath.Join(root, path), nil, 0o600))
 	}
 	return Dirs{DataDir: filepath.Join(root, "d"), WALDir: filepath.Join(root, "w")}, func() string {
 		var all []string
-		kt.OK(t, fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
+		assert.OK(t, fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
 			if err == nil && !d.IsDir() {
 				all = append(all, path)
 			}
@@ -52,7 +52,7 @@ func TestInspect(t *testing.T) {
 	for _, file := range []string{"d", "w"} {
 		d, _ := withFiles(t, file)
 		_, err := d.Inspect()
-		kt.Fails(t, err, "not a directory")
+		assert.Fails(t, err, "not a directory")
 	}
 }
 
@@ -69,8 +69,8 @@ func TestFates(t *testing.T) {
 			"w/other w/raft.removed/reserved-v1 w/raft.removed.forcing w/raft.removed.pact"},
 	} {
 		d, list := withFiles(t, c.before)
-		kt.OK(t, c.change(d))
-		kt.Equal(t, list(), c.after)
+		assert.OK(t, c.change(d))
+		assert.Equal(t, list(), c.after)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestWriteFileIsAtomic(t *testing.T) {
 		d := simdisk.New(t.TempDir(), 1)
 		t.Cleanup(d.Close)
 		path := filepath.Join(d.Dir(), "note")
-		kt.OK(t, WriteFile(path, []byte("the old text")))
+		assert.OK(t, WriteFile(path, []byte("the old text")))
 		var steps []disk.Kind
 		d.OnOp(func(op disk.Op) error {
 			if steps = append(steps, op.Kind); len(steps) == failing {
@@ -106,14 +106,14 @@ func TestRemovalIsNotedOnFullDisk(t *testing.T) {
 	device := simdisk.New(t.TempDir(), 1)
 	t.Cleanup(device.Close)
 	d := Dirs{DataDir: device.Dir()}
-	kt.OK(t, os.Mkdir(MemberDir(d.DataDir), 0o700))
+	assert.OK(t, os.Mkdir(MemberDir(d.DataDir), 0o700))
 	device.OnOp(func(op disk.Op) error {
 		if op.Kind == disk.Write && op.Size > 0 {
 			return syscall.ENOSPC
 		}
 		return nil
 	})
-	kt.OK(t, d.NoteRemoval())
+	assert.OK(t, d.NoteRemoval())
 	if got, err := d.Inspect(); err != nil || !got.Has(Removed) {
 		t.Errorf("got %v, %v; want the note", got.Files, err)
 	}

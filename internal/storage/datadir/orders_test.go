@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 const orderPatience = time.Minute
@@ -115,10 +115,10 @@ func TestObey(t *testing.T) {
 	} {
 		name, text := c.order.file()
 		d, list := withFiles(t, "d/member/"+name)
-		kt.OK(t, os.WriteFile(orderPath(d.DataDir, name), []byte(text), 0o600))
+		assert.OK(t, os.WriteFile(orderPath(d.DataDir, name), []byte(text), 0o600))
 		got := d.Obey(slog.New(slog.DiscardHandler), func(Order, bool) (string, error) {
 			if c.unanswerable {
-				kt.OK(t, os.Mkdir(orderPath(d.DataDir, answerName), 0o700))
+				assert.OK(t, os.Mkdir(orderPath(d.DataDir, answerName), 0o700))
 			}
 			return "", c.refusal
 		})

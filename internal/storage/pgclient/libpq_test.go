@@ -17,9 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func connect(t *testing.T, source string) (*pgconn.PgConn, error) {
@@ -33,7 +34,7 @@ func connect(t *testing.T, source string) (*pgconn.PgConn, error) {
 		}
 		return []string{host}, nil
 	}
-	c, err := pgconn.ConnectConfig(kt.Context(t), config)
+	c, err := pgconn.ConnectConfig(await.Context(t), config)
 	if err == nil {
 		t.Cleanup(func() { _ = c.Conn().Close() })
 	}
@@ -43,7 +44,7 @@ func connect(t *testing.T, source string) (*pgconn.PgConn, error) {
 func mustConnect(t *testing.T, source string) *pgconn.PgConn {
 	t.Helper()
 	c, err := connect(t, source)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return c
 }
 
@@ -67,11 +68,11 @@ func TestLibpqParameters(t *testing.T) {
 			load_balance_hosts=yes ssl_min_protocol_version=1.2 sslcrl=/nonexistent sslcrldir=` + t.TempDir()) {
 			name, _, _ := strings.Cut(p, "=")
 			_, err := connect(t, secure+"&"+p)
-			kt.Fails(t, err, name+" in the database's URL")
+			assert.Fails(t, err, name+" in the database's URL")
 		}
 		t.Setenv("PGGSSENCMODE", "require")
 		_, err := connect(t, secure)
-		kt.Fails(t, err, "gssencmode in")
+		assert.Fails(t, err, "gssencmode in")
 	})
 	t.Run("hostaddr", func(t *testing.T) {
 		t.Setenv("PGPASSWORD", db.Password())
@@ -88,7 +89,7 @@ func TestLibpqParameters(t *testing.T) {
 			}
 		}
 		_, err := connect(t, secure+"&host=a.invalid&hostaddr=127.0.0.1")
-		kt.Fails(t, err, "not a.invalid") // the certificate must match the name
+		assert.Fails(t, err, "not a.invalid") // the certificate must match the name
 	})
 	t.Run("socket options", func(t *testing.T) {
 		for params, want := range map[string]string{
@@ -103,28 +104,28 @@ func TestLibpqParameters(t *testing.T) {
 	})
 	t.Run("TLS", func(t *testing.T) {
 		state := mustConnect(t, secure+"&ssl_max_protocol_version=TLSv1.2").Conn().(*tls.Conn).ConnectionState()
-		kt.Equal(t, state.Version, tls.VersionTLS12)
+		assert.Equal(t, state.Version, tls.VersionTLS12)
 		_ = mustConnect(t, plain+"&sslmode=allow&requiressl=1").Conn().(*tls.Conn)
 		cert := state.PeerCertificates[0]
 		mustConnect(t, secure+"&sslcrl="+revoke(t, cert, testcert.SelfSigned("another").Certificate))
 		file := revoke(t, cert, cert)
 		for _, p := range []string{"&sslcrl=" + file, "&sslcrldir=" + filepath.Dir(file)} {
 			_, err := connect(t, secure+p)
-			kt.Fails(t, err, "is revoked")
+			assert.Fails(t, err, "is revoked")
 		}
 	})
 	t.Run("requirepeer", func(t *testing.T) {
 		dir, err := os.Stat(db.DataDir())
-		kt.OK(t, err)
+		assert.OK(t, err)
 		owner, err := user.LookupId(fmt.Sprint(dir.Sys().(*syscall.Stat_t).Uid))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		mustConnect(t, db.SocketURL("postgres")+"&requirepeer="+owner.Username)
 		_, err = connect(t, db.SocketURL("postgres")+"&requirepeer=root") // Postgres never runs as root
-		kt.Fails(t, err, "not as root")
+		assert.Fails(t, err, "not as root")
 	})
 	t.Run("application_name", func(t *testing.T) {
-		kt.Equal(t, mustConnect(t, plain+"&fallback_application_name=b").ParameterStatus("application_name"), "b")
-		kt.Equal(t, mustConnect(t, plain+"&fallback_application_name=b&application_name=a").ParameterStatus("application_name"), "a")
+		assert.Equal(t, mustConnect(t, plain+"&fallback_application_name=b").ParameterStatus("application_name"), "b")
+		assert.Equal(t, mustConnect(t, plain+"&fallback_application_name=b&application_name=a").ParameterStatus("application_name"), "a")
 	})
 }
 
@@ -132,17 +133,17 @@ func TestLoadBalanceHosts(t *testing.T) {
 	first := map[string]bool{}
 	for range 100 { // the chance to miss a host is 2^-99
 		config, _, err := pgclient.Parse("postgres://a:1,b:2/d?load_balance_hosts=random")
-		kt.OK(t, err)
+		assert.OK(t, err)
 		first[fmt.Sprint(config.Host, config.Port, config.TLSConfig != nil, config.Fallbacks[0].Host)] = true
 	}
-	kt.Equal(t, fmt.Sprint(first), "map[a1 truea:true b2 trueb:true]")
+	assert.Equal(t, fmt.Sprint(first), "map[a1 truea:true b2 trueb:true]")
 }
 
 func socketOptions(t *testing.T, c net.Conn) string {
 	raw, err := c.(*net.TCPConn).SyscallConn()
-	kt.OK(t, err)
+	assert.OK(t, err)
 	var values []int
-	kt.OK(t, raw.Control(func(fd uintptr) {
+	assert.OK(t, raw.Control(func(fd uintptr) {
 		on, _ := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE)
 		values = append(values, on)
 		for _, option := range []int{unix.TCP_KEEPIDLE, unix.TCP_KEEPINTVL, unix.TCP_KEEPCNT, unix.TCP_USER_TIMEOUT} {
@@ -156,6 +157,6 @@ func socketOptions(t *testing.T, c net.Conn) string {
 // revoke writes a revocation list in the name of the certificate's issuer, and returns its path.
 func revoke(t *testing.T, cert, listed *x509.Certificate) string {
 	file := filepath.Join(t.TempDir(), "0123abcd.r0")
-	kt.OK(t, os.WriteFile(file, []byte(testcert.Root(cert.Issuer.CommonName).RevocationList(listed)), 0o600))
+	assert.OK(t, os.WriteFile(file, []byte(testcert.Root(cert.Issuer.CommonName).RevocationList(listed)), 0o600))
 	return file
 }

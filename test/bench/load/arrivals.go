@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/test/bench/delay"
+	"github.com/keelson-io/keelson/test/kit/delay"
 )
 
 // arrivalRate is the mean number of requests a second, over all servers.

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/bench/server"
 	"github.com/keelson-io/keelson/test/hosted"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // fleet is many stores: those of one or two hosts, or a process for each.

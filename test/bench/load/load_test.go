@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/bench/nullserver"
 	"github.com/keelson-io/keelson/test/bench/server"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // TestMain lets the test binary act as the null server and the quiet client, as the benchmark's binary does.

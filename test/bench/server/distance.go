@@ -12,8 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/test/bench/delay"
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/delay"
+	"github.com/keelson-io/keelson/test/kit/relay"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 // KinePostgresKept is the name of kine with 30 idle connections.
@@ -73,8 +74,7 @@ func (s Spec) startProxy(ctx context.Context, listen, target string) (string, er
 	if err != nil {
 		return "", fmt.Errorf("start a proxy: %w", err)
 	}
-	// A proxy that fails cuts its connections, which the load notices.
-	go delay.Proxy{Listener: l, Target: target, RoundTrip: s.RoundTrip}.Run(ctx)
+	go (&relay.Relay{Dial: relay.To(target), Delay: s.RoundTrip / 2}).Serve(ctx, l)
 	return l.Addr().String(), nil
 }
 

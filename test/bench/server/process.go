@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/keelson-io/keelson/test/child"
-	testports "github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/child"
+	testports "github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // ErrExited means that the server's process ended by itself.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // The servers' names, as used on the command line and in the performance targets (report.Floor).

@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 var keelson = flag.String("keelson", "keelson", "the server under test")

@@ -16,7 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // Formats returns etcdctl's output formats.

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 const page = "../../../docs/advanced/etcd-tools.md"

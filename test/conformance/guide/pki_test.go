@@ -3,7 +3,7 @@ package guide
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // pki makes the certificates that kubeadm has under pki/etcd.

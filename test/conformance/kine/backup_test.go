@@ -12,21 +12,24 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/launch"
-	nt "github.com/keelson-io/keelson/test/nodetest"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // TestBackupByVariables kills keelson kine, and starts it on a new machine. Only KEELSON_ variables configure the backups.
 func TestBackupByVariables(t *testing.T) {
 	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
-	kt.OK(t, err)
-	t.Cleanup(func() { kt.OK(t, server.Kill()) })
-	kt.OK(t, server.MakeBucket(t.Context(), "backups"))
+	assert.OK(t, err)
+	t.Cleanup(func() { assert.OK(t, server.Kill()) })
+	assert.OK(t, server.MakeBucket(t.Context(), "backups"))
 	behind, err := url.Parse(server.URL())
-	kt.OK(t, err)
+	assert.OK(t, err)
 	var unasked atomic.Int64 // uploads that do not ask for the bucket's encryption
 	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		if r.In.Method == http.MethodPut && r.In.Header.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id") != "alias/backups" {
@@ -35,7 +38,7 @@ func TestBackupByVariables(t *testing.T) {
 		r.Out.URL.Scheme, r.Out.URL.Host = behind.Scheme, behind.Host
 	}})
 	t.Cleanup(proxy.Close)
-	recipient, identityFile := kt.AgeKey(t)
+	recipient, identityFile := agetest.Key(t)
 	for _, variable := range append(s3.Environ(),
 		"KEELSON_BACKUP_S3_BUCKET=backups", "KEELSON_BACKUP_S3_ENDPOINT="+proxy.URL, "KEELSON_BACKUP_CONTINUOUS=10ms", "KEELSON_BACKUP_SCHEDULE=@daily",
 		"KEELSON_BACKUP_S3_SSE=aws:kms", "KEELSON_BACKUP_S3_SSE_KMS_KEY_ID=alias/backups", "KEELSON_BACKUP_RECIPIENT="+recipient,
@@ -44,13 +47,13 @@ func TestBackupByVariables(t *testing.T) {
 		t.Setenv(name, value)
 	}
 	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: server.URL()})
-	kt.OK(t, err)
+	assert.OK(t, err)
 	start := func() *process {
-		return spawn(t, launch.Binary(t, "keelson"), "kine", "--endpoint="+kt.File(t).Endpoint())
+		return spawn(t, launch.Binary(t, "keelson"), "kine", "--endpoint="+kinetest.File(t).Endpoint())
 	}
 
 	first := start()
-	store := nt.AwaitBackupIn(t, bucket, kt.Create(t, first.client(), "/a", "v"))
+	store := nt.AwaitBackupIn(t, bucket, etcdtest.Create(t, first.client(), "/a", "v"))
 	await.Until(t, "an encrypted scheduled backup", func() bool {
 		all, _ := bucket.List(t.Context())
 		return len(all) > 0 && all[0].Encrypted
@@ -60,12 +63,12 @@ func TestBackupByVariables(t *testing.T) {
 	t.Setenv("KEELSON_RESTORE_IF_EMPTY", "true")
 	t.Setenv("KEELSON_BACKUP_STORE", store.ID.String())
 	start().exits(1, "--restore-if-empty needs --backup-identity-file")
-	other, otherFile := kt.AgeKey(t)
+	other, otherFile := agetest.Key(t)
 	t.Setenv("KEELSON_BACKUP_IDENTITY_FILE", otherFile)
 	start().exits(1, "no secret key for any --backup-recipient")
 	t.Setenv("KEELSON_BACKUP_RECIPIENT", recipient+","+other)
 	start().exits(1, archive.ErrWrongKey.Error())
 	t.Setenv("KEELSON_BACKUP_IDENTITY_FILE", identityFile)
-	kt.Equal(t, kt.Get(t, start().client(), "/a"), "v")
-	kt.Equal(t, unasked.Load(), 0)
+	assert.Equal(t, etcdtest.Get(t, start().client(), "/a"), "v")
+	assert.Equal(t, unasked.Load(), 0)
 }

@@ -7,7 +7,9 @@ import (
 	"os/exec"
 	"testing"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 // build compiles testdata/distro in the given module, and returns the program's path.
@@ -16,9 +18,9 @@ import (
 func build(t *testing.T, module, prefix string) string {
 	tags, _ := os.ReadFile(module + "/cmd/keelson/build-tags")
 	source, err := os.ReadFile("testdata/distro/main.go")
-	kt.OK(t, err)
+	assert.OK(t, err)
 	program := t.TempDir() + "/distro"
-	kt.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
+	assert.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
 	args := []string{"build", "-C", module, "-tags=" + string(bytes.TrimSpace(tags)), "-ldflags=-s", "-o", program, program + ".go"}
 	if out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
@@ -30,9 +32,9 @@ const kinePackages = "github.com/k3s-io/kine/pkg/"
 
 func TestOnlyImportPathsChange(t *testing.T) {
 	kine, keelson := build(t, "../../peers/kine", kinePackages), build(t, "../../..", "github.com/keelson-io/keelson/embed/kine/")
-	cert, key := kt.Certificate(t)
-	kt.Each(t, func(t *testing.T, d kt.Database) {
-		dir := kt.Dir(t)
+	cert, key := kinetest.Certificate(t)
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
+		dir := shortdir.New(t)
 		for i, program := range []string{kine, keelson, keelson} {
 			spawn(t, program, dir, d.URL, cert, key).exits(0, fmt.Sprintf(
 				"earlier runs: %d; [unix://kine.sock] [unixs://kine.sock]; elect: %v; key exists; revision 1 doesnt match; etcdwrapper: key not found\n", i, d.URL != ""))

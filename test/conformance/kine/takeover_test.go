@@ -8,49 +8,51 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // write makes a history of creations, updates and deletions, and compacts half of that history.
 func write(t *testing.T, c *clientv3.Client) (compacted, current int64) {
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	lease, err := c.Grant(ctx, 3600)
-	kt.OK(t, err)
-	kt.Create(t, c, "/r/ttl", "v", clientv3.WithLease(lease.ID))
+	assert.OK(t, err)
+	etcdtest.Create(t, c, "/r/ttl", "v", clientv3.WithLease(lease.ID))
 	revs := map[string]int64{}
 	for i := range 40 {
 		key := fmt.Sprint("/r/ü%", i%7)
 		if revs[key] == 0 {
-			revs[key] = kt.Create(t, c, key, "")
+			revs[key] = etcdtest.Create(t, c, key, "")
 		}
 		op := clientv3.OpPut(key, fmt.Sprint("\x00\xff", i))
 		if i%3 == 0 {
 			op = clientv3.OpDelete(key)
 		}
 		r, err := c.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revs[key])).Then(op).Else(clientv3.OpGet(key)).Commit()
-		kt.OK(t, err)
-		kt.Equal(t, r.Succeeded, true)
+		assert.OK(t, err)
+		assert.Equal(t, r.Succeeded, true)
 		if revs[key] = r.Header.Revision; op.IsDelete() {
 			delete(revs, key)
 		}
 	}
-	current = kt.Create(t, c, "/r/last", "v")
+	current = etcdtest.Create(t, c, "/r/last", "v")
 	<-c.Watch(ctx, "/r/last", clientv3.WithRev(current))
 	_, err = c.Compact(ctx, current/2)
-	kt.OK(t, err)
+	assert.OK(t, err)
 	return current / 2, current
 }
 
 // observe returns the keys at each revision and all events, as text. It omits each key's Version field, which kine does not maintain.
 func observe(t *testing.T, c *clientv3.Client, compacted, current int64) (text string) {
-	ctx := kt.Context(t)
+	ctx := await.Context(t)
 	_, err := c.Get(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(compacted-1))
-	kt.Fails(t, err, "compacted")
+	assert.Fails(t, err, "compacted")
 	for rev := compacted; rev <= current; rev++ {
 		r, err := c.Get(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(rev))
-		kt.OK(t, err)
+		assert.OK(t, err)
 		for _, kv := range r.Kvs {
 			text += fmt.Sprintf("%d: %s=%q %d %d %d\n", rev, kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Lease)
 		}
@@ -68,15 +70,15 @@ func observe(t *testing.T, c *clientv3.Client, compacted, current int64) (text s
 }
 
 func TestTakeoverAndRelease(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) { thereAndBack(t, d, d.Endpoint()) })
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) { thereAndBack(t, d, d.Endpoint()) })
 	t.Run("without WAL", func(t *testing.T) {
-		d := kt.File(t)
+		d := kinetest.File(t)
 		thereAndBack(t, d, strings.Replace(d.Endpoint(), "=WAL", "=DELETE", 1))
-		kt.Equal(t, d.Query(t, "PRAGMA journal_mode"), "delete")
+		assert.Equal(t, d.Query(t, "PRAGMA journal_mode"), "delete")
 	})
 }
 
-func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
+func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	args := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
 	kine := spawn(t, launch.Binary(t, "kine"), args...)
 	kine.await(ready)
@@ -87,11 +89,11 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 
 	keelson := spawn(t, link(t), args...)
 	c := keelson.client()
-	kt.Equal(t, observe(t, c, compacted, current), want)
-	ttl, err := c.TimeToLive(kt.Context(t), 3600, clientv3.WithAttachedKeys())
-	kt.OK(t, err)
-	kt.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
-	kt.Equal(t, kt.Create(t, c, "/keelson", "v"), current+1)
+	assert.Equal(t, observe(t, c, compacted, current), want)
+	ttl, err := c.TimeToLive(await.Context(t), 3600, clientv3.WithAttachedKeys())
+	assert.OK(t, err)
+	assert.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
+	assert.Equal(t, etcdtest.Create(t, c, "/keelson", "v"), current+1)
 
 	spawn(t, launch.Binary(t, "kine"), args...).exits(1, "column")
 	keelson.signal(syscall.SIGTERM).exits(0, "")
@@ -103,33 +105,33 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	}
 	spawn(t, launch.Binary(t, "keelson"), "downgrade", store).exits(0, "ready for the older version")
 	kine = spawn(t, launch.Binary(t, "kine"), args...)
-	_, err = kine.client().Put(kt.Context(t), "/blocked", "v")
-	kt.Fails(t, err, "keelson kine release")
+	_, err = kine.client().Put(await.Context(t), "/blocked", "v")
+	assert.Fails(t, err, "keelson kine release")
 	keelson = spawn(t, link(t), args...)
 	keelson.await(ready)
-	_, err = kine.client().Get(kt.Context(t), "/r/last")
-	kt.Fails(t, err, "column")
+	_, err = kine.client().Get(await.Context(t), "/r/last")
+	assert.Fails(t, err, "column")
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 	spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("continues at revision ", current))
 
 	kine = spawn(t, launch.Binary(t, "kine"), args...)
-	kt.Equal(t, observe(t, kine.client(), compacted, current), want)
-	kt.Equal(t, kt.Create(t, kine.client(), "/kine", "v"), current+1)
+	assert.Equal(t, observe(t, kine.client(), compacted, current), want)
+	assert.Equal(t, etcdtest.Create(t, kine.client(), "/kine", "v"), current+1)
 	kine.signal(syscall.SIGKILL)
 
 	rows := d.Rows(t)
 	c = spawn(t, link(t), args...).client()
-	kt.Equal(t, kt.Get(t, c, "/kine"), "v")
-	kt.Create(t, c, "/keelson", "the way back has lost this key")
-	kt.Equal(t, d.Rows(t), rows)
+	assert.Equal(t, etcdtest.Get(t, c, "/kine"), "v")
+	etcdtest.Create(t, c, "/keelson", "the way back has lost this key")
+	assert.Equal(t, d.Rows(t), rows)
 }
 
 // TestKilledDuringTakeover checks that a takeover of kine's data survives a crash. The test kills Keelson twice:
 // while Keelson copies kine's rows, and while Keelson puts the finished copy in place.
 // The kills may miss these moments, but the data must still be correct.
 func TestKilledDuringTakeover(t *testing.T) {
-	kt.Each(t, func(t *testing.T, d kt.Database) {
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		const keys = 30_000
 		d.Fill(t, 1)
 		d.Query(t, fmt.Sprintf(`WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i+1 FROM n WHERE i < %d)
@@ -143,9 +145,9 @@ func TestKilledDuringTakeover(t *testing.T) {
 			p.signal(syscall.SIGKILL)
 			t.Log("phase after the kill:", d.Query(t, "SELECT phase FROM keelson_takeover"))
 		}
-		r, err := spawn(t, link(t), "--endpoint", d.Endpoint()).client().Get(kt.Context(t), "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
-		kt.OK(t, err)
-		kt.Equal(t, r.Count, keys)
-		kt.Equal(t, r.Header.Revision, keys+1)
+		r, err := spawn(t, link(t), "--endpoint", d.Endpoint()).client().Get(await.Context(t), "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+		assert.OK(t, err)
+		assert.Equal(t, r.Count, keys)
+		assert.Equal(t, r.Header.Revision, keys+1)
 	})
 }

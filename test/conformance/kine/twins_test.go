@@ -6,8 +6,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	kt "github.com/keelson-io/keelson/test/kinetest"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // TestTwinsOnPostgres runs two servers with the same host name and command line, as two containers would. Each has its own directory,
@@ -21,8 +23,8 @@ func TestTwinsOnPostgres(t *testing.T) {
 		return p, p.client()
 	}
 	members := func(c *clientv3.Client) (self uint64, count int) {
-		list, err := c.MemberList(kt.Context(t))
-		kt.OK(t, err)
+		list, err := c.MemberList(await.Context(t))
+		assert.OK(t, err)
 		return list.Header.MemberId, len(list.Members)
 	}
 	first, a := twin()
@@ -34,14 +36,14 @@ func TestTwinsOnPostgres(t *testing.T) {
 	}
 
 	for key, pair := range map[string][2]*clientv3.Client{"/a": {a, b}, "/b": {b, a}} {
-		watch := pair[1].Watch(kt.Context(t), key, clientv3.WithCreatedNotify())
-		kt.Equal(t, (<-watch).Created, true)
-		kt.Create(t, pair[0], key, "v")
-		kt.Equal(t, len((<-watch).Events), 1)
+		watch := pair[1].Watch(await.Context(t), key, clientv3.WithCreatedNotify())
+		assert.Equal(t, (<-watch).Created, true)
+		etcdtest.Create(t, pair[0], key, "v")
+		assert.Equal(t, len((<-watch).Events), 1)
 	}
 
 	// A server that stops must not take its twin off the list.
 	first.signal(syscall.SIGTERM).exits(0, "")
-	kt.OK(t, db.Await(kt.Context(t), "SELECT count(*) FROM keelson.servers", "1"))
-	kt.Create(t, b, "/c", "v")
+	assert.OK(t, db.Await(await.Context(t), "SELECT count(*) FROM keelson.servers", "1"))
+	etcdtest.Create(t, b, "/c", "v")
 }

@@ -17,7 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	mover "github.com/keelson-io/keelson/migrate"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func op(m proto.Message) *pb.RequestOp {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // bigFile writes an etcd database with the given number of keys. It assigns the leases round-robin.

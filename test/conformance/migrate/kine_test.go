@@ -17,8 +17,8 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // kube is a kine client that behaves like kube-apiserver.

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // authority is a CA. Its own certificate is ca.crt.

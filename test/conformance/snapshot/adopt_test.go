@@ -19,9 +19,9 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	adopt "github.com/keelson-io/keelson/server/restore"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // stoppedEtcd is like filledEtcd, but it stops the server and returns the server's directory.

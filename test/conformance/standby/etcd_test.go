@@ -12,7 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // The TTLs of leases, in seconds.
@@ -84,7 +85,7 @@ func writeHistory(s *server, prefix string) {
 	_, err := s.client.Txn(limited(s.t)).Then(
 		clientv3.OpPut(prefix+"z", "before a"), clientv3.OpDelete(prefix+"empty"), clientv3.OpPut(prefix+"a", "after z"),
 	).Commit()
-	must(s.t, err)
+	assert.OK(s.t, err)
 
 	s.putMany(prefix+"many/", 1200)
 	s.deletePrefix(prefix + "many/")
@@ -158,7 +159,7 @@ func testExpiry(t *testing.T, e etcd) {
 	renewing, stopRenewing := context.WithCancel(t.Context())
 	defer stopRenewing()
 	_, err := source.client.KeepAlive(renewing, renewed)
-	must(t, err)
+	assert.OK(t, err)
 	standby := startStandby(t, source)
 
 	// The standby sees no renewal. When this lease expires, the first one is overdue by the standby's clock.
@@ -187,7 +188,7 @@ func testBehindCompaction(t *testing.T, e etcd) {
 	source.put("ended", "", clientv3.WithLease(ended))
 	standby := startStandby(t, source)
 	old := standby.state().Revision
-	must(t, standby.Kill())
+	assert.OK(t, standby.Kill())
 
 	source.deletePrefix("old/a")
 	source.revoke(ended)
@@ -230,14 +231,14 @@ func testMemberDown(t *testing.T, e etcd) {
 	members := e.startCluster(t)
 	leader, follower := members[0], members[2]
 	standby := startStandby(t, members...)
-	must(t, follower.Kill())
+	assert.OK(t, follower.Kill())
 	standby.checkRefused(follower.Name, ignoreClients)
 	leader.put("unfenced", "")
 
 	follower.start()
 	standby.awaitCutover(ignoreClients)
 	for _, m := range members {
-		must(t, m.fenced(limited(t)))
+		assert.OK(t, m.fenced(limited(t)))
 	}
 }
 
@@ -251,13 +252,13 @@ func testRestored(t *testing.T, e etcd, restoreFlags ...string) {
 	standby.awaitCopy(source)
 	last := source.revision()
 	want, err := standby.hash(limited(t), last)
-	must(t, err)
+	assert.OK(t, err)
 
-	must(t, errors.Join(standby.Pause(), source.Kill()))
+	assert.OK(t, errors.Join(standby.Pause(), source.Kill()))
 	e.restore(t, source, snapshot, restoreFlags...)
 	source.start()
 	source.putMany("other/", 1000)
-	must(t, standby.Resume())
+	assert.OK(t, standby.Resume())
 
 	checkStopped := func() {
 		t.Helper()
@@ -268,7 +269,7 @@ func testRestored(t *testing.T, e etcd, restoreFlags ...string) {
 		}
 	}
 	checkStopped()
-	must(t, standby.Kill())
+	assert.OK(t, standby.Kill())
 	standby.start()
 	checkStopped()
 	standby.checkRefused("--accept-loss", ignoreClients)
@@ -286,9 +287,9 @@ func testAcceptLoss(t *testing.T, e etcd) {
 	standby := startStandby(t, source)
 	standby.checkRefused("the source responds", "--accept-loss")
 
-	must(t, standby.Kill())
+	assert.OK(t, standby.Kill())
 	lost := source.put("lost", "")
-	must(t, source.Kill())
+	assert.OK(t, source.Kill())
 	standby.start()
 	standby.checkRefused("--accept-loss", ignoreClients)
 	standby.cutover("--accept-loss")
@@ -315,6 +316,6 @@ func testAcceptLoss(t *testing.T, e etcd) {
 
 	// An operator can lift the fence. The status then warns.
 	_, err := source.client.AlarmDisarm(limited(t), &clientv3.AlarmMember{})
-	must(t, err)
+	assert.OK(t, err)
 	standby.awaitStatus(`"source_unfenced"`)
 }

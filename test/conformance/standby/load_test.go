@@ -13,7 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // Clients of the standby notice nothing of a cutover, and afterwards each member of the source refuses writes.
@@ -58,7 +59,7 @@ func testCutoverUnderLoad(t *testing.T, e etcd) {
 	}
 
 	for _, m := range members {
-		must(t, m.fenced(limited(t)))
+		assert.OK(t, m.fenced(limited(t)))
 		if got := m.revision(); got != fencedAt {
 			t.Errorf("%s went from revision %d to %d after the cutover", m.Name, fencedAt, got)
 		}
@@ -68,7 +69,7 @@ func testCutoverUnderLoad(t *testing.T, e etcd) {
 	// The flag has no effect any more.
 	last := standby.revision()
 	for _, m := range append(members, standby) {
-		must(t, m.Kill())
+		assert.OK(t, m.Kill())
 	}
 	standby.start()
 	if got := standby.put("after a restart", ""); got <= last {

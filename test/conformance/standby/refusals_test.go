@@ -6,7 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 var released = flag.String("released", "d69cb284", "the releases without --standby-of that TestOldSourceKeelson tries, separated by spaces")
@@ -28,13 +29,13 @@ func testAuthentication(t *testing.T, e etcd) {
 	standby := startStandby(t, source)
 	ctx := limited(t)
 	_, err := source.client.UserAdd(ctx, "root", "secret")
-	must(t, err)
+	assert.OK(t, err)
 	_, err = source.client.UserGrantRole(ctx, "root", "root")
-	must(t, err)
+	assert.OK(t, err)
 	standby.checkRefused("1 user", ignoreClients)
 
 	_, err = source.client.AuthEnable(ctx)
-	must(t, err)
+	assert.OK(t, err)
 	checkUnusable(t, source, "authentication", "keelson migrate")
 }
 
@@ -56,12 +57,12 @@ func TestOldSourceKeelson(t *testing.T) {
 			standby.checkRefused("earlier release", ignoreClients)
 			source.put("unfenced", "")
 
-			must(t, source.Stop())
+			assert.OK(t, source.Stop())
 			source.Binary = "keelson"
 			source.start()
 			standby.awaitCutover(ignoreClients)
 			checkSameHistory(t, standby, source, 1)
-			must(t, source.fenced(limited(t)))
+			assert.OK(t, source.fenced(limited(t)))
 		})
 	}
 }

@@ -9,14 +9,15 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // alarm raises or clears CORRUPT for an ID that no member has.
 func (s *server) alarm(action pb.AlarmRequest_AlarmAction, id uint64) {
 	s.t.Helper()
 	_, err := pb.NewMaintenanceClient(s.conn).Alarm(limited(s.t), &pb.AlarmRequest{Action: action, MemberID: id, Alarm: pb.AlarmType_CORRUPT})
-	must(s.t, err)
+	assert.OK(s.t, err)
 }
 
 const mark = 0x4631<<48 | 1
@@ -48,10 +49,10 @@ func testAlarmRefusesWrites(t *testing.T, e etcd) {
 		if events, leases := s.events(last, last), s.leases(); len(events) != 1 || len(leases) != 1 {
 			t.Errorf("the events are %v and the leases %v, want one of each", events, leases)
 		}
-		must(t, errorOf(s.client.KeepAliveOnce(ctx, lease)))
+		assert.OK(t, errorOf(s.client.KeepAliveOnce(ctx, lease)))
 	}
 	check()
-	must(t, s.Kill())
+	assert.OK(t, s.Kill())
 	s.start()
 	check()
 

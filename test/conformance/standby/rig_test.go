@@ -21,16 +21,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // limited returns a context that only a hang outlasts.
 func limited(t *testing.T) context.Context {
@@ -44,7 +38,7 @@ type etcd string
 
 func (e etcd) binary(t *testing.T, name string) string {
 	dir, err := launch.BinDir()
-	must(t, err)
+	assert.OK(t, err)
 	return launch.Binary(t, filepath.Join(dir, string(e), name))
 }
 
@@ -74,7 +68,7 @@ func (e etcd) startCluster(t *testing.T) (members []*server) {
 
 // restore replaces the data of a stopped server by a snapshot.
 func (e etcd) restore(t *testing.T, s *server, snapshot string, flags ...string) {
-	must(t, os.RemoveAll(s.DataDir))
+	assert.OK(t, os.RemoveAll(s.DataDir))
 	args := slices.Concat([]string{"snapshot", "restore", snapshot}, s.RestoreFlags(), flags)
 	if out, err := exec.CommandContext(limited(t), e.binary(t, "etcdutl"), args...).CombinedOutput(); err != nil {
 		t.Fatalf("etcdutl %q: %v\n%s", args, err, out)
@@ -92,7 +86,7 @@ type server struct {
 func connect(t *testing.T, s *launch.Server) *server {
 	conn := s.Dial(t)
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{s.URL()}, Logger: zap.NewNop()})
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { client.Close() })
 	return &server{Server: s, t: t, conn: conn, client: client}
 }
@@ -116,14 +110,14 @@ func startStandby(t *testing.T, source ...*server) *server {
 
 func (s *server) start() {
 	s.t.Helper()
-	must(s.t, s.Start(s.t.Context()))
+	assert.OK(s.t, s.Start(s.t.Context()))
 	s.client.ActiveConnection().ResetConnectBackoff()
 }
 
 func (s *server) put(key, value string, opts ...clientv3.OpOption) (revision int64) {
 	s.t.Helper()
 	resp, err := s.client.Put(limited(s.t), key, value, opts...)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	return resp.Header.Revision
 }
 
@@ -136,20 +130,20 @@ func (s *server) putMany(prefix string, keys int, opts ...clientv3.OpOption) {
 	}
 	for batch := range slices.Chunk(puts, 100) {
 		_, err := s.client.Txn(limited(s.t)).Then(batch...).Commit()
-		must(s.t, err)
+		assert.OK(s.t, err)
 	}
 }
 
 func (s *server) deletePrefix(prefix string) {
 	s.t.Helper()
 	_, err := s.client.Delete(limited(s.t), prefix, clientv3.WithPrefix())
-	must(s.t, err)
+	assert.OK(s.t, err)
 }
 
 func (s *server) get(key string, opts ...clientv3.OpOption) *clientv3.GetResponse {
 	s.t.Helper()
 	resp, err := s.client.Get(limited(s.t), key, opts...)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	return resp
 }
 
@@ -161,31 +155,31 @@ func (s *server) revision() int64 {
 func (s *server) compact(revision int64) {
 	s.t.Helper()
 	_, err := s.client.Compact(limited(s.t), revision, clientv3.WithCompactPhysical())
-	must(s.t, err)
+	assert.OK(s.t, err)
 }
 
 func (s *server) grant(seconds int64) clientv3.LeaseID {
 	s.t.Helper()
 	resp, err := s.client.Grant(limited(s.t), seconds)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	return resp.ID
 }
 
 func (s *server) revoke(id clientv3.LeaseID) {
 	s.t.Helper()
 	_, err := s.client.Revoke(limited(s.t), id)
-	must(s.t, err)
+	assert.OK(s.t, err)
 }
 
 // leases describes each lease by its granted TTL and its keys.
 func (s *server) leases() map[clientv3.LeaseID]string {
 	s.t.Helper()
 	list, err := s.client.Leases(limited(s.t))
-	must(s.t, err)
+	assert.OK(s.t, err)
 	leases := map[clientv3.LeaseID]string{}
 	for _, l := range list.Leases {
 		resp, err := s.client.TimeToLive(limited(s.t), l.ID, clientv3.WithAttachedKeys())
-		must(s.t, err)
+		assert.OK(s.t, err)
 		slices.SortFunc(resp.Keys, slices.Compare)
 		leases[l.ID] = fmt.Sprintf("%d s, keys %q", resp.GrantedTTL, resp.Keys)
 	}
@@ -198,7 +192,7 @@ func (s *server) events(from, to int64) (events []*mvccpb.Event) {
 	ctx, cancel := context.WithCancel(limited(s.t))
 	defer cancel()
 	for resp := range s.client.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithPrevKV()) {
-		must(s.t, resp.Err())
+		assert.OK(s.t, resp.Err())
 		for _, e := range resp.Events {
 			if e.Kv.ModRevision <= to {
 				events = append(events, e)
@@ -216,12 +210,12 @@ func (s *server) events(from, to int64) (events []*mvccpb.Event) {
 func (s *server) snapshot() string {
 	s.t.Helper()
 	stream, err := s.client.Snapshot(limited(s.t))
-	must(s.t, err)
+	assert.OK(s.t, err)
 	defer stream.Close()
 	data, err := io.ReadAll(stream)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	path := filepath.Join(s.t.TempDir(), "snapshot.db")
-	must(s.t, os.WriteFile(path, data, 0o600))
+	assert.OK(s.t, os.WriteFile(path, data, 0o600))
 	return path
 }
 
@@ -234,7 +228,7 @@ func (s *server) hash(ctx context.Context, revision int64) (string, error) {
 func (s *server) state() *standbypb.StateResponse {
 	s.t.Helper()
 	state, err := standbypb.NewStandbyClient(s.conn).State(limited(s.t), &standbypb.StateRequest{})
-	must(s.t, err)
+	assert.OK(s.t, err)
 	return state
 }
 
@@ -257,7 +251,7 @@ func (s *server) awaitEqualHash(source *server) {
 	s.awaitCopy(source)
 	revision := source.revision()
 	want, err := source.hash(limited(s.t), revision)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	await.Success(s.t, "equal hashes", func(ctx context.Context) error {
 		got, err := s.hash(ctx, revision)
 		if err == nil && got != want {

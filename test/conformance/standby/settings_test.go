@@ -11,8 +11,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // testSettings follows the refusal's advice. etcd has some settings in its environment, where the standby cannot read them.
@@ -45,7 +46,7 @@ func testSettings(t *testing.T, e etcd) {
 		t.Errorf("the probes have brought the source to revision %d", revision)
 	}
 
-	must(t, standby.Stop())
+	assert.OK(t, standby.Stop())
 	standby.Flags = append(slices.Concat(standby.Flags, flags), "--watch-progress-notify-interval=100ms") // a busy machine measures a longer one
 	standby.start()
 	standby.awaitCutover()
@@ -53,7 +54,7 @@ func testSettings(t *testing.T, e etcd) {
 	for i := range 300 {
 		puts = append(puts, clientv3.OpPut(fmt.Sprint(i), strings.Repeat("v", 6400)))
 	}
-	must(t, errorOf(standby.client.Txn(limited(t)).Then(puts...).Commit()))
+	assert.OK(t, errorOf(standby.client.Txn(limited(t)).Then(puts...).Commit()))
 }
 
 func (e etcd) progressVariable() string {
@@ -67,10 +68,10 @@ func (e etcd) progressVariable() string {
 func testLargeBacklog(t *testing.T, e etcd) {
 	source := e.start(t)
 	standby := startStandby(t, source)
-	must(t, standby.Stop())
+	assert.OK(t, standby.Stop())
 	value := strings.Repeat("v", 300<<10)
 	for range 20 { // three changes in each revision, so fragments split revisions
-		must(t, errorOf(source.client.Txn(limited(t)).Then(clientv3.OpPut("a", value), clientv3.OpPut("b", value), clientv3.OpPut("c", value)).Commit()))
+		assert.OK(t, errorOf(source.client.Txn(limited(t)).Then(clientv3.OpPut("a", value), clientv3.OpPut("b", value), clientv3.OpPut("c", value)).Commit()))
 	}
 	standby.start()
 	standby.awaitEqualHash(source)

@@ -3,13 +3,15 @@ package standby
 import (
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // testSlowDownload holds a download while the source grows. The standby must give it up, and try again later.
@@ -23,7 +25,7 @@ func testSlowDownload(t *testing.T, e etcd) {
 	source.put("small", "")
 	inUse := func() int64 {
 		status, err := source.client.Status(limited(t), source.URL())
-		must(t, err)
+		assert.OK(t, err)
 		return status.DbSizeInUse
 	}
 	await.Until(t, "etcd's commit", func() bool { return inUse() > 32*valueBytes })
@@ -48,38 +50,25 @@ func testSlowDownload(t *testing.T, e etcd) {
 }
 
 // holdAfter forwards connections to a URL. The first one that has carried so many bytes back stops, until resume is called.
-func holdAfter(t *testing.T, url string, bytes int64) (proxyURL string, resume func()) {
+func holdAfter(t *testing.T, url string, bytes int) (proxyURL string, resume func()) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	t.Cleanup(func() { l.Close() })
+	assert.OK(t, err)
 	held, resume := context.WithCancel(t.Context())
-	first := make(chan struct{}, 1)
-	first <- struct{}{}
-	pass := func(in net.Conn) {
-		defer in.Close()
-		out, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
-		if err != nil {
-			return
-		}
-		_ = out.(*net.TCPConn).SetReadBuffer(256 << 10) // the kernel would grow it until it holds the whole snapshot
-		go func() {
-			_, _ = io.Copy(out, in) // any end closes the connection
-			out.Close()
-		}()
-		if _, err := io.CopyN(in, out, bytes); err != nil {
-			return
-		}
-		select {
-		case <-first:
-			<-held.Done()
-		default:
-		}
-		_, _ = io.Copy(in, out)
+	var taken atomic.Bool
+	r := relay.Relay{
+		Dial: func(ctx context.Context) (net.Conn, error) {
+			out, err := relay.To(strings.TrimPrefix(url, "http://"))(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return out, out.(*net.TCPConn).SetReadBuffer(256 << 10) // the kernel would grow it until it holds the whole snapshot
+		},
+		Before: func(_ context.Context, p relay.Piece) {
+			if p.Response && p.Reaches(bytes) && !taken.Swap(true) {
+				<-held.Done()
+			}
+		},
 	}
-	go func() {
-		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
-			go pass(in)
-		}
-	}()
+	r.Start(t, l)
 	return "http://" + l.Addr().String(), resume
 }

@@ -15,5 +15,5 @@
 // the responses in revision order, and linear.Check checks linearizability. The members' hashes and member lists must agree.
 // [goesBack] checks that a running member's revision never decreases.
 //
-// [TestClocks] needs servers whose wall clock can be set: see package test/clock.
+// [TestClocks] needs servers whose wall clock can be set: see package test/kit/clock.
 package cluster

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/crash/lab"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // member is a server and its network namespace. The server may be stopped.
@@ -23,7 +23,7 @@ type member struct {
 	up          bool     // the server was started, and the test has not ended it since
 	disk        string   // mount point of the member's small disk, if any
 	separateWAL bool     // the small disk holds only the Raft log
-	clock       string   // the file with the wall clock's offset (CLOCK_FILE, see test/clock)
+	clock       string   // the file with the wall clock's offset (CLOCK_FILE, see test/kit/clock)
 	extra       []string // extra flags for joining the cluster
 }
 

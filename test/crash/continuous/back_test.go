@@ -17,8 +17,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // setback is a store with both kinds of backup, which is about to go back. These tests fill two columns of internal/node/DESIGN.md.
@@ -38,19 +39,19 @@ var waysBack = map[string]func(setback) *server{
 	"an old disk image": func(s setback) *server {
 		srv, dir, image := s.imaged()
 		s.write(srv)
-		must(s.t, srv.Stop())
-		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
+		assert.OK(s.t, srv.Stop())
+		assert.OK(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
 		return srv
 	},
 	"a lost end of the Raft log": func(s setback) *server {
 		srv, dir, image := s.imaged()
 		s.write(srv)
-		must(s.t, srv.Kill())
+		assert.OK(s.t, srv.Kill())
 		// The database follows the Raft log later, so a power cut may leave it as it was.
 		raft := filepath.Join("member", "raft")
-		must(s.t, errors.Join(os.RemoveAll(filepath.Join(image, raft)), os.Rename(filepath.Join(dir, raft), filepath.Join(image, raft))))
+		assert.OK(s.t, errors.Join(os.RemoveAll(filepath.Join(image, raft)), os.Rename(filepath.Join(dir, raft), filepath.Join(image, raft))))
 		s.zeroFromLostValue(filepath.Join(image, raft))
-		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
+		assert.OK(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
 		return srv
 	},
 	"--force-new-cluster on a member that is behind": func(s setback) *server { return s.forced() },
@@ -64,10 +65,10 @@ func (s setback) forced(flags ...string) *server {
 	all := cluster(s.t, s.bucket, schedule)
 	s.reader.awaitSafe(s.t, 1)
 	behind := all.shipper(s.t) // it has the store's ID
-	must(s.t, behind.Stop())
+	assert.OK(s.t, behind.Stop())
 	s.write(all.without(behind).shipper(s.t))
 	all.without(behind).each(s.t, func(srv *server) error { return srv.Kill() })
-	must(s.t, behind.StartWith(s.t.Context(), slices.Concat(behind.flags, flags, []string{"--force-new-cluster"})...))
+	assert.OK(s.t, behind.StartWith(s.t.Context(), slices.Concat(behind.flags, flags, []string{"--force-new-cluster"})...))
 	return behind
 }
 
@@ -76,8 +77,8 @@ func (s setback) imaged() (srv *server, dir, image string) {
 	o := options(s.t, s.bucket, schedule)
 	srv, dir, image = start(s.t, o)[0], filepath.Join(o.Dir, "data"), filepath.Join(o.Dir, "image")
 	s.reader.awaitSafe(s.t, 1)
-	must(s.t, srv.Stop())
-	must(s.t, errors.Join(os.CopyFS(image, os.DirFS(dir)), srv.Start(s.t.Context())))
+	assert.OK(s.t, srv.Stop())
+	assert.OK(s.t, errors.Join(os.CopyFS(image, os.DirFS(dir)), srv.Start(s.t.Context())))
 	return srv, dir, image
 }
 
@@ -88,9 +89,9 @@ func (s setback) onPostgres(keep func(*pg.Service) (goBack func())) *server {
 	s.reader.awaitSafe(s.t, 1)
 	goBack := keep(db)
 	s.write(srv)
-	must(s.t, srv.Kill())
+	assert.OK(s.t, srv.Kill())
 	goBack()
-	must(s.t, srv.Start(s.t.Context()))
+	assert.OK(s.t, srv.Start(s.t.Context()))
 	return srv
 }
 
@@ -118,13 +119,13 @@ func (s setback) write(srv *server) {
 // zeroFromLostValue destroys the end of a Raft log, from the lost write on.
 func (s setback) zeroFromLostValue(dir string) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.seg"))
-	must(s.t, err)
+	assert.OK(s.t, err)
 	for _, file := range files {
 		data, err := os.ReadFile(file)
-		must(s.t, err)
+		assert.OK(s.t, err)
 		if i := bytes.Index(data, []byte(lostValue)); i >= 0 {
 			clear(data[i:])
-			must(s.t, os.WriteFile(file, data, 0o600))
+			assert.OK(s.t, os.WriteFile(file, data, 0o600))
 			return
 		}
 	}
@@ -148,7 +149,7 @@ func (s setback) awaitConditions(srv *server, want float64) {
 func (s setback) pasteRemedy(srv *server, words string) {
 	s.t.Helper()
 	log, err := os.ReadFile(srv.Log)
-	must(s.t, err)
+	assert.OK(s.t, err)
 	found := regexp.MustCompile(words+`[^"]*`).FindAll(log, -1)
 	if len(found) == 0 {
 		s.t.Fatalf("the log does not name %s", words)
@@ -182,8 +183,8 @@ func TestBackupsKnowBetter(t *testing.T) {
 			s.awaitConditions(srv, 1)
 			raised := s.raisedRevision(srv)
 
-			must(t, srv.Stop())
-			must(t, srv.StartWith(t.Context(), srv.flags...))
+			assert.OK(t, srv.Stop())
+			assert.OK(t, srv.StartWith(t.Context(), srv.flags...))
 			s.awaitConditions(srv, 1)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--timeline`)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--snapshot`)

@@ -14,8 +14,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // While the bucket is away, the log is kept for it. Near the quota the server gives that up, so that writes go on.
@@ -36,12 +37,12 @@ func TestGapNearTheQuota(t *testing.T) {
 	b.set(refuses)
 	churn := func(n, size int) {
 		r.fill(t, s[0], n, size)
-		must(t, r.compact(t.Context(), s[0]))
+		assert.OK(t, r.compact(t.Context(), s[0]))
 	}
 	for range quota / (batch * size) {
 		churn(batch, size)
 		status, err := pb.NewMaintenanceClient(s[0].conn).Status(t.Context(), &pb.StatusRequest{})
-		must(t, err)
+		assert.OK(t, err)
 		if status.DbSizeInUse > quota*85/100 {
 			break
 		}
@@ -69,7 +70,7 @@ func TestGapNearTheQuota(t *testing.T) {
 	}
 	after := spans[0].first
 	for _, rev := range []int64{before, after, last} {
-		must(t, reader.prove(t.Context(), r, rev))
+		assert.OK(t, reader.prove(t.Context(), r, rev))
 	}
 	for _, rev := range []int64{before + 1, (before + after) / 2, after - 1} {
 		err := reader.prove(t.Context(), r, rev)
@@ -93,11 +94,11 @@ func TestTwoOwners(t *testing.T) {
 	finish := common.follow(t, one)
 	parted := common.fill(t, one[0], 10, 100)
 	finish()
-	must(t, one[0].Stop())
+	assert.OK(t, one[0].Stop())
 
 	copied := options(t, b)
-	must(t, os.CopyFS(filepath.Join(copied.Dir, "data"), os.DirFS(filepath.Join(original.Dir, "data"))))
-	must(t, one[0].Start(t.Context()))
+	assert.OK(t, os.CopyFS(filepath.Join(copied.Dir, "data"), os.DirFS(filepath.Join(original.Dir, "data"))))
+	assert.OK(t, one[0].Start(t.Context()))
 	both := []store{one, start(t, copied)}
 	records := []*record{common.fork(parted), common.fork(parted)}
 	for i, s := range both {
@@ -118,10 +119,10 @@ func TestTwoOwners(t *testing.T) {
 		records[i].fill(t, s[0], 10, 100)
 	}
 	for _, s := range both {
-		must(t, s[0].Stop())
+		assert.OK(t, s[0].Stop())
 	}
 
-	must(t, reader.prove(t.Context(), common, parted))
+	assert.OK(t, reader.prove(t.Context(), common, parted))
 	for i, r := range records {
 		if err := reader.find(t, r); err != nil {
 			t.Errorf("no timeline has the last state of server %d: %v", i, err)
@@ -131,7 +132,7 @@ func TestTwoOwners(t *testing.T) {
 	for _, span := range reader.spans(t) {
 		for _, rev := range []int64{span.first, (span.first + span.last) / 2, span.last} {
 			got, err := reader.at(t.Context(), strconv.FormatInt(rev, 10), "--timeline="+span.timeline)
-			must(t, err)
+			assert.OK(t, err)
 			if one, other := records[0].check(got), records[1].check(got); one != nil && other != nil {
 				t.Errorf("timeline %s has a state of neither server: %v; %v", span.timeline, one, other)
 			}
@@ -165,14 +166,14 @@ func TestPostgresGoesBack(t *testing.T) {
 	parted := lost.fill(t, s[0], 10, 100)
 
 	standby, err := primary.Standby(t.Context())
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { _ = standby.Close() })
-	must(t, standby.Promote(t.Context()))
+	assert.OK(t, standby.Promote(t.Context()))
 	reader.awaitSafe(t, lost.fill(t, s[0], 30, 100))
 	finish()
-	must(t, s[0].Kill())
+	assert.OK(t, s[0].Kill())
 
-	must(t, s[0].StartWith(t.Context(), append(s[0].flags, "--datastore="+standby.URL("postgres"))...))
+	assert.OK(t, s[0].StartWith(t.Context(), append(s[0].flags, "--datastore="+standby.URL("postgres"))...))
 	kept := lost.fork(parted)
 	if kept.watched = s.revision(t); kept.watched <= lost.position() {
 		t.Fatalf("the new primary serves revision %d, and clients have seen %d", kept.watched, lost.position())
@@ -185,10 +186,10 @@ func TestPostgresGoesBack(t *testing.T) {
 	if len(spans) != 2 || spans[0].timeline == spans[1].timeline {
 		t.Fatalf("the backup has the spans %v, want two timelines", spans)
 	}
-	must(t, reader.prove(t.Context(), lost, lost.position(), "--timeline="+spans[1].timeline))
-	must(t, reader.prove(t.Context(), lost, parted-1))
+	assert.OK(t, reader.prove(t.Context(), lost, lost.position(), "--timeline="+spans[1].timeline))
+	assert.OK(t, reader.prove(t.Context(), lost, parted-1))
 	newest, err := reader.at(t.Context(), "latest")
-	must(t, err)
+	assert.OK(t, err)
 	if err := kept.check(newest); err != nil || newest.revision != last {
 		t.Errorf("the newest moment has revision %d, want %d of the new primary (%v)", newest.revision, last, err)
 	}

@@ -17,9 +17,10 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 const bucketName = "backups"
@@ -59,9 +60,9 @@ func newBucket(t *testing.T) *bucket {
 	t.Helper()
 	dir := t.TempDir()
 	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: dir})
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { _ = server.Kill() })
-	must(t, server.MakeBucket(t.Context(), bucketName))
+	assert.OK(t, server.MakeBucket(t.Context(), bucketName))
 	b := &bucket{
 		server: server, onward: &http.Transport{DisableCompression: true}, dir: filepath.Join(dir, "objects", bucketName),
 		outage: works, ended: make(chan struct{}),
@@ -79,9 +80,9 @@ func newBucket(t *testing.T) *bucket {
 func (b *bucket) encrypted(t *testing.T) *bucket {
 	t.Helper()
 	identity, err := age.GenerateX25519Identity()
-	must(t, err)
+	assert.OK(t, err)
 	file := filepath.Join(t.TempDir(), "identity")
-	must(t, os.WriteFile(file, []byte(identity.String()+"\n"), 0o600))
+	assert.OK(t, os.WriteFile(file, []byte(identity.String()+"\n"), 0o600))
 	b.encrypt, b.decrypt = []string{"--backup-recipient=" + identity.Recipient().String()}, []string{"--backup-identity-file=" + file}
 	return b
 }
@@ -128,7 +129,7 @@ func (b *bucket) deliver(t *testing.T) {
 	for i := range late {
 		r := late[len(late)-1-i]
 		resp, err := b.onward.RoundTrip(r)
-		must(t, err)
+		assert.OK(t, err)
 		resp.Body.Close()
 		if resp.StatusCode/100 != 2 {
 			t.Fatalf("the late %s of %s: %s", r.Method, r.URL.Path, resp.Status)

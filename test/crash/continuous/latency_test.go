@@ -9,7 +9,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // A reader of a distant bucket makes at most two GETs for each small object, however many uploads were merged into it.
@@ -22,7 +23,7 @@ func TestDistantBucket(t *testing.T) {
 	finish := r.follow(t, s)
 	for i := range uploads {
 		before := b.count(&b.changes)
-		must(t, r.put(t.Context(), s[0], &pb.PutRequest{Key: fmt.Append(nil, "/live/", i), Value: []byte("value")}))
+		assert.OK(t, r.put(t.Context(), s[0], &pb.PutRequest{Key: fmt.Append(nil, "/live/", i), Value: []byte("value")}))
 		await.Until(t, "an upload", func() bool { return b.count(&b.changes) > before })
 	}
 	var objects []string
@@ -35,7 +36,7 @@ func TestDistantBucket(t *testing.T) {
 	last := finish()
 	stopAtOnce(t, s)
 	objects, err := filepath.Glob(filepath.Join(b.dir, "continuous/v1/*/*/[bl]*"))
-	must(t, err)
+	assert.OK(t, err)
 
 	b.latency.Store(int64(latency))
 	for name, read := range map[string]func() error{
@@ -46,7 +47,7 @@ func TestDistantBucket(t *testing.T) {
 		},
 	} {
 		before, start := b.count(&b.downloads), time.Now()
-		must(t, read())
+		assert.OK(t, read())
 		gets := b.count(&b.downloads) - before
 		t.Logf("keelson %s: %d GETs for %d objects, in %v", name, gets, len(objects), time.Since(start))
 		if gets == 0 || gets > 2*len(objects) {

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 const (
@@ -213,7 +214,7 @@ func (r *record) fill(t *testing.T, srv *server, n, size int) (rev int64) {
 	for i := range n {
 		value := make([]byte, size)
 		_, _ = crand.Read(value) // never fails
-		must(t, r.put(t.Context(), srv, &pb.PutRequest{Key: fmt.Append(nil, "/filled/", i%4), Value: value}))
+		assert.OK(t, r.put(t.Context(), srv, &pb.PutRequest{Key: fmt.Append(nil, "/filled/", i%4), Value: value}))
 	}
 	r.locked(func() { rev = r.writes[len(r.writes)-1].revision })
 	await.Until(t, "the last put's event", func() bool { return r.position() >= rev })

@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 var (
@@ -112,7 +113,7 @@ func (d *drill) run() {
 	reader.awaitSafe(t, d.last)
 	d.inspect()
 	for _, srv := range d.store {
-		must(t, srv.Kill())
+		assert.OK(t, srv.Kill())
 	}
 }
 
@@ -157,13 +158,13 @@ func (d *drill) inspect() {
 }
 
 func (d *drill) kill(srv *server) {
-	must(d.t, srv.Kill())
-	must(d.t, srv.Start(d.t.Context()))
+	assert.OK(d.t, srv.Kill())
+	assert.OK(d.t, srv.Start(d.t.Context()))
 }
 
 func (d *drill) killAll(*server) {
 	for _, srv := range d.store {
-		must(d.t, srv.Kill())
+		assert.OK(d.t, srv.Kill())
 	}
 	d.store.each(d.t, func(srv *server) error { return srv.Start(d.t.Context()) })
 }
@@ -177,22 +178,22 @@ func (d *drill) takeOver(from *server) {
 
 func (d *drill) stop(srv *server) {
 	d.bucket.set(works) // a stop would wait for the bucket
-	must(d.t, srv.Stop())
+	assert.OK(d.t, srv.Stop())
 	d.takeOver(srv)
-	must(d.t, srv.Start(d.t.Context()))
+	assert.OK(d.t, srv.Start(d.t.Context()))
 }
 
 // pause leaves a server behind that still believes that it ships.
 func (d *drill) pause(srv *server) {
-	must(d.t, srv.Pause())
+	assert.OK(d.t, srv.Pause())
 	d.takeOver(srv)
-	must(d.t, srv.Resume())
+	assert.OK(d.t, srv.Resume())
 }
 
 // judge compares the backup with the record. No server runs any more.
 func (d *drill) judge() {
 	t, r := d.t, d.record
-	must(t, r.checkWrites())
+	assert.OK(t, r.checkWrites())
 	fromBucket, fromCopy := newReader(t, d.bucket.readerFlags()), newReader(t, d.bucket.copyFlags())
 	spans := fromBucket.spans(t)
 	if len(spans) != 1 || spans[0].first != 1 || spans[0].last < d.last {
@@ -212,16 +213,16 @@ func (d *drill) judge() {
 		if i%5 == 1 {
 			from = fromBucket
 		}
-		must(t, from.prove(t.Context(), r, rev))
+		assert.OK(t, from.prove(t.Context(), r, rev))
 	}
 	for range total / 5 {
 		at := d.began.Add(time.Duration(d.rng.Float64() * float64(d.ended.Sub(d.began)))).Truncate(time.Millisecond)
 		got, err := fromCopy.at(t.Context(), at.UTC().Format(time.RFC3339Nano))
-		must(t, err)
+		assert.OK(t, err)
 		if low, high := r.between(at); got.revision < low || got.revision > high {
 			t.Fatalf("keelson at %v serves revision %d, and the clients saw one from %d to %d", at, got.revision, low, high)
 		}
-		must(t, r.check(got))
+		assert.OK(t, r.check(got))
 	}
 	d.restore(fromBucket)
 	t.Logf("%d moments by revision and %d by time are right, of %d revisions and %d leases", len(revisions), total/5, d.last, len(r.leases))
@@ -232,14 +233,14 @@ func (d *drill) restore(from *reader) {
 	t := d.t
 	o := launch.Options{Binary: from.binary, Dir: t.TempDir()}
 	_, err := from.run(t.Context(), "restore", "--data-dir="+filepath.Join(o.Dir, "data"))
-	must(t, err)
+	assert.OK(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
 	defer cancel()
 	got, err := read(ctx, start(t, o)[0].Endpoint)
-	must(t, err)
+	assert.OK(t, err)
 	if got.revision <= d.last {
 		t.Fatalf("the restored store has revision %d, want more than %d", got.revision, d.last)
 	}
 	got.revision = d.last
-	must(t, d.record.check(got))
+	assert.OK(t, d.record.check(got))
 }

@@ -17,10 +17,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // errRefused means that "keelson at" ended with an error instead of serving a moment.
@@ -155,7 +156,7 @@ func (r *reader) list(ctx context.Context) (spans []span, err error) {
 func (r *reader) spans(t *testing.T) []span {
 	t.Helper()
 	spans, err := r.list(t.Context())
-	must(t, err)
+	assert.OK(t, err)
 	return spans
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A clean stop uploads the rest. The interval is so long that nothing else can have done it.
@@ -30,7 +32,7 @@ func TestCleanStop(t *testing.T) {
 			r.fill(t, s[0], 20, 100)
 			last := finish()
 			kind.stop(t, s)
-			must(t, reader.prove(t.Context(), r, last))
+			assert.OK(t, reader.prove(t.Context(), r, last))
 		})
 	}
 }
@@ -39,7 +41,7 @@ func stopAtOnce(t *testing.T, s store) { s.each(t, (*server).Stop) }
 
 func stopShipperFirst(t *testing.T, s store) {
 	first := s.shipper(t)
-	must(t, first.Stop())
+	assert.OK(t, first.Stop())
 	stopAtOnce(t, s.without(first))
 }
 
@@ -47,7 +49,7 @@ func stopShipperFirst(t *testing.T, s store) {
 func stopShipperLast(t *testing.T, s store) {
 	last := s.shipper(t)
 	stopAtOnce(t, s.without(last))
-	must(t, last.Stop())
+	assert.OK(t, last.Stop())
 }
 
 // A store that does not change costs no uploads.

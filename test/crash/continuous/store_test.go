@@ -19,9 +19,10 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // interval is short, so that a few seconds make enough objects for merges.
@@ -29,13 +30,6 @@ const interval = 50 * time.Millisecond
 
 // requestTimeout frees a client whose server is paused or has no leader.
 const requestTimeout = 2 * time.Second
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // server is one process, and a connection that follows it through restarts.
 type server struct {
@@ -66,7 +60,7 @@ func connect(t *testing.T, servers ...*launch.Server) (s store) {
 	t.Helper()
 	for _, p := range servers {
 		conn, err := dial(p.Endpoint)
-		must(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() {
 			_ = conn.Close()
 			if t.Failed() {
@@ -212,5 +206,5 @@ func (s store) each(t *testing.T, do func(*server) error) {
 	for _, srv := range s {
 		g.Go(func() error { return do(srv) })
 	}
-	must(t, g.Wait())
+	assert.OK(t, g.Wait())
 }

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/history"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // TestFar injects faults while several batches are in flight to a distant database. Server 0 is busy, and server 1 writes now and then.

@@ -15,11 +15,11 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/hosted"
-	"github.com/keelson-io/keelson/test/pg"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 const (

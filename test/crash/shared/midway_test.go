@@ -2,16 +2,18 @@ package shared
 
 import (
 	"context"
-	"io"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/pg"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/relay"
 )
 
 // TestStoppedMidway pauses a server while it holds a lock in Postgres. The lock must not block another server's writes for long.
@@ -86,39 +88,18 @@ func newValve(t *testing.T, to string) *valve {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = l.Close() })
 	v := &valve{Listener: l, full: make(chan struct{}), open: make(chan struct{})}
-	go func() {
-		for {
-			client, err := l.Accept()
-			if err != nil {
-				return
-			}
-			server, err := net.Dial("tcp", to)
-			if err != nil {
-				_ = client.Close()
-				continue
-			}
-			go v.forward(client, server)
-			go v.forward(server, client)
+	stall := sync.OnceFunc(func() {
+		close(v.full)
+		<-v.open
+	})
+	(&relay.Relay{Dial: relay.To(to), Before: func(_ context.Context, p relay.Piece) {
+		if p.Reaches(valveLimit) {
+			stall()
 		}
-	}()
+	}}).Start(t, l)
 	return v
 }
 
 // valveLimit is the number of bytes after which the proxy stalls a connection. Only the test's large write reaches this limit.
 const valveLimit = 1 << 20
-
-func (v *valve) forward(to, from net.Conn) {
-	defer to.Close()
-	if n, err := io.CopyN(to, from, valveLimit); n < valveLimit || err != nil {
-		return
-	}
-	select {
-	case <-v.open:
-	default:
-		close(v.full)
-		<-v.open
-	}
-	_, _ = io.Copy(to, from) // an error only means that the connection has ended
-}

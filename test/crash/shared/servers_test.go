@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // database is the name of the default database in every Postgres server.

@@ -5,8 +5,8 @@ package shared
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // A released server refuses requests after a loss of writes, even if it does not know the mark. It goes on when the loss is accepted.

@@ -19,9 +19,9 @@ import (
 	nodeheartbeat "sigs.k8s.io/kwok/kustomize/stage/node/heartbeat"
 	podfast "sigs.k8s.io/kwok/kustomize/stage/pod/fast"
 
-	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kube/process"
-	"github.com/keelson-io/keelson/test/ports"
 )
 
 const (

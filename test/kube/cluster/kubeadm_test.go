@@ -25,9 +25,9 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/pkiutil"
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/staticpod"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // probeTimeout equals the timeout in kubeadm's manifests.

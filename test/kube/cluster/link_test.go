@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/url"
 	"slices"
@@ -15,8 +14,9 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/relay"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestLostDatabase lists two storage servers in --etcd-servers, and cuts one of them off from Postgres. The caches of kube-apiserver
@@ -27,7 +27,7 @@ func TestLostDatabase(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	relayed, cut := relay(t, direct)
+	relayed, cut := behindRelay(t, direct)
 	for i, place := range []storage.Datastore{direct, relayed} {
 		s := storage.Run(t, launch.Options{Dir: h.dir, Name: fmt.Sprint("s", i), Flags: place.Flags()})
 		h.storage = append(h.storage, s)
@@ -80,8 +80,8 @@ func (h *harness) awaitCaches(t *testing.T, name string) {
 	})
 }
 
-// relay returns the same datastore at another address. After cut, that address has no connections and refuses new ones.
-func relay(t *testing.T, d storage.Datastore) (relayed storage.Datastore, cut func()) {
+// behindRelay returns the same datastore at another address. After cut, that address has no connections and refuses new ones.
+func behindRelay(t *testing.T, d storage.Datastore) (relayed storage.Datastore, cut func()) {
 	t.Helper()
 	u, err := url.Parse(d.URL)
 	if err != nil {
@@ -91,28 +91,7 @@ func relay(t *testing.T, d storage.Datastore) (relayed storage.Datastore, cut fu
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cut := context.WithCancel(t.Context())
-	context.AfterFunc(ctx, func() { l.Close() })
-	pass := func(to, from net.Conn) {
-		context.AfterFunc(ctx, func() { to.Close() })
-		_, _ = io.Copy(to, from)
-		to.Close()
-	}
-	go func(target string) {
-		for {
-			client, err := l.Accept()
-			if err != nil {
-				return
-			}
-			server, err := net.Dial("tcp", target)
-			if err != nil {
-				client.Close()
-				continue
-			}
-			go pass(client, server)
-			go pass(server, client)
-		}
-	}(u.Host)
+	cut = (&relay.Relay{Dial: relay.To(u.Host)}).Start(t, l)
 	u.Host = l.Addr().String()
 	return storage.Datastore{URL: u.String(), Name: d.Name}, cut
 }

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 	"k8s.io/kubernetes/cmd/kubeadm/app/constants"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // member connects to this host's storage server. It uses the client certificate that kubeadm creates for health checks.

@@ -14,7 +14,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // loadedAPI is a kube-apiserver with clients that write, read and watch.
@@ -33,10 +34,10 @@ func (a *loadedAPI) startLoad(t *testing.T) {
 	core := a.kube.CoreV1()
 	configMaps, templates := core.ConfigMaps(a.load.namespace), core.PodTemplates(a.load.namespace)
 	list, err := configMaps.List(t.Context(), metav1.ListOptions{Limit: 1})
-	must(t, err)
+	assert.OK(t, err)
 	a.busy = record(t, configMaps.Watch, list.ResourceVersion)
 	idleList, err := templates.List(t.Context(), metav1.ListOptions{})
-	must(t, err)
+	assert.OK(t, err)
 	a.idle = record(t, templates.Watch, idleList.ResourceVersion)
 
 	a.probes = nil
@@ -84,7 +85,7 @@ func (a *loadedAPI) stopLoad(t *testing.T) {
 func (a *loadedAPI) checkProbes(t *testing.T) {
 	t.Helper()
 	for _, p := range a.probes {
-		must(t, p.err())
+		assert.OK(t, p.err())
 	}
 }
 
@@ -136,9 +137,9 @@ func (a *loadedAPI) checkIdleWatch(t *testing.T) {
 	template := &corev1.PodTemplate{ObjectMeta: metav1.ObjectMeta{GenerateName: "idle-"}}
 	template.Template.Spec.Containers = []corev1.Container{{Name: application, Image: "shop:1"}}
 	created, err := a.kube.CoreV1().PodTemplates(a.load.namespace).Create(t.Context(), template, metav1.CreateOptions{})
-	must(t, err)
+	assert.OK(t, err)
 	revision, err := strconv.ParseInt(created.ResourceVersion, 10, 64)
-	must(t, err)
+	assert.OK(t, err)
 	a.await(t, "the idle watch on "+a.name, func(context.Context) error { return a.idle.has(map[string]int64{created.Name: revision}) })
 }
 
@@ -147,7 +148,7 @@ func (a *loadedAPI) disturbances(t *testing.T) map[string]string {
 	t.Helper()
 	const starts = "apiserver_watch_cache_initializations_total"
 	page, err := a.kube.RESTClient().Get().AbsPath("/metrics").DoRaw(t.Context())
-	must(t, err)
+	assert.OK(t, err)
 	counters := map[string]string{}
 	for line := range strings.Lines(string(page)) {
 		switch name, _, _ := strings.Cut(line, "{"); name {
@@ -173,9 +174,9 @@ type recorder struct {
 
 func record(t *testing.T, open func(context.Context, metav1.ListOptions) (watch.Interface, error), from string) *recorder {
 	revision, err := strconv.ParseInt(from, 10, 64)
-	must(t, err)
+	assert.OK(t, err)
 	w, err := open(t.Context(), metav1.ListOptions{ResourceVersion: from})
-	must(t, err)
+	assert.OK(t, err)
 	r := &recorder{from: revision, seen: map[int64]string{}}
 	go func() {
 		defer w.Stop()

@@ -14,9 +14,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // backend is the servers of one store. They have a CA of their own, and demand client certificates.
@@ -56,7 +57,7 @@ func newMembers(t *testing.T, binary string) *backend {
 // newPostgresServers prepares two servers that share a datastore.
 func newPostgresServers(t *testing.T) *backend {
 	place, err := storage.Postgres(t.Context())
-	must(t, err)
+	assert.OK(t, err)
 	return newBackend(t, "postgres", []*launch.Server{
 		launch.Prepare(t, launch.Options{Name: "a", Flags: place.Flags()}),
 		launch.Prepare(t, launch.Options{Name: "b", Flags: place.Flags()}),
@@ -109,16 +110,16 @@ func (b *backend) follow(source *backend) {
 }
 
 func (b *backend) start(t *testing.T) {
-	must(t, launch.StartAll(t.Context(), b.servers...))
+	assert.OK(t, launch.StartAll(t.Context(), b.servers...))
 	b.client = b.dial(t, b.servers[0].URL())
 }
 
 func (b *backend) dial(t *testing.T, url string) *clientv3.Client {
 	o := b.access()
 	tls, err := transport.TLSInfo{TrustedCAFile: o.StorageCA, CertFile: o.StorageCert, KeyFile: o.StorageKey}.ClientConfig()
-	must(t, err)
+	assert.OK(t, err)
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, TLS: tls, Logger: zap.NewNop()})
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
@@ -147,7 +148,7 @@ func (b *backend) get(t *testing.T, prefix string) *clientv3.GetResponse {
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	resp, err := b.client.Get(ctx, prefix, clientv3.WithPrefix())
-	must(t, err)
+	assert.OK(t, err)
 	return resp
 }
 
@@ -158,7 +159,7 @@ func (b *backend) compact(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	_, err := b.client.Compact(ctx, b.revision(t))
-	must(t, err)
+	assert.OK(t, err)
 }
 
 func (b *backend) ballast(t *testing.T) []*mvccpb.KeyValue { return b.get(t, ballastPrefix).Kvs }

@@ -18,7 +18,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // The ballast is 100 MB of Secrets.
@@ -50,7 +51,7 @@ func TestMove(t *testing.T) {
 		api.stopLoad(t)
 	}
 	m.load.client = m.apis[0].kube // the port has changed
-	must(t, errors.Join(m.load.check(t.Context()), firstErrors(m.load.wrong)))
+	assert.OK(t, errors.Join(m.load.check(t.Context()), firstErrors(m.load.wrong)))
 }
 
 // movingPlane is two kube-apiservers under load, and the controllers.
@@ -82,7 +83,7 @@ func startMovingPlane(t *testing.T, owner *backend) *movingPlane {
 	second.cluster = &Cluster{options: first.cluster.options, authority: first.cluster.authority}
 	second.cluster.options.Dir = second.dir
 	key, err := os.ReadFile(first.cluster.file("service-accounts.key"))
-	must(t, errors.Join(err, os.WriteFile(second.cluster.file("service-accounts.key"), key, 0o600)))
+	assert.OK(t, errors.Join(err, os.WriteFile(second.cluster.file("service-accounts.key"), key, 0o600)))
 	t.Cleanup(func() { killAPI(second) })
 	restartAPI(t, second, owner)
 
@@ -107,7 +108,7 @@ func fillBallast(t *testing.T, h *harness) {
 		rand.Read(data)
 		secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("ballast-", i)}, Data: map[string][]byte{"data": data}}
 		_, err := h.kube.CoreV1().Secrets(metav1.NamespaceDefault).Create(t.Context(), secret, metav1.CreateOptions{})
-		must(t, err)
+		assert.OK(t, err)
 	}
 }
 
@@ -126,17 +127,17 @@ func restartAPI(t *testing.T, h *harness, to *backend) {
 	c.processes = nil
 	c.options.StorageEndpoint = to.urls()
 	c.options.StorageCA, c.options.StorageCert, c.options.StorageKey = access.StorageCA, access.StorageCert, access.StorageKey
-	must(t, c.startAPIServer(t.Context()))
+	assert.OK(t, c.startAPIServer(t.Context()))
 	h.connect(t)
 }
 
 func (m *movingPlane) startControllers(t *testing.T) {
 	first := m.apis[0].cluster
 	port, err := ports.Free()
-	must(t, err)
+	assert.OK(t, err)
 	m.balancer = &cable{from: ports.At(port), to: ports.At(first.port)}
 	listener, err := m.balancer.listen(t.Context())
-	must(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { listener.Close() })
 
 	m.controllers = &Cluster{options: first.options, authority: first.authority, port: port}
@@ -147,7 +148,7 @@ func (m *movingPlane) startControllers(t *testing.T) {
 		}
 		m.controllers.Stop()
 	})
-	must(t, m.controllers.StartControllers())
+	assert.OK(t, m.controllers.StartControllers())
 	m.apis[0].createNamespace(t, "before")
 }
 
@@ -181,7 +182,7 @@ func (m *movingPlane) moveTo(t *testing.T, standby *backend) {
 		}
 	}
 	for _, s := range source.servers {
-		must(t, s.Kill())
+		assert.OK(t, s.Kill())
 	}
 	m.owner = standby
 	m.apis[0].createNamespace(t, "on-"+standby.name)
@@ -239,7 +240,7 @@ func (m *movingPlane) awaitRenewals(t *testing.T) (leaders map[string]Leader) {
 	t.Helper()
 	began := time.Now()
 	m.apis[0].await(t, "renewed leases", func(ctx context.Context) (err error) {
-		must(t, m.controllers.Exited())
+		assert.OK(t, m.controllers.Exited())
 		leaders, err = Leaders(ctx, m.apis[0].kube)
 		for name, leader := range leaders {
 			if leader.Renewed.Before(began) {

@@ -23,17 +23,12 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/launch"
-	"github.com/keelson-io/keelson/test/ports"
-	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
+	"github.com/keelson-io/keelson/test/kit/relay"
+	"github.com/keelson-io/keelson/test/kit/s3"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // cable relays connections from one address to another.
 type cable struct {
@@ -52,38 +47,15 @@ func (c *cable) listen(ctx context.Context) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	go func() {
-		for {
-			client, err := l.Accept()
-			if err != nil {
-				return
+	r := relay.Relay{
+		Dial: func(ctx context.Context) (net.Conn, error) { return relay.To(*cmp.Or(c.detour.Load(), &c.to))(ctx) },
+		Before: func(ctx context.Context, _ relay.Piece) {
+			for c.cut.Load() && wait.Sleep(ctx, 100*time.Millisecond) {
 			}
-			server, err := net.Dial("tcp", *cmp.Or(c.detour.Load(), &c.to))
-			if err != nil {
-				client.Close()
-				continue
-			}
-			go c.pass(ctx, client, server)
-			go c.pass(ctx, server, client)
-		}
-	}()
-	return l, nil
-}
-
-func (c *cable) pass(ctx context.Context, to, from net.Conn) {
-	defer to.Close()
-	buffer := make([]byte, 16<<10)
-	for {
-		n, readErr := from.Read(buffer)
-		for c.cut.Load() {
-			if !wait.Sleep(ctx, 100*time.Millisecond) {
-				return
-			}
-		}
-		if _, err := to.Write(buffer[:n]); err != nil || readErr != nil {
-			return
-		}
+		},
 	}
+	go r.Serve(ctx, l)
+	return l, nil
 }
 
 // pairMember is a server whose partner and whose kube-apiservers reach it through cables.
@@ -121,7 +93,7 @@ func newPair(t *testing.T, h *harness) (p pair) {
 		}
 		var err error
 		m.direct, err = grpc.NewClient(m.clients.to, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
-		must(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() { m.direct.Close() })
 	}
 	return p
@@ -130,14 +102,14 @@ func newPair(t *testing.T, h *harness) (p pair) {
 // useDirectory gives the members one directory as their witness. A symbolic link stands for each member's mount of the share.
 func (p pair) useDirectory(t *testing.T, h *harness) {
 	share := filepath.Join(h.dir, "share")
-	must(t, os.MkdirAll(filepath.Join(share, "witness"), 0o700))
+	assert.OK(t, os.MkdirAll(filepath.Join(share, "witness"), 0o700))
 	for _, m := range p {
 		path := filepath.Join(h.dir, m.Name+".mount")
-		mount := func() { must(t, os.Symlink(share, path)) }
+		mount := func() { assert.OK(t, os.Symlink(share, path)) }
 		mount()
 		m.Flags = append(m.Flags, "--witness="+filepath.Join(path, "witness"))
 		m.loseWitness = func() func() {
-			must(t, os.Remove(path))
+			assert.OK(t, os.Remove(path))
 			return mount
 		}
 	}
@@ -146,13 +118,13 @@ func (p pair) useDirectory(t *testing.T, h *harness) {
 // useBucket gives the members a bucket of a real S3 server as their witness.
 func (p pair) useBucket(t *testing.T, h *harness) {
 	store, err := s3.Start(t.Context(), s3.Options{Binary: filepath.Join(h.binDir, "versitygw"), Dir: h.dir})
-	must(t, err)
-	t.Cleanup(func() { must(t, store.Kill()) })
-	must(t, store.MakeBucket(t.Context(), "witness"))
+	assert.OK(t, err)
+	t.Cleanup(func() { assert.OK(t, store.Kill()) })
+	assert.OK(t, store.MakeBucket(t.Context(), "witness"))
 	for _, m := range p {
 		c := newCable(t, strings.TrimPrefix(store.URL(), "http://"))
 		l, err := c.listen(t.Context())
-		must(t, err)
+		assert.OK(t, err)
 		t.Cleanup(func() { l.Close() })
 		m.Flags = append(m.Flags, "--witness=s3://witness/shop", "--backup-s3-endpoint=http://"+c.from, "--backup-s3-region="+s3.Region)
 		m.loseWitness = func() func() { return cutCables(c) }

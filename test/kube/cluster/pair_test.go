@@ -12,7 +12,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	listers "k8s.io/client-go/listers/core/v1"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 var hold = flag.Duration("hold", 0, "how long each fault of TestPair lasts at least")
@@ -22,12 +23,12 @@ type pairFault func(*testing.T, *pairMember) (mend func())
 
 func killMember(t *testing.T, m *pairMember) func() {
 	m.Kill()
-	return func() { must(t, m.Start(context.Background())) }
+	return func() { assert.OK(t, m.Start(context.Background())) }
 }
 
 func stopMember(t *testing.T, m *pairMember) func() {
-	must(t, m.Stop())
-	return func() { must(t, m.Start(context.Background())) }
+	assert.OK(t, m.Stop())
+	return func() { assert.OK(t, m.Start(context.Background())) }
 }
 
 // splitPair lets the members lose only each other. Either may win.
@@ -70,7 +71,7 @@ func testPair(t *testing.T, useWitness func(pair, *testing.T, *harness), cutRole
 			return
 		}
 	}
-	must(t, firstErrors(s.load.wrong))
+	assert.OK(t, firstErrors(s.load.wrong))
 }
 
 // A drill is a fault of the member that has a role.
@@ -95,7 +96,7 @@ type site struct {
 func startSite(t *testing.T, p pair) *site {
 	s := &site{pair: p}
 	for _, m := range p {
-		must(t, m.Start(t.Context()))
+		assert.OK(t, m.Start(t.Context()))
 		t.Cleanup(func() { m.Kill() })
 	}
 	p.awaitWhole(t)

@@ -12,7 +12,7 @@ import (
 	"net"
 	"os"
 
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // authority signs the certificates of one cluster.

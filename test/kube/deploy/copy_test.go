@@ -18,9 +18,10 @@ import (
 	"go.uber.org/zap"
 	kubeadmfiles "k8s.io/kubernetes/cmd/kubeadm/app/util/files"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // The load is 1,500 puts a second, of 3 kB each. Keys are overwritten and compacted, so pages change all over the database.
@@ -46,19 +47,12 @@ func pair(put [2]int) (key, value string) {
 	return fmt.Sprintf("/%d/%d", put[0], put[1]%keysEach), strings.Repeat(fmt.Sprintf("%02d%08d", put[0], put[1]), 300)
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func startBusy(t *testing.T) *busy {
 	srv := storage.Run(t, launch.Options{Flags: []string{"--auto-compaction-retention=1s"}})
 	b := &busy{Server: srv, puts: map[int64][2]int{}}
 	var err error
 	b.client, err = clientv3.New(clientv3.Config{Endpoints: []string{srv.URL()}, Logger: zap.NewNop()})
-	must(t, err)
+	assert.OK(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	b.stop = func() { cancel(); wg.Wait() }
@@ -66,7 +60,7 @@ func startBusy(t *testing.T) *busy {
 	for w := range writers {
 		wg.Go(func() { b.write(ctx, t, w) })
 	}
-	must(t, await.Poll(ctx, "the load", func(context.Context) error {
+	assert.OK(t, await.Poll(ctx, "the load", func(context.Context) error {
 		if n := b.acknowledged(); n < warmPuts && !t.Failed() {
 			return fmt.Errorf("%d puts", n)
 		}
@@ -105,7 +99,7 @@ func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir st
 	for {
 		dir, revision = t.TempDir(), b.acknowledged()
 		if err := copyDir(b.DataDir, dir); !errors.Is(err, fs.ErrNotExist) {
-			must(t, err)
+			assert.OK(t, err)
 			return dir, revision
 		}
 	}
@@ -114,7 +108,7 @@ func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir st
 func keelson(t *testing.T, args ...string) {
 	t.Helper()
 	binary, err := storage.Binary()
-	must(t, err)
+	assert.OK(t, err)
 	if out, err := exec.CommandContext(t.Context(), binary, args...).CombinedOutput(); err != nil {
 		t.Fatalf("keelson %v: %v\n%s", args, err, out)
 	}
@@ -124,9 +118,9 @@ func keelson(t *testing.T, args ...string) {
 // The server must have reached at least the given revision.
 func (b *busy) verify(t *testing.T, least int64) {
 	keelson(t, "check", "--data-dir", b.DataDir)
-	must(t, b.Start(t.Context()))
+	assert.OK(t, b.Start(t.Context()))
 	resp, err := b.client.Get(t.Context(), "/", clientv3.WithPrefix())
-	must(t, err)
+	assert.OK(t, err)
 	want := map[string]string{}
 	for revision := int64(2); revision <= resp.Header.Revision; revision++ {
 		key, value := pair(b.puts[revision])
@@ -141,7 +135,7 @@ func (b *busy) verify(t *testing.T, least int64) {
 		}
 	}
 	_, err = b.client.Put(t.Context(), "new", "value")
-	must(t, err)
+	assert.OK(t, err)
 }
 
 // slowly returns a copy function that lists all files first, as rsync does.
@@ -177,9 +171,9 @@ func TestRollback(t *testing.T) {
 			t.Parallel()
 			b := startBusy(t)
 			backup, revision := b.backUp(t, copyDir)
-			must(t, os.RemoveAll(filepath.Join(b.DataDir, "member")))
-			must(t, kubeadmfiles.CopyDir(backup, b.DataDir))
-			must(t, b.Stop())
+			assert.OK(t, os.RemoveAll(filepath.Join(b.DataDir, "member")))
+			assert.OK(t, kubeadmfiles.CopyDir(backup, b.DataDir))
+			assert.OK(t, b.Stop())
 			b.verify(t, revision)
 		})
 	}
@@ -191,7 +185,7 @@ func TestRollbackIntoDataDir(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)
 	backup, _ := b.backUp(t, kubeadmfiles.CopyDir)
-	must(t, exec.Command("cp", "-r", backup, b.DataDir).Run())
+	assert.OK(t, exec.Command("cp", "-r", backup, b.DataDir).Run())
 	b.Kill()
 	b.verify(t, b.acknowledged())
 }
@@ -203,12 +197,12 @@ func TestCommandsAfterKill(t *testing.T) {
 	b.stop()
 	b.Kill()
 	killed, snapshot := filepath.Join(t.TempDir(), "killed"), filepath.Join(t.TempDir(), "snapshot")
-	must(t, os.Rename(b.DataDir, killed))
+	assert.OK(t, os.Rename(b.DataDir, killed))
 	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "dir:"+b.DataDir)
 	b.verify(t, b.acknowledged())
 
 	b.Kill()
-	must(t, os.RemoveAll(b.DataDir))
+	assert.OK(t, os.RemoveAll(b.DataDir))
 	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "snapshot:"+snapshot)
 	keelson(t, append([]string{"snapshot", "restore", snapshot}, b.RestoreFlags()...)...)
 	b.verify(t, b.acknowledged())

@@ -14,8 +14,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 	ctrlzap "sigs.k8s.io/controller-runtime/pkg/log/zap"
 
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/process"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestControllerInMemory tests the controller with Keelson as envtest's etcd.

@@ -1,3 +1,3 @@
 // Package process reports how much memory, processor time and disk a process uses, and formats the end of its log.
-// Package test/child starts and stops processes.
+// Package test/kit/child starts and stops processes.
 package process

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // Datastore is a named store in a database. The zero value means that a server uses its data directory.
@@ -44,7 +44,7 @@ func Postgres(ctx context.Context) (Datastore, error) {
 	return Datastore{database.url, fmt.Sprintf("test_%d", database.names)}, nil
 }
 
-// startPostgres runs the command test/pg/cmd/pg. That command is killed when this process exits, and takes its server along.
+// startPostgres runs the command test/kit/pg/cmd/pg. That command is killed when this process exits, and takes its server along.
 func startPostgres(ctx context.Context) error {
 	binary, err := launch.Find("pg")
 	if err != nil {

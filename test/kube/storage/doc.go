@@ -1,4 +1,4 @@
-// Package storage chooses etcd or Keelson for test/launch. The Kubernetes tests work with both servers. Running them on etcd shows
+// Package storage chooses etcd or Keelson for test/kit/launch. The Kubernetes tests work with both servers. Running them on etcd shows
 // whether the tests themselves are correct.
 //
 // The environment variable STORAGE_SERVER names the program. The default is .build/bin/keelson in the repository.

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // NewTestConfig returns etcd's defaults. RunEtcd chooses the ports and the data directory.

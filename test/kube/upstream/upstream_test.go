@@ -16,8 +16,8 @@ import (
 
 	_ "k8s.io/apiserver/pkg/storage/etcd3/testing" // keeps the dependencies of upstream's tests in go.sum
 
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 const apiserver = "k8s.io/apiserver"

@@ -12,7 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 var seeds = flag.Uint64("seeds", 1, "how many seeds TestCuts runs")
@@ -29,7 +30,7 @@ func TestErasFollowEachOther(t *testing.T) {
 		e = c.begin()
 		hurry(e, 40*time.Second)
 		before := time.Now()
-		must(t, e.Probe(t.Context(), 0))
+		assert.OK(t, e.Probe(t.Context(), 0))
 		time.Sleep(time.Second) // the event may arrive after the answer
 		after := time.Now()
 		second := c.finish(e)
@@ -95,7 +96,7 @@ func TestAuditFindsInventedWrite(t *testing.T) {
 			hurry(e, 5*time.Second)
 			if invented {
 				_, err := pb.NewKVClient(c.opts.Conns[0]).Put(t.Context(), &pb.PutRequest{Key: []byte("/invented")})
-				must(t, err)
+				assert.OK(t, err)
 			}
 			answered := e.Audit(t.Context(), c.net.Cut(c.hosts[0], c.net.Host("clients")))
 			e.readers.stop()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/sim/simnet"
 )
 
@@ -61,11 +62,11 @@ func startCluster(t *testing.T, size int, dialing ...grpc.DialOption) *cluster {
 			"--listen-client-urls=" + url + ":2379", "--advertise-client-urls=" + url + ":2379",
 			"--listen-peer-urls=" + url + ":2380", "--initial-advertise-peer-urls=" + url + ":2380", "--watch-progress-notify-interval=5s",
 		}})
-		must(t, err)
+		assert.OK(t, err)
 		opts.Machine.Network = host.Start()
 		done := make(chan error, 1)
 		go func() { done <- serve(t.Context(), opts) }()
-		t.Cleanup(func() { must(t, <-done) })
+		t.Cleanup(func() { assert.OK(t, <-done) })
 		c.opts.Conns = append(c.opts.Conns, c.dial(host, dialing...))
 	}
 	return c
@@ -82,7 +83,7 @@ func serve(ctx context.Context, opts config.Options) error {
 func (c *cluster) dial(host *simnet.Host, dialing ...grpc.DialOption) *grpc.ClientConn {
 	base := []grpc.DialOption{grpc.WithContextDialer(c.clients.Connect), grpc.WithTransportCredentials(insecure.NewCredentials())}
 	conn, err := grpc.NewClient(fmt.Sprintf("passthrough:///%s:2379", host.IP()), append(base, dialing...)...)
-	must(c.t, err)
+	assert.OK(c.t, err)
 	c.t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
@@ -91,7 +92,7 @@ func (c *cluster) dial(host *simnet.Host, dialing ...grpc.DialOption) *grpc.Clie
 func (c *cluster) begin() *Era {
 	c.opts.Seed++
 	e, err := Begin(c.t.Context(), c.opts)
-	must(c.t, err)
+	assert.OK(c.t, err)
 	return e
 }
 
@@ -119,13 +120,6 @@ func (c *cluster) isolate(member int, during func()) {
 func hurry(e *Era, d time.Duration) {
 	e.Hurry(d)
 	time.Sleep(d)
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // onCall replaces the calls with one type of request. send passes such a request, or one for keys, on to the server.

@@ -12,8 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/conformance/history"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 )
 
@@ -68,8 +69,8 @@ func TestRemovedObject(t *testing.T) {
 		s.write(5)
 		o := s.options()
 		listed, err := archive.List(t.Context(), o.Place)
-		check(t, err)
-		check(t, o.Place.RemoveObject(t.Context(), listed.Stores[0].Timelines[0].Logs[1].Name()))
+		assert.OK(t, err)
+		assert.OK(t, o.Place.RemoveObject(t.Context(), listed.Stores[0].Timelines[0].Logs[1].Name()))
 		fails(t, o, errFaulty)
 	})
 }
@@ -119,7 +120,7 @@ func TestEras(t *testing.T) {
 		}
 		dir, older, restored := t.TempDir(), t.TempDir(), t.TempDir()
 		era(dir, 3, "a moment by its time")
-		check(t, os.CopyFS(older, os.DirFS(dir)))
+		assert.OK(t, os.CopyFS(older, os.DirFS(dir)))
 		era(dir, 3, "a moment by its time")
 		era(older, 5, "a timeline of another era")
 		s.command("restore", "--to=3", "--data-dir="+restored)

@@ -19,20 +19,14 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/conformance/history"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 )
 
 const keepFor = time.Hour
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // model has what a client has read after each of its writes.
 type model struct {
@@ -69,7 +63,7 @@ func newSite(t *testing.T) *site {
 	go web.Serve(l)
 	t.Cleanup(func() { web.Close() })
 	file := filepath.Join(t.TempDir(), "credentials")
-	check(t, os.WriteFile(file, []byte(simbucket.Credentials), 0o600))
+	assert.OK(t, os.WriteFile(file, []byte(simbucket.Credentials), 0o600))
 	s.flags = []string{"--backup-to=s3://backups/p", "--backup-s3-endpoint=http://" + l.Addr().String(), "--backup-s3-credentials-file=" + file}
 	return s
 }
@@ -81,15 +75,15 @@ func (s *site) start(dir string) (stop func()) {
 		"--data-dir=" + dir, "--listen-client-urls=" + url, "--advertise-client-urls=" + url,
 		"--backup-continuous=10s", "--backup-keep-for=" + keepFor.String(),
 	}, s.flags...)})
-	check(t, err)
+	assert.OK(t, err)
 	p, err := process.Open(t.Context(), opts, process.Host{Logger: slog.New(slog.DiscardHandler), OpenBucket: server.BackupTarget})
-	check(t, err)
+	assert.OK(t, err)
 	n := &nt.Node{Process: p}
 	stop = nt.Run(t, n)
 	nt.AwaitReady(t, n)
 	conn := n.Client(t)
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 1e6})
-	check(t, err)
+	assert.OK(t, err)
 	s.kv, s.lease, s.model = pb.NewKVClient(conn), lease.ID, model{}
 	s.model.first = s.record(time.Now())
 	return stop
@@ -97,7 +91,7 @@ func (s *site) start(dir string) (stop func()) {
 
 func (s *site) record(called time.Time) (revision int64) {
 	all, err := s.kv.Range(s.t.Context(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
-	check(s.t, err)
+	assert.OK(s.t, err)
 	m, state := &s.model, history.State{}
 	for _, kv := range all.Kvs {
 		state[string(kv.Key)] = kv
@@ -112,7 +106,7 @@ func (s *site) write(count int64) {
 	for i := range count {
 		called := time.Now()
 		_, err := s.kv.Put(s.t.Context(), &pb.PutRequest{Key: fmt.Append(nil, "k", i%5), Value: fmt.Append(nil, called), Lease: i % 2 * s.lease})
-		check(s.t, err)
+		assert.OK(s.t, err)
 		s.record(called)
 		time.Sleep(time.Minute)
 	}

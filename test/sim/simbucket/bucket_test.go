@@ -16,15 +16,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // serve returns a bucket, and a real client of its folder "p".
 func serve(t *testing.T) (*Bucket, *backup.S3) {
@@ -33,12 +27,12 @@ func serve(t *testing.T) (*Bucket, *backup.S3) {
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 	file := filepath.Join(t.TempDir(), "credentials")
-	check(t, os.WriteFile(file, []byte(Credentials), 0o600))
+	assert.OK(t, os.WriteFile(file, []byte(Credentials), 0o600))
 	client, err := backup.OpenS3(backup.S3Options{
 		Bucket: "backups", Prefix: "p", Endpoint: "http://" + l.Addr().String(), CredentialsFile: file,
 		Getenv: func(string) string { return "" }, Machine: bubble.Machine(t),
 	})
-	check(t, err)
+	assert.OK(t, err)
 	return b, client
 }
 
@@ -47,22 +41,22 @@ func TestObjects(t *testing.T) {
 		b, client := serve(t)
 		ctx := t.Context()
 		for i := range 2*pageSize + 2 {
-			check(t, client.PutObject(ctx, fmt.Sprint("a/", i), []byte("0123456789")))
+			assert.OK(t, client.PutObject(ctx, fmt.Sprint("a/", i), []byte("0123456789")))
 		}
-		check(t, client.RemoveObject(ctx, "a/0"))
+		assert.OK(t, client.RemoveObject(ctx, "a/0"))
 		if _, err := client.ReadObject(ctx, "a/0", 0, 1); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("a removed object: %v", err)
 		}
 		var listed []string
-		check(t, client.ListObjects(ctx, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
+		assert.OK(t, client.ListObjects(ctx, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
 		if len(listed) != 2*pageSize+1 || !slices.Equal(listed, b.Names()) {
 			t.Errorf("listed %v of %v", listed, b.Names())
 		}
 		for want, part := range map[string][2]int64{"234": {2, 3}, "89": {8, 5}, "789": {7, math.MaxInt32}, "": {10, 1}} {
 			got, err := client.ReadObject(ctx, "a/1", part[0], part[1])
-			check(t, err)
+			assert.OK(t, err)
 			direct, err := b.Objects("p").ReadObject(ctx, "a/1", part[0], part[1])
-			check(t, err)
+			assert.OK(t, err)
 			if string(got) != want || string(direct) != want {
 				t.Errorf("%v: %q, and directly %q, want %q", part, got, direct, want)
 			}
@@ -75,9 +69,9 @@ func TestUploadInParts(t *testing.T) {
 		b, client := serve(t)
 		ctx, data := t.Context(), bytes.Repeat([]byte("seventeen letters"), 1<<20)
 		snapshot := backup.Backup{Cluster: 1, Revision: 2, Time: time.Now(), Size: int64(len(data))}
-		check(t, client.Put(ctx, snapshot, bytes.NewReader(data)))
+		assert.OK(t, client.Put(ctx, snapshot, bytes.NewReader(data)))
 		r, err := client.Open(ctx, snapshot.Name())
-		check(t, err)
+		assert.OK(t, err)
 		defer r.Close()
 		if got, err := io.ReadAll(r); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("read %d bytes of %d: %v", len(got), len(data), err)
@@ -107,7 +101,7 @@ func TestFaults(t *testing.T) {
 			if time.Sleep(HangFor); len(b.Names()) != want.later {
 				t.Errorf("later the bucket has %v", b.Names())
 			}
-			check(t, b.Objects("p").PutObject(t.Context(), "b", []byte("value")))
+			assert.OK(t, b.Objects("p").PutObject(t.Context(), "b", []byte("value")))
 			var gets atomic.Int32
 			b.OnRequest(func(kind Kind, _ string) Fault {
 				if kind == Get && gets.Add(1) == 1 {

@@ -48,6 +48,10 @@ func TestReadsKeepTheAccessTime(t *testing.T) {
 	f, err := opener{}.create(path)
 	must(err)
 	defer f.Close()
+	// A file system that is mounted with noatime keeps the time in any case. So the flag is checked too.
+	if flags, err := unix.FcntlInt(f.(osFile).Fd(), unix.F_GETFL, 0); err != nil || flags&unix.O_NOATIME == 0 {
+		t.Errorf("the file has the flags %#o (%v), without O_NOATIME", flags, err)
+	}
 	_, err = f.WriteAt([]byte("frame"), 0)
 	must(err)
 	long := time.Unix(1e9, 0)

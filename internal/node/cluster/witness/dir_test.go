@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/simtime"
-	"github.com/keelson-io/keelson/test/standin"
+	"github.com/keelson-io/keelson/test/kit/simtime"
+	"github.com/keelson-io/keelson/test/kit/standin"
 )
 
 func wantOutcome(t *testing.T, got, want error) {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/holdback"
-	"github.com/keelson-io/keelson/test/simtime"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // The habits of a server.

@@ -22,8 +22,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/test/simtime"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // world is a catalog and a host in memory. It checks the rules AD1 to AD3 at each step, and fails steps on request.

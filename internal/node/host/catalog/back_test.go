@@ -17,8 +17,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
-	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func active(name string, quota int64) *Store {

@@ -17,14 +17,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // valueAt returns the value of revision rev. Some values are empty, and some take several pages.
 func valueAt(rev int64) []byte { return bytes.Repeat(fmt.Appendf(nil, "<%d>", rev), int(rev%5*rev)) }
@@ -33,15 +27,15 @@ func valueAt(rev int64) []byte { return bytes.Repeat(fmt.Appendf(nil, "<%d>", re
 func write(t *testing.T, last int64) (*etcdfile.File, string) {
 	path := filepath.Join(t.TempDir(), "db")
 	w, err := etcdfile.Create(path)
-	check(t, err)
+	assert.OK(t, err)
 	for rev := int64(2); rev <= last; rev++ {
 		kv, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte("k"), Value: valueAt(rev), CreateRevision: 2, ModRevision: rev, Version: rev - 1})
-		check(t, err)
-		check(t, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: rev}, KeyValue: kv}))
+		assert.OK(t, err)
+		assert.OK(t, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: rev}, KeyValue: kv}))
 	}
-	check(t, w.Finish(&etcdfile.Meta{Compact: 2, Leases: []etcdfile.Lease{{ID: 7, TTL: 60}}}))
+	assert.OK(t, w.Finish(&etcdfile.Meta{Compact: 2, Leases: []etcdfile.Lease{{ID: 7, TTL: 60}}}))
 	f, err := etcdfile.Open(path, etcdfile.Options{})
-	check(t, err)
+	assert.OK(t, err)
 	t.Cleanup(func() { f.Close() })
 	return f, path
 }
@@ -51,18 +45,18 @@ func TestRevisions(t *testing.T) {
 		f, _ := write(t, last)
 		for asked, want := range map[int64]int64{0: last, 2: 2, 3: 3, last - 1: last - 1} {
 			l, err := Open(t.Context(), f, asked)
-			check(t, err)
+			assert.OK(t, err)
 			s, err := sqllog.Open(t.Context(), sqllog.Options{Log: l, Logger: slog.New(slog.DiscardHandler)})
-			check(t, err)
+			assert.OK(t, err)
 			if ix := s.Index(); ix.Rev != want || l.Revision != want || ix.Compact != 2 || ix.Lease(7) == nil {
 				t.Fatalf("revision %d of %d: the index is at %d, the log at %d", asked, last, ix.Rev, l.Revision)
 			}
 			_, got, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("k")})
-			if check(t, err); !bytes.Equal(got[0], valueAt(want)) {
+			if assert.OK(t, err); !bytes.Equal(got[0], valueAt(want)) {
 				t.Errorf("revision %d of %d: got %.20q", asked, last, got[0])
 			}
 			rev := int64(3) // the compaction and its barrier follow revision 2
-			check(t, l.Scan(t.Context(), drivers.ScanOptions{After: 3, UpTo: want + 1, Values: true}, func(entries []drivers.Entry) error {
+			assert.OK(t, l.Scan(t.Context(), drivers.ScanOptions{After: 3, UpTo: want + 1, Values: true}, func(entries []drivers.Entry) error {
 				for _, e := range entries {
 					if e.Position != rev+1 || !bytes.Equal(e.Value, valueAt(rev)) {
 						t.Fatalf("revision %d is at position %d, with %.20q", rev, e.Position, e.Value)
@@ -86,10 +80,10 @@ func TestRevisions(t *testing.T) {
 func TestFileChangesLater(t *testing.T) {
 	f, path := write(t, 4)
 	l, err := Open(t.Context(), f, 0)
-	check(t, err)
+	assert.OK(t, err)
 	data, err := os.ReadFile(path)
-	check(t, err)
-	check(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte("<2>"), []byte("<9>")), 0o600))
+	assert.OK(t, err)
+	assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(data, []byte("<2>"), []byte("<9>")), 0o600))
 	if err := l.Values(t.Context(), []int64{1}, make([][]byte, 1)); !errors.Is(err, errChanged) {
 		t.Errorf("got %v", err)
 	}

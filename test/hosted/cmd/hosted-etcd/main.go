@@ -8,7 +8,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -23,9 +22,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/hosted"
-	"github.com/keelson-io/keelson/test/testcert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/relay"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // kept lists the flags that the host does not get. They describe the relay's socket, or the peers that a host does not have.
@@ -94,7 +94,7 @@ func run(args []string) error {
 	response.Body.Close()
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			go relay(conn, host.Endpoint, site.TLS(client))
+			go pass(ctx, conn, host.Endpoint, site.TLS(client))
 		}
 	}()
 	fmt.Println("ready to serve client requests")
@@ -149,22 +149,28 @@ func listen(own map[string]string) (net.Listener, error) {
 	return tls.Listen("tcp", u.Host, &tls.Config{Certificates: []tls.Certificate{cert}, NextProtos: []string{"h2"}})
 }
 
-func relay(client net.Conn, address string, config *tls.Config) {
-	defer client.Close()
-	in := bufio.NewReader(client)
-	if first, err := in.Peek(3); err != nil {
-		return
-	} else if string(first) == "PRI" {
-		config.NextProtos = []string{"h2"}
-	}
-	host, err := tls.Dial("tcp", address, config)
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "hosted-etcd:", err)
-		return
-	}
-	go func() {
-		_, _ = io.Copy(host, in)
-		host.Close()
-	}()
-	_, _ = io.Copy(client, host)
+// pass forwards a connection to the host, with the protocol that its first bytes show.
+func pass(ctx context.Context, client net.Conn, address string, config *tls.Config) {
+	in := peeked{client, bufio.NewReader(client)}
+	r := relay.Relay{Dial: func(context.Context) (net.Conn, error) {
+		if first, err := in.reader.Peek(3); err != nil {
+			return nil, err
+		} else if string(first) == "PRI" {
+			config.NextProtos = []string{"h2"}
+		}
+		host, err := tls.Dial("tcp", address, config)
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "hosted-etcd:", err)
+		}
+		return host, err
+	}}
+	r.Pass(ctx, in)
 }
+
+// peeked is a connection whose first bytes are in a buffer.
+type peeked struct {
+	net.Conn
+	reader *bufio.Reader
+}
+
+func (p peeked) Read(b []byte) (int, error) { return p.reader.Read(b) }

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/launch"
 )
 
 // startServer starts the storage server with its data under dir. By default, kine keeps its SQLite file under the working directory.

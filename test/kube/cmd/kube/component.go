@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 const endTimeout = 30 * time.Second
