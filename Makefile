@@ -14,7 +14,7 @@ GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 .DEFAULT_GOAL := help
 
 TIERS  := test test-ci test-all
-DAILY  := run build lint sim fuzz kube kube-down bench docs release image clean
+DAILY  := run build lint sim fuzz kube kube-down bench docs package release vulncheck image clean
 SUITES := $(shell grep -oE '^test-[a-z0-9-]+' .ci/suites)
 
 # The targets that have a description.
@@ -158,9 +158,20 @@ kube-down: ## Stop the processes that `make kube` started.
 kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident and anonymous memory of etcd and keelson under an idle kube-apiserver, and their binaries' size.
 	cd test/kube && $(GO) run ./cmd/kube-idle etcd keelson
 
+.PHONY: package
+package: tools nfpm ## Build only the .deb and the .rpm for this machine's architecture, into .build/package.
+	GO=$(GO) deploy/tools/release --package
+
 .PHONY: release
-release: tools nfpm ## Build static binaries, packages, the image and the chart into .build/release. See docs/set-up/install.md for ARCHES and REPOSITORY.
+release: tools nfpm sbom ## Build static binaries, packages, SBOMs, the image and the chart into .build/release. See docs/set-up/install.md for ARCHES, REPOSITORY and SIGNING_KEY.
 	GO=$(GO) deploy/tools/release $(ARCHES)
+
+GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
+
+.PHONY: vulncheck
+vulncheck: tools ## Look for known vulnerabilities in the release's programs. It fails if it cannot reach its database, which VULNDB names.
+	GOBIN=$(BIN) $(GO) install $(GOVULNCHECK)
+	deploy/tools/vulncheck
 
 .PHONY: image
 image: tools ## Build the image that replaces etcd's, with docker, podman or buildah. IMAGE is its name, ARCH its architecture.

@@ -10,7 +10,7 @@ $(BIN)/staticcheck: test/tools/go.mod
 EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 
 .PHONY: compile-own
-compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
+compile-own: build clock-server sbom $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) -tags $(TAGS) ./...
 	$(EXPORT) -tags $(TAGS) -race ./internal/node/cluster
 	cd test/crash && $(EXPORT) -tags $(TAGS),released ./... && $(EXPORT) -tags $(TAGS) -race ./linear
@@ -152,6 +152,12 @@ nfpm: $(BIN)/nfpm ## Build the pinned nfpm, which writes the .deb and the .rpm.
 
 $(BIN)/nfpm: deploy/tools/nfpm/go.mod
 	cd deploy/tools/nfpm && $(GO) build -o $@ github.com/goreleaser/nfpm/v2/cmd/nfpm
+
+.PHONY: sbom
+sbom: $(BIN)/sbom ## Build the program that writes a release's SBOM.
+
+$(BIN)/sbom: $(wildcard deploy/tools/sbom/*)
+	cd deploy/tools/sbom && $(GO) build -o $@ .
 
 .PHONY: package-readers
 package-readers: ## Install ip, rpm and mandoc for test-release, if they are missing.

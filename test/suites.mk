@@ -48,7 +48,7 @@ HOSTED := ^TestHosted
 # Other suites run these packages. make test runs TestCorpus on SQLite.
 ELSEWHERE := /test/(architecture|conditions|hosted|pgpool|sim)$$
 
-test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
+test-conformance: build sbom peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
 	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(OLD_SOURCES)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
 	cd cmd/keelson-kube && $(GO) test $(UNTAGGED_FLAGS) ./...
@@ -202,7 +202,7 @@ test-long: build peers postgres ## Run the faults of test-crash for ten minutes,
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^Test(EtcdCluster|Far)$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
-test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
+test-release: build nfpm sbom image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
 	$(GO) test $(TEST_FLAGS) -v -tags $(TAGS),image -run '^Test(Image|Package)' ./test/deploy
 
 # -parallel: the tests wait more than they compute.
@@ -211,7 +211,7 @@ test-machines: build peers nfpm systemd $(BIN)/kube-apiserver ## Set up three ma
 
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
 
-test-release-cross: tools nfpm ## Check that the release and its archive build for one other architecture. CROSS names it.
+test-release-cross: tools nfpm sbom ## Check that the release and its archive build for one other architecture. CROSS names it.
 	GO=$(GO) deploy/tools/release $(CROSS)
 
 # The default has 32 bits, and so differs most from the processors of the other suites.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 const (
@@ -31,7 +33,13 @@ case $1 in
 build)
 	while [ "$1" != -o ]; do shift; done
 	mkdir -p "${2%/*}" && echo "${2##*/} $GOARCH" >"$2" && chmod +x "$2" ;;
-version) for f in "${@:3}"; do printf '%s: go\n\tdep\t%s\n' "$f" "$(cat "$f")"; done ;;
+version)
+	for f in "${@:3}"; do
+		printf '%s: go1.26.6\n\tmod\texample.com/%s\tv3.7.4\th1:a\n\tdep\texample.com/shared\tv1.0.0+incompatible\th1:b\n' "$f" "$f"
+		printf '\tdep\texample.com/old\tv1.0.0\n\t=>\texample.com/new\tv2.0.0\th1:c\n\t\n\tbuild\tfile="%s"\n' "$(cat "$f")"
+	done ;;
+env) case $2 in GOVERSION) echo "${FAKE_VERSION:-go1.26.6}" ;; GOHOSTARCH) echo arm ;; esac ;;
+list) mkdir -p .build && echo '#define SQLITE_VERSION   "3.51.1"' >.build/sqlite3-binding.h && echo .build ;;
 run) mkdir -p "$5" && for f in 1 bash zsh fish; do echo text >"$5/keelson.$f"; done ;;
 esac
 `
@@ -55,8 +63,8 @@ func shell(t *testing.T, dir, script string) string {
 func fakeClone(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	release := "#!/bin/sh\nexport GO=$PWD/go CC_amd64=true CC_arm64=true CC_armv7=true CC_riscv64=true CA_CERTIFICATES=$PWD/README.md\n" +
-		"NFPM=${NFPM:-$PWD/nfpm} exec deploy/tools/release \"$@\"\n"
+	release := "#!/bin/sh\nexport GO=$PWD/go CC=true CC_amd64=true CC_arm64=true CC_armv7=true CC_riscv64=true CA_CERTIFICATES=$PWD/README.md\n" +
+		"SBOM='" + launch.Binary(t, "sbom") + "' NFPM=${NFPM:-$PWD/nfpm} exec deploy/tools/release \"$@\"\n"
 	for name, text := range map[string]string{"go": fakeGo, "nfpm": fakeNFPM, "release": release, "README.md": "text\n", ".gitignore": ".build\n"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
 			t.Fatal(err)
@@ -93,8 +101,8 @@ func TestReleaseFiles(t *testing.T) {
 	for _, arch := range []string{"amd64", "arm64", "armv7", "riscv64"} {
 		name := "keelson-" + fakeVersion + "-linux-" + arch
 		deb, rpm := fakePackages(arch)
-		files = append(files, name+".modules.txt", name+".tar.gz", deb, rpm)
-		built := strings.TrimSuffix(arch, "v7") + "\n"
+		files = append(files, name+".cdx.json", name+".modules.txt", name+".tar.gz", deb, rpm)
+		built := strings.TrimSuffix(arch, "v7") + `"`
 		contains(t, shell(t, out, "cat "+name+".modules.txt"), "keelson "+built, "keelson-kube "+built, "etcdctl "+built, "etcdutl "+built)
 	}
 	slices.Sort(files)

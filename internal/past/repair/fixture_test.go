@@ -64,7 +64,7 @@ func (s *store) open() (*nt.Node, error) {
 		"--bcrypt-cost=4", "--data-dir", s.dir, "--wal-dir", s.walDir, "--listen-peer-urls", peer,
 		"--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1",
 	}, s.flags...)})
-	ok(s.T, err)
+	assert.OK(s.T, err)
 	return nt.Open(s.Context(), opts, discard)
 }
 
@@ -72,7 +72,7 @@ func (s *store) start(user string) {
 	s.Helper()
 	var err error
 	s.node, err = s.open()
-	ok(s.T, err)
+	assert.OK(s.T, err)
 	stop := nt.Run(s.T, s.node)
 	nt.AwaitReady(s.T, s.node)
 	s.client = nt.ClientAs(s.T, user, s.node.Address())
@@ -97,7 +97,7 @@ func (s *store) snapshot() *source.Source {
 	path := filepath.Join(s.TempDir(), "snapshot")
 	r := must(s.client.Snapshot(s.Context()))
 	defer r.Close()
-	ok(s.T, os.WriteFile(path, must(io.ReadAll(r)), 0o600))
+	assert.OK(s.T, os.WriteFile(path, must(io.ReadAll(r)), 0o600))
 	f := must(etcdfile.Open(path, etcdfile.Options{NeedHash: true}))
 	s.Cleanup(func() { _ = f.Close() })
 	return source.FromFile(f, path)
@@ -109,11 +109,11 @@ func (s *store) age() {
 	o := raft.Options{Database: sqlite.Options{Path: s.database()}, Dir: s.raftDir(), Logger: discard}
 	log := must(raft.Open(s.Context(), o))
 	id, _ := log.Identity()
-	ok(s.T, log.Close())
-	ok(s.T, os.RemoveAll(o.Dir))
+	assert.OK(s.T, log.Close())
+	assert.OK(s.T, os.RemoveAll(o.Dir))
 	log = must(raft.Open(s.Context(), o))
-	ok(s.T, log.Adopt(s.Context(), id, ""))
-	ok(s.T, log.Close())
+	assert.OK(s.T, log.Adopt(s.Context(), id, ""))
+	assert.OK(s.T, log.Close())
 }
 
 // clone copies the files. If the server is running and idle, the copy is what a kill would leave.
@@ -134,7 +134,7 @@ func (s *store) segment() string {
 }
 
 func (s *store) edit(path string, change func([]byte) []byte) {
-	ok(s.T, os.WriteFile(path, change(must(os.ReadFile(path))), 0o600))
+	assert.OK(s.T, os.WriteFile(path, change(must(os.ReadFile(path))), 0o600))
 }
 
 // replace changes every occurrence of a text in a file.

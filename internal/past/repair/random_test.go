@@ -103,5 +103,5 @@ func (s *store) damageAtRandom(random *rand.Rand, path string) {
 		b = b[:at]
 	}
 	s.Logf("damage %d at offset %d of %s", how, at, path)
-	ok(s.T, os.WriteFile(path, b, 0o600))
+	assert.OK(s.T, os.WriteFile(path, b, 0o600))
 }

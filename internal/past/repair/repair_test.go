@@ -55,7 +55,7 @@ func TestRaftLogOfStoppedServer(t *testing.T) {
 			s.edit(s.segment(), func(b []byte) []byte { clear(b[:4096]); return b })
 		}, false},
 		"without checksums": {func(s *store) {
-			ok(s.T, sqlite.Downgrade(s.Context(), sqlite.Options{Path: s.database()}))
+			assert.OK(s.T, sqlite.Downgrade(s.Context(), sqlite.Options{Path: s.database()}))
 			s.ruin(s.segment(), "value-two")
 		}, false},
 		"lost": {func(s *store) { ok(s.T, os.RemoveAll(s.raftDir())) }, true},
@@ -163,7 +163,7 @@ func TestJournal(t *testing.T) {
 				return append(append(h, db[24:28]...), make([]byte, 480)...)
 			}
 			journal := bytes.Join([][]byte{header(0), header(1), {0, 0, 0, 3}, page, {0, 0, byte(sum >> 8), byte(sum)}}, nil)
-			ok(s.T, os.WriteFile(s.database()+"-journal", journal, 0o600))
+			assert.OK(s.T, os.WriteFile(s.database()+"-journal", journal, 0o600))
 			page[4]++ // the number of cells
 			return db
 		})
