@@ -133,7 +133,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 
 // Open implements Target. It asks the kernel to drop cached pages, so that reads come from the disk.
 func (d *Dir) Open(ctx context.Context, name string) (io.ReadCloser, error) {
-	f, err := os.Open(filepath.Join(d.path, name))
+	f, err := openFile(filepath.Join(d.path, name))
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +158,7 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 	if err := d.ready(); err != nil {
 		return nil, err
 	}
-	entries, err := os.ReadDir(d.path)
+	entries, err := readDir(d.path)
 	if err != nil {
 		return nil, err
 	}
@@ -181,7 +181,23 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 
 // Remove implements Target.
 func (d *Dir) Remove(_ context.Context, name string) error {
-	return ignoreMissing(os.Remove(filepath.Join(d.path, name)))
+	return ignoreMissing(disk.RemoveFile(filepath.Join(d.path, name)))
+}
+
+// openFile is like os.Open, but a simulated disk sees the read.
+func openFile(path string) (*os.File, error) {
+	if err := disk.BeforeRead(path); err != nil {
+		return nil, err
+	}
+	return os.Open(path)
+}
+
+// readDir is like os.ReadDir, but a simulated disk sees the read.
+func readDir(path string) ([]os.DirEntry, error) {
+	if err := disk.BeforeRead(path); err != nil {
+		return nil, err
+	}
+	return os.ReadDir(path)
 }
 
 // ignoreMissing returns err, or nil if err says that a file does not exist.
@@ -194,7 +210,7 @@ func ignoreMissing(err error) error {
 
 // Sweep implements Target. It skips files that a writer has locked. It also removes abandoned probe files.
 func (d *Dir) Sweep(_ context.Context, cluster uint64) error {
-	entries, err := os.ReadDir(d.path)
+	entries, err := readDir(d.path)
 	if err != nil {
 		return err
 	}

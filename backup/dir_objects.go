@@ -150,7 +150,7 @@ func (d *Dir) ReadObject(ctx context.Context, name string, offset, length int64)
 		if err := checkRange(name, offset, length); err != nil {
 			return nil, err
 		}
-		f, err := os.Open(d.file(name))
+		f, err := openFile(d.file(name))
 		if err != nil {
 			return nil, err
 		}
@@ -203,7 +203,7 @@ type walk struct {
 }
 
 func (w walk) folder(ctx context.Context, folder string) error {
-	entries, err := os.ReadDir(w.file(folder))
+	entries, err := readDir(w.file(folder))
 	if err != nil {
 		return w.unlessRemoved(folder, err)
 	}
@@ -257,7 +257,7 @@ func (d *Dir) RemoveObject(ctx context.Context, name string) error {
 		if err := checkName(name); err != nil {
 			return nil, err
 		}
-		err := ignoreMissing(os.Remove(d.file(name)))
+		err := ignoreMissing(disk.RemoveFile(d.file(name)))
 		d.prune(path.Dir(name))
 		return nil, err
 	})

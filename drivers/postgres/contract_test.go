@@ -247,3 +247,23 @@ func awaitReady(r io.Reader) error {
 		}
 	}
 }
+
+// test/sim/simdb stands in for this driver, and passes the same cases.
+func TestContractRemote(t *testing.T) {
+	t.Parallel()
+	service := pg.RunService(t)
+	drivertest.RunRemote(t, drivertest.RemoteHarness{
+		Harness: drivertest.Harness{
+			Shared: true,
+			New:    func(*testing.T) string { return fmt.Sprint("log_", shared.n.Add(1)) },
+			Open: func(name string) (drivertest.Log, error) {
+				l, err := Open(context.Background(), Options{URL: service.URL(), Name: name, Logger: slog.New(slog.DiscardHandler)})
+				if err != nil {
+					return nil, err
+				}
+				return runLog(l), nil
+			},
+		},
+		Fork: func(*testing.T, string) func() { return service.Fork() },
+	})
+}

@@ -133,7 +133,7 @@ var allowed = map[string]string{
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
-	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/equals": "drivers internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/client/etcdclient internal/past/audit internal/past/heal
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/node/raise internal/rules/selfmanage internal/protocol/peerspb

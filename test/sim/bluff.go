@@ -211,6 +211,7 @@ func (b *bluff) testFailover(status) {
 func (b *bluff) testRestore(s status) {
 	b.inDisaster.Store(true)
 	b.wipeAll()
+	b.cutPowerOfShare()
 	b.stopWriting()
 	promised := b.ackedBefore(s.asked.Add(-time.Duration(s.promise(condition.Restore).LagSeconds) * time.Second))
 	clear(b.acked)

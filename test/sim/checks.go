@@ -124,6 +124,10 @@ func (w *world) checkService() {
 	select {
 	case w.busy <- struct{}{}:
 		defer func() { <-w.busy }()
+		if w.plan.shared {
+			w.checkEquals()
+			return
+		}
 		if distant(w.plan) && w.dice.chance(60) {
 			pick(w.dice, w.checkFlights, w.checkFlights, w.checkFlights, w.resizeInFlight)()
 			return

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/test/sim/load"
 	"github.com/keelson-io/keelson/test/sim/moments"
 )
 
@@ -34,7 +36,7 @@ func (w *world) awaitUpload(revision int64) (id string) {
 
 // timelines yields all timelines of the continuous backup.
 func (w *world) timelines(yield func(*archive.Timeline) bool) {
-	catalog, err := archive.List(context.Background(), w.bucket.Objects(w.folder()))
+	catalog, err := archive.List(context.Background(), w.objects(w.folder()))
 	w.must(err)
 	for _, store := range catalog.Stores {
 		for _, timeline := range store.Timelines {
@@ -71,12 +73,30 @@ func (w *world) checkMoments() {
 		return
 	}
 	w.awaitUpload(w.record.Last())
+	w.checkBackup()
+	w.checkKeylessChange()
+}
+
+// owned is the part of an era in which a store took the writes. Only a move makes that less than the whole era.
+type owned struct {
+	*load.Record
+	from, upTo int64
+}
+
+func (o owned) First() int64 { return cmp.Or(o.from, o.Record.First()) }
+func (o owned) Last() int64  { return cmp.Or(o.upTo, o.Record.Last()) }
+
+// checkBackup is called when the backup has the store's last revision.
+func (w *world) checkBackup() {
+	if !backedUp(w.plan) {
+		return
+	}
 	var early time.Duration
 	if w.excused(earlyRemoval, !w.plan.trueClocks()) {
 		early = w.plan.keepFor * 3 / 4
 	}
 	err := moments.Check(context.Background(), moments.Options{
-		Place: w.bucket.Objects(w.folder()), Model: w.record, Seed: w.dice.seed(),
+		Place: w.objects(w.folder()), Model: owned{w.record, w.ownerFrom, w.ownerUpTo}, Seed: w.dice.seed(),
 		Identities: []age.Identity{w.files.identity}, KeepFor: w.plan.keepFor, TrueClocks: w.plan.trueClocks(),
 		ClockError: early, MayBeginTwice: func() bool { return w.excused(twoFirstBases, len(w.nodes) > 1) },
 		MayHaveGaps: w.mayHaveGaps(), Reached: func(path string) { w.reach("backup: " + path) },
@@ -84,7 +104,6 @@ func (w *world) checkMoments() {
 	if err != nil {
 		w.fail(promiseMoments, "%v", err)
 	}
-	w.checkKeylessChange()
 }
 
 // checkKeylessChange demands that a change without a revision reaches the backup, although no write of a key follows.

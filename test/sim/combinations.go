@@ -35,7 +35,7 @@ func (w *world) happen(group, name string) (end func()) {
 	}
 }
 
-func (w *world) shape() string { return shapes[int(w.size.Load())] }
+func (w *world) shape() string { return w.plan.shape(int(w.size.Load())) }
 
 // combineFeatures is called at the beginning of each era.
 func (w *world) combineFeatures() {

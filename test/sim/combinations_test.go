@@ -28,7 +28,9 @@ func plannedCombinations() map[string]bool {
 	return planned
 }
 
-func lastingNames() []string { return append(slices.Sorted(maps.Values(shapes)), namesOf(features)...) }
+func lastingNames() []string {
+	return slices.Concat(slices.Sorted(maps.Values(shapes)), []string{sharedLog}, namesOf(features))
+}
 
 func allNames() []string {
 	return slices.Concat(lastingNames(), namesOf(seams), namesOf(faults), namesOf(tasks), namesOf(disasters))
@@ -70,6 +72,10 @@ func TestFeaturesAreIndependent(t *testing.T) {
 	}
 	for _, f := range features {
 		for _, other := range all {
+			needsSharedLog := slices.Contains(slices.Concat([]string{sharedLog, seamDatabase, "small quota in a database"}, namesOf(databaseFaults), namesOf(databaseDisasters)), other)
+			if needsSharedLog && (!slices.Contains(sharedLogRows, f.name) || f.name == "small quota") {
+				continue
+			}
 			if f.fits(&plan{machines: 1}) && f.fits(&plan{machines: 3}) && other != f.name && !planned[combination(f.name, other)] {
 				t.Errorf("no plan has %s", combination(f.name, other))
 			}

@@ -12,7 +12,7 @@ const clocksAhead = "all clocks run ahead"
 
 // disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules B1 to B5 of
 // internal/node/DESIGN.md. Each disaster ends where pasted remedies can make the store well.
-var disasters = []event{
+var disasters = append([]event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
 	{kind{"restore an earlier moment", backedUp}, (*world).restoreEarlier},
 	{kind{"all disks go back", backedUp}, (*world).allGoBack},
@@ -31,7 +31,7 @@ var disasters = []event{
 	{kind{"copies from before the pair return", func(p *plan) bool { return witnessed(p) && !invited(p) }}, (*world).unpairedCopiesReturn},
 	{kind{"the lone member is lost", witnessed}, (*world).loseLoneMember},
 	{kind{"the first machine is emptied in a join", invited}, (*world).emptyFirstInJoin},
-}
+}, databaseDisasters...)
 
 func selfManaged(p *plan) bool { return p.peers && redundant(p) }
 

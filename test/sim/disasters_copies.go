@@ -77,7 +77,7 @@ func (w *world) putCopiesBack() {
 		w.pairUp() // a later resize would bring machines that have no copies
 	}
 	w.mark(w.members()...)
-	c := &copies{world: w, earlier: map[*node][]diskCopy{}, pacts: map[*node]string{}, oldNames: w.bucket.Names()}
+	c := &copies{world: w, earlier: map[*node][]diskCopy{}, pacts: map[*node]string{}, oldNames: w.placeNames()}
 	if backedUp(w.plan) {
 		for t := range w.timelines {
 			c.oldEnds = append(c.oldEnds, t.End())
@@ -233,7 +233,7 @@ func (c *copies) goBack() (current map[*node]string, quiet bool) {
 }
 
 func (c *copies) listBackups() {
-	for _, name := range c.bucket.Names() {
+	for _, name := range c.placeNames() {
 		if b, ok := backup.Parse(path.Base(name)); ok && !slices.Contains(c.oldNames, name) {
 			c.shown.snapshot = max(c.shown.snapshot, b.Revision)
 		}
@@ -255,7 +255,7 @@ func (c *copies) restart() {
 	cut := c.dice.chance(50)
 	for _, n := range c.servers() {
 		if cut {
-			cuts = append(cuts, c.cut(n.host, c.net.Host(bucketHost)))
+			cuts = append(cuts, c.cutFromPlace(n))
 		}
 		if c.plan.has(clockJump) && c.dice.chance(50) {
 			c.jumpClock(n)

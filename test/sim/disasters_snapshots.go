@@ -14,7 +14,7 @@ func scheduled(p *plan) bool { return p.snapshots && p.trueClocks() }
 
 // snapshotNames returns the scheduled snapshots in the present destination.
 func (w *world) snapshotNames() []string {
-	return slices.DeleteFunc(w.bucket.Names(), func(name string) bool {
+	return slices.DeleteFunc(w.placeNames(), func(name string) bool {
 		return !strings.HasPrefix(name, w.folder()+"/") || !strings.Contains(name, ".db")
 	})
 }
@@ -37,7 +37,7 @@ func (w *world) awaitSnapshot() (name string) {
 
 func (w *world) restoreSnapshot() {
 	safe := w.mark(w.members()...)
-	from := "--from=" + place + "/" + w.awaitSnapshot()
+	from := "--from=" + w.place() + "/" + w.awaitSnapshot()
 	last := w.mark(w.members()...)
 	w.wipeAll()
 	w.amidFaults(func() {

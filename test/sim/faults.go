@@ -23,7 +23,7 @@ const (
 	flakyBucket   = "flaky bucket"
 )
 
-var faults = []fault{
+var faults = slices.Concat([]fault{
 	{kind{"isolation", clustered}, (*world).isolate},
 	{kind{"one-way cut", clustered}, (*world).cutOneWay},
 	{kind{"partition", redundant}, (*world).partition},
@@ -53,8 +53,8 @@ var faults = []fault{
 	{kind{startInFuture, always}, (*world).startInFuture},
 	{kind{flakyBucket, usesBucket}, (*world).spoilBucket},
 	{kind{emptiedWitness, witnessed}, (*world).emptyWitness},
-	{kind{"cut from the bucket", usesBucket}, func(w *world, n *node) func() { return w.cut(n.host, w.net.Host(bucketHost)) }},
-}
+	{kind{"cut from the bucket", usesBucket}, (*world).cutFromPlace},
+}, shareFaults, databaseFaults)
 
 // ends collects the ends of a fault's parts.
 type ends []func()
@@ -67,10 +67,13 @@ func (e ends) all() {
 
 func (w *world) cut(a, b *simnet.Host) func() { return ends{w.net.Cut(a, b), w.net.Cut(b, a)}.all }
 
-// separate cuts some servers off from the others. The clients still reach all.
+// separate cuts some servers off from the others, and from the database. The clients still reach all.
 func (w *world) separate(side ...*node) func() {
 	var e ends
 	for _, n := range side {
+		if w.plan.shared {
+			e = append(e, w.cut(n.host, w.net.Host(databaseHost)))
+		}
 		for _, other := range without(w.nodes, side...) {
 			e = append(e, w.cut(n.host, other.host))
 		}
@@ -109,6 +112,9 @@ func (w *world) cutOneWay(n *node) func() {
 // partners returns all hosts that a server talks to.
 func (w *world) partners(n *node) []*simnet.Host {
 	hosts := []*simnet.Host{w.net.Host(clientHost), w.net.Host(bucketHost)}
+	if w.plan.shared {
+		return append(hosts, w.net.Host(databaseHost), w.net.Host(databaseHost))
+	}
 	for _, other := range without(w.nodes, n) {
 		hosts = append(hosts, other.host)
 	}
@@ -201,6 +207,7 @@ func (w *world) cutAllPowerNow() func() {
 	for _, n := range w.nodes {
 		e = append(e, n.crash(simdisk.PowerCut))
 	}
+	w.cutPowerOfShare()
 	return func() {
 		for _, release := range shuffled(w.dice, e) {
 			w.dice.sleep(0, 6*time.Second)

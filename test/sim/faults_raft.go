@@ -47,7 +47,7 @@ func (w *world) interruptStop(n *node) func() {
 	others := without(w.nodes, n)
 	if w.plan.witness && w.dice.chance(60) {
 		w.tell("  %v do not reach the witness", others)
-		each(others, func(other *node) { e = append(e, w.cut(other.host, w.net.Host(bucketHost))) })
+		each(others, func(other *node) { e = append(e, w.cutFromPlace(other)) })
 	}
 	if l := n.running(); l != nil {
 		l.stop()

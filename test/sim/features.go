@@ -13,8 +13,9 @@ type feature struct {
 }
 
 const (
-	noPreVote = "no pre-vote"
-	history   = "history"
+	noPreVote   = "no pre-vote"
+	history     = "history"
+	noHardLinks = "no hard links"
 )
 
 var features = []feature{
@@ -30,10 +31,13 @@ var features = []feature{
 	}},
 	{kind{"snapshots", always}, 25, func(p *plan, _ *dice) { p.snapshots = true }},
 	{kind{"encryption", hasBackups}, 20, func(p *plan, _ *dice) { p.encrypted = true }},
+	{kind{"share", usesPlace}, 40, func(p *plan, _ *dice) { p.share = true }},
+	{kind{noHardLinks, func(p *plan) bool { return p.share && p.witness }}, 35, func(*plan, *dice) {}},
 	{kind{"--restore-if-empty", backedUp}, 40, func(p *plan, _ *dice) { p.restoreIfEmpty = true }},
 	{kind{"small buffers", always}, 80, func(p *plan, d *dice) { p.shrink = pick(d, 64, 256, 256) }},
 	{kind{"floods", always}, 35, func(p *plan, _ *dice) { p.floodBytes = max(300_000/p.shrink, 10_000) }},
 	{kind{"small quota", always}, 12, func(p *plan, _ *dice) { p.smallQuota = true }},
+	{kind{"small quota in a database", func(p *plan) bool { return p.shared && !p.smallQuota }}, 30, func(p *plan, _ *dice) { p.smallQuota = true }},
 	{kind{"short Raft log", always}, 50, withFlags("--snapshot-count=20 --snapshot-catchup-entries=5")},
 	{kind{noPreVote, clustered}, 30, withFlags("--pre-vote=false")},
 	{kind{history, always}, 25, withFlags("--history-retention=1m")},

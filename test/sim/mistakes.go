@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"os"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/kit/testcert"
-	"github.com/keelson-io/keelson/test/sim/simbucket"
 )
 
 // A mistake is something that an operator does wrong to a store that is well. The next status must not make the promise that it voids.
@@ -27,8 +25,8 @@ var mistakes = []mistake{
 	{"a wrong advertised URL", func(*world) bool { return true }, condition.Serves, (*bluff).advertiseWrongly},
 	{"--peers lacks a member", func(w *world) bool { return w.plan.peers && !invited(w.plan) && w.size.Load() > 2 }, condition.Failover, (*bluff).forgetPeer},
 	{"another witness", (*world).isPair, condition.Failover, (*bluff).useOtherWitness},
-	{"a full witness", (*world).isPair, condition.Failover, (*bluff).fillBucket},
-	{"a full destination", makesBackups, condition.Restore, (*bluff).fillBucket},
+	{"a full witness", (*world).isPair, condition.Failover, (*bluff).fillUp},
+	{"a full destination", makesBackups, condition.Restore, (*bluff).fillUp},
 	{"the backup is deleted", makesBackups, condition.Restore, (*bluff).deleteBackup},
 	{"one file of the backup is deleted", makesBackups, "", (*bluff).deleteBackupFile}, // it may have been needless
 	{"the data are not mounted", beginsEmpty, condition.Restore, (*bluff).forgetMount},
@@ -92,22 +90,21 @@ func (b *bluff) forgetPeer(n *node) func() {
 	return b.restartWith(n, "--peers="+peerList(without(b.members(), pick(b.dice, without(b.members(), n)...))), "--initial-size=1")
 }
 
-func (b *bluff) useOtherWitness(n *node) func() { return b.restartWith(n, "--witness="+place+"/other") }
-
-func (b *bluff) fillBucket(*node) func() {
-	b.bucketTrouble.Store(&bucketTrouble{kinds: []simbucket.Kind{simbucket.Put, simbucket.Multipart}, fault: simbucket.Fail, percent: 100})
-	return func() { b.bucketTrouble.Store(nil) }
+func (b *bluff) useOtherWitness(n *node) func() {
+	return b.restartWith(n, "--witness="+b.place()+"/other")
 }
 
+func (b *bluff) fillUp(*node) func() { return b.fillPlace() }
+
 func (b *bluff) backupFiles() []string {
-	return slices.DeleteFunc(b.bucket.Names(), func(name string) bool { return !strings.HasPrefix(name, b.folder()+"/") })
+	return slices.DeleteFunc(b.placeNames(), func(name string) bool { return !strings.HasPrefix(name, b.folder()+"/") })
 }
 
 func (b *bluff) deleteFiles(names ...string) func() {
 	b.inDisaster.Store(true)
 	for _, name := range names {
-		b.logf("bucket: the operator deletes %s", name)
-		b.must(b.bucket.Objects("").RemoveObject(context.Background(), name))
+		b.logf("the operator deletes %s", name)
+		b.must(b.removeObject(name))
 	}
 	return func() {}
 }

@@ -55,7 +55,7 @@ func movePaths() []string {
 // movingFeatures are those that a store may have in a move.
 var movingFeatures = []string{
 	"--peers", "distance", "--wal-dir", "small buffers", "short Raft log", noPreVote, history, "patrol", "progress notifications",
-	"comparison of members",
+	"comparison of members", "continuous backup", "snapshots", "encryption",
 }
 
 // newMovingPlan returns the plan of one store of a move. Its faults are short, because an idle server costs processor time too.
@@ -65,7 +65,8 @@ func newMovingPlan(seed uint64) *plan {
 	p := &plan{size: size, machines: size, shrink: 1, syncTime: pick(d, syncTimes...), longestFault: 3 * time.Second}
 	p.chooseFeatures(seed, slices.DeleteFunc(slices.Clone(features), func(f feature) bool { return !slices.Contains(movingFeatures, f.name) }))
 	p.seams = choose(seed, p, seams, pick(d, 0, 2, 4))
-	p.faults = slices.Concat(choose(seed, p, faults, 4), choose(seed, p, linkFaults, 2))
+	brief := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.name == flakyBucket })
+	p.faults = slices.Concat(choose(seed, p, brief, 4), choose(seed, p, linkFaults, 2))
 	return p
 }
 
@@ -91,6 +92,8 @@ func (r *run) moveStore() {
 		w := r.newWorld(newMovingPlan(plans.seed()))
 		w.tell("store %d: %v", number, w.plan)
 		w.buildMachines(fmt.Sprint(number))
+		w.writeFiles()
+		w.buildPlace()
 		return w
 	}
 	owner := newStore(0)
@@ -107,6 +110,7 @@ func (r *run) moveStore() {
 
 	// Each run aims at a second copy and a late fence until it has had them. So a single seed tests both.
 	copiesAgain, fencesLate := plans.intN(movesPerRun/2), plans.intN(movesPerRun/2)
+	var formerOwners []*world
 	for i := range movesPerRun {
 		m := newMove(owner, newStore(i+1))
 		m.amidFaults(func() {
@@ -123,12 +127,15 @@ func (r *run) moveStore() {
 			planned = slices.Insert(planned, 0, (*move).repeatFence)
 		}
 		m.cutOver(planned)
-		owner = m.standby
+		formerOwners, owner = append(formerOwners, owner), m.standby
 	}
 	if plans.chance(30) {
 		newMove(owner, newStore(movesPerRun+1)).loseSource()
 	} else {
 		owner.endEra()
+	}
+	for _, w := range formerOwners {
+		w.checkBackup()
 	}
 	owner.haltForAudit()
 	r.exit()
@@ -212,6 +219,10 @@ func (m *move) cutOver(planned []mishap) {
 	m.checkSourceStandsStill()
 	m.checkCompaction()
 	m.standby.checkLogs()
+	m.source.ownerUpTo = m.source.contents(m.source.nodes[0]).Header.Revision
+	if m.standby.ownerFrom = m.source.ownerUpTo; backedUp(m.source.plan) {
+		m.source.awaitUpload(m.source.ownerUpTo)
+	}
 	m.tell("the source is switched off")
 	for _, n := range m.source.nodes {
 		n.disable()

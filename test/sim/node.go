@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simnet"
+	"github.com/keelson-io/keelson/test/sim/simshare"
 )
 
 // node is a machine for one server. Like systemd, it keeps the server running, unless somebody holds it down.
@@ -35,17 +36,19 @@ type node struct {
 	// invited is set if the server runs with --pki-dir.
 	invited bool
 
-	drives   []*drive
-	word     word
-	starved  atomic.Int64 // the longest wait for the processor, as a time.Duration
-	diskTrap trap[disk.Op]
-	sendTrap trap[*raftpb.Message]
-	flights  flights
-	raftID   atomic.Uint64 // the sender of its last message
-	damaged  atomic.Bool   // its files may be damaged or old
-	leaving  atomic.Bool   // the operator removes its member
-	admitted atomic.Bool   // a leader has let it join
-	exits    atomic.Int64  // how often the server has ended by itself
+	drives    []*drive
+	shareLink shareLink
+	memberID  atomic.Uint64 // on a shared log, once a check has seen it
+	word      word
+	starved   atomic.Int64 // the longest wait for the processor, as a time.Duration
+	diskTrap  trap[disk.Op]
+	sendTrap  trap[*raftpb.Message]
+	flights   flights
+	raftID    atomic.Uint64 // the sender of its last message
+	damaged   atomic.Bool   // its files may be damaged or old
+	leaving   atomic.Bool   // the operator removes its member
+	admitted  atomic.Bool   // a leader has let it join
+	exits     atomic.Int64  // how often the server has ended by itself
 
 	mu       sync.Mutex
 	dir      string            // each crash moves the disks to a new directory
@@ -61,6 +64,7 @@ type node struct {
 type life struct {
 	node       *node
 	net        *simnet.Process
+	mount      *simshare.Mount // nil without a share
 	pause      gate
 	stop       context.CancelFunc
 	done       chan struct{}
@@ -153,8 +157,10 @@ func (n *node) start() {
 	if n.invited {
 		dirs = append(dirs, "--pki-dir="+pkiBelow(n.dir))
 	}
+	args := slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs)
+	l.mount = n.w.mountShare(l, args)
 	opts, _, err := config.Load(config.Input{
-		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs),
+		Args:    args,
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
@@ -175,7 +181,7 @@ func (n *node) start() {
 }
 
 func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logger) error {
-	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OpenBucket: server.BackupTarget})
+	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OpenBucket: server.BackupTarget, Connect: l.connect})
 	for p != nil {
 		l.process.Store(p)
 		ended := p.Run(ctx)
@@ -204,6 +210,7 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 		l, oldDir := n.life, n.dir
 		if l != nil {
 			l.killed.Store(true)
+			l.mount.Close()
 			if how == simdisk.Kill {
 				l.net.Kill()
 			} else {

@@ -40,6 +40,8 @@ func (w *world) keelson(args ...string) (string, error) {
 func (w *world) runCommand(on machine.Machine, environ, args []string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute) // then the operator presses Ctrl-C
 	defer cancel()
+	args = slices.Clone(args)
+	defer w.mountShare(nil, args).Close()
 	var stdout, stderr bytes.Buffer
 	code := cli.Run(ctx, &command.Program{
 		Name: "keelson", Args: args, Environ: environ, Machine: on,
@@ -119,7 +121,7 @@ func (w *world) status() (status, error) {
 
 // setUp reports whether the flags aim at a promise.
 func (w *world) setUp(p condition.Promise) bool {
-	return (p != condition.Failover || w.size.Load() > 1) && (p != condition.Restore || hasBackups(w.plan))
+	return (p != condition.Failover || w.size.Load() > 1 && !w.plan.shared) && (p != condition.Restore || hasBackups(w.plan))
 }
 
 // attend runs keelson status, and pastes its remedies, or only those of some conditions. It returns nil if the store was well.
@@ -191,7 +193,7 @@ func isDatedAhead(snapshot string) bool {
 // moveAway follows the remedy for a snapshot that keeps a restore from choosing.
 func (w *world) moveAway(snapshot string) error {
 	w.tell("%s is moved away", snapshot)
-	return w.bucket.Objects(w.folder()).RemoveObject(context.Background(), snapshot)
+	return w.objects(w.folder()).RemoveObject(context.Background(), snapshot)
 }
 
 var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
-// This file has what only two members with a witness need. Their witness is in the bucket of the backups, and shares its faults.
+// This file has what only two members with a witness need. Their witness is in the place of the backups, and shares its faults.
 
 const (
 	manyFailovers  = "many failovers"
@@ -27,8 +26,7 @@ const (
 	failoverBound = 3200 * time.Millisecond
 )
 
-func witnessed(p *plan) bool  { return p.witness }
-func usesBucket(p *plan) bool { return hasBackups(p) || p.witness }
+func witnessed(p *plan) bool { return p.witness }
 
 // side returns a server's view of its pair. It is zero while the server is down.
 func (n *node) side() (s raft.PairState) {
@@ -54,7 +52,7 @@ func (w *world) hasPact() error {
 
 func (w *world) hasRecord(pact string, number int) bool {
 	suffix := fmt.Sprint(pact, "/", number)
-	return slices.ContainsFunc(w.bucket.Names(), func(name string) bool { return strings.HasSuffix(name, suffix) })
+	return slices.ContainsFunc(w.placeNames(), func(name string) bool { return strings.HasSuffix(name, suffix) })
 }
 
 // isOpen reports whether a pact could still be won.
@@ -90,9 +88,9 @@ func (w *world) pairUp() (n, partner *node) {
 
 // emptyWitness removes the records, the oldest of each pact first.
 func (w *world) emptyWitness(*node) func() {
-	for _, name := range w.bucket.Names() {
+	for _, name := range w.placeNames() {
 		if strings.HasPrefix(name, "witness-v1/") {
-			w.must(w.bucket.Objects("").RemoveObject(context.Background(), name))
+			w.must(w.removeObject(name))
 		}
 	}
 	return func() {}
@@ -161,7 +159,7 @@ func (w *world) checkStopAfterCut() {
 		n, partner = partner, n
 	}
 	w.tell("%s is stopped just after a short cut, without the witness", n)
-	defer ends{w.cut(n.host, w.net.Host(bucketHost)), w.cut(partner.host, w.net.Host(bucketHost))}.all()
+	defer ends{w.cutFromPlace(n), w.cutFromPlace(partner)}.all()
 	meet := w.isolate(n)
 	within(2*time.Second, func() bool { return n.side().Lost })
 	meet()
@@ -227,6 +225,9 @@ func (w *world) returnInWrongOrder() {
 	}
 	w.tell("%s loses its power, and %s returns", partner, n)
 	releasePartner := partner.crash(simdisk.PowerCut)
+	if len(w.nodes) == 2 { // a spare would still use the share
+		w.cutPowerOfShare()
+	}
 	release()
 	w.awaitReport(promiseDurable, []*node{n}, condition.AwaitsPartner)
 	w.dice.sleep(10 * time.Second)
@@ -248,7 +249,7 @@ func (w *world) loneImageReturns() {
 	if w.dice.chance(50) {
 		other.disable()
 	} else {
-		release = w.cut(n.host, w.net.Host(bucketHost))
+		release = w.cutFromPlace(n)
 		time.AfterFunc(time.Minute, release)
 	}
 	n.enable()

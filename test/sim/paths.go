@@ -69,6 +69,9 @@ var loggedPaths = []string{
 	"a new timeline begins",
 	"the continuous backup works again",
 	"made a backup",
+	"cannot follow the database",
+	"takes another member ID",
+	"a server that shared the log is gone",
 	"a machine has joined",
 	"a machine was evicted",
 	"a request to join was refused",
@@ -90,7 +93,7 @@ func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + str
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
 	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathOvertaken, pathRemedy, pathRelaxedLost,
-		pathLossShown, pathNothingLost, pathRemembered, pathJoinRepeated, pathTokenUsed, pathFirstWaits, pathFirstFounds}
+		pathLossShown, pathNothingLost, pathRemembered, pathJoinRepeated, pathTokenUsed, pathFirstWaits, pathFirstFounds, pathLostScrubs, pathStalledTurn}
 	for group, names := range map[string][]string{
 		"seam": namesOf(seams), "fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,
@@ -113,6 +116,9 @@ func knownPaths() []string {
 	}
 	for _, kind := range simbucket.Kinds {
 		all = append(all, bucketPath(kind))
+	}
+	for _, kind := range shareKinds {
+		all = append(all, sharePath(kind))
 	}
 	return append(all, flightPaths()...)
 }

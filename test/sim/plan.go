@@ -17,6 +17,8 @@ type plan struct {
 	witness  bool // the cluster begins as a pair
 	// invitations puts --pki-dir in the place of --peers. The field peers is set too.
 	invitations bool
+	shared      bool // the servers are equals on one log
+	share       bool // the place is a directory
 
 	interval       time.Duration // of the continuous backup, or 0
 	keepFor        time.Duration
@@ -73,6 +75,10 @@ func newPlan(seed uint64) *plan {
 	if p.machines = p.size; d.chance(15) && p.size < 5 {
 		p.machines += 1 + p.size%2
 	}
+	if own := (kind{name: sharedLog}).dice(seed); own.chance(20) {
+		size := pick(own, 1, 2, 2, 3, 3)
+		p = &plan{shared: true, size: size, machines: size, shrink: 1}
+	}
 	p.syncTime = pick(d, syncTimes...)
 	p.chooseFeatures(seed, features)
 	pace := pick(d, time.Duration(1), 1, 1, 2, 2, 4)
@@ -83,7 +89,11 @@ func newPlan(seed uint64) *plan {
 	p.seams = choose(seed, p, seams, pick(d, 0, 1, 2, 2, 3, 4))
 	p.faults = choose(seed, p, faults, 2+d.intN(5))
 	p.tasks = choose(seed, p, tasks, d.intN(4))
-	if p.disasters = choose(seed, p, disasters, pick(d, 0, 0, 0, 1, 1, 2, 3)); len(p.disasters) > 1 {
+	count := pick(d, 0, 0, 0, 1, 1, 2, 3)
+	if p.shared {
+		count++ // much of package equals runs only then
+	}
+	if p.disasters = choose(seed, p, disasters, count); len(p.disasters) > 1 {
 		p.length /= 3 // the eras only fill the time between disasters
 	}
 	if i := slices.Index(namesOf(p.disasters), clocksAhead); i >= 0 { // its wrong times would confuse the later ones
@@ -98,7 +108,7 @@ var syncTimes = []time.Duration{time.Millisecond, 5 * time.Millisecond, 30 * tim
 func (p *plan) chooseFeatures(seed uint64, table []feature) {
 	for _, f := range table {
 		needed := p.witness && f.name == "--peers"
-		if own := f.dice(seed); f.fits(p) && (own.chance(f.percent) || needed) {
+		if own := f.dice(seed); p.takes(f.kind) && (own.chance(f.percent) || needed) {
 			f.turnOn(p, own)
 			p.features = append(p.features, f.name)
 		}
@@ -106,6 +116,22 @@ func (p *plan) chooseFeatures(seed uint64, table []feature) {
 	if distant(p) {
 		p.syncTime = min(p.syncTime, p.distance) // a slower disk would end the overlap
 	}
+}
+
+// takes reports whether the plan may have a row of a table.
+func (p *plan) takes(k kind) bool {
+	return k.fits(p) && (!p.shared || slices.Contains(sharedLogRows, k.name))
+}
+
+// quota is that of the feature "small quota".
+func (p *plan) quota() int { return max(40*p.floodBytes, 1_000_000) }
+
+// shape names the plan's kind of store, at a size.
+func (p *plan) shape(size int) string {
+	if p.shared {
+		return sharedLog
+	}
+	return shapes[size]
 }
 
 func (k kind) dice(seed uint64) *dice {
@@ -118,7 +144,7 @@ func choose[T interface{ about() kind }](seed uint64, p *plan, table []T, n int)
 	for _, row := range table {
 		rank[row.about().name] = row.about().dice(seed).seed()
 	}
-	fitting := slices.DeleteFunc(slices.Clone(table), func(row T) bool { return !row.about().fits(p) })
+	fitting := slices.DeleteFunc(slices.Clone(table), func(row T) bool { return !p.takes(row.about()) })
 	slices.SortFunc(fitting, func(a, b T) int { return cmp.Compare(rank[a.about().name], rank[b.about().name]) })
 	return fitting[:min(n, len(fitting))]
 }
@@ -132,7 +158,7 @@ func namesOf[T interface{ about() kind }](table []T) (names []string) {
 
 // names lists all choices. The tasks and the disasters come last.
 func (p *plan) names() []string {
-	return slices.Concat([]string{shapes[p.size]}, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
+	return slices.Concat([]string{p.shape(p.size)}, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
 }
 
 func (p *plan) has(name string) bool { return slices.Contains(p.names(), name) }
@@ -143,5 +169,5 @@ func (p *plan) trueClocks() bool {
 
 func (p *plan) String() string {
 	return fmt.Sprintf("%s on %d machines; features %q; seams %q; faults %q; tasks %q; disasters %q",
-		shapes[p.size], p.machines, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
+		p.shape(p.size), p.machines, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
 }

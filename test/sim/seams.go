@@ -21,13 +21,15 @@ import (
 // The stack of callers tells the sites of a seam apart, so new code needs no list of its steps. The rarer a site is, the likelier
 // each visit is struck. A vote thus gets as many blows as an append.
 const (
-	seamSync   = "at a sync"
-	seamChange = "at a change of a file"
-	seamRead   = "at a read"
-	seamSend   = "at a send"
+	seamSync     = "at a sync"
+	seamChange   = "at a change of a file"
+	seamRead     = "at a read"
+	seamSend     = "at a send"
+	seamShare    = "at the share"
+	seamDatabase = "at the database"
 )
 
-var seams = []kind{{seamSync, always}, {seamChange, always}, {seamRead, always}, {seamSend, clustered}}
+var seams = []kind{{seamSync, always}, {seamChange, always}, {seamRead, always}, {seamSend, clustered}, {seamShare, onShare}, {seamDatabase, onSharedLog}}
 
 const (
 	// A site that has rested for rareAfter is struck at one visit in blowOdds. Each blow there makes the next one less likely.

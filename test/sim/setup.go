@@ -14,12 +14,12 @@ import (
 
 	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
+	"github.com/keelson-io/keelson/test/sim/simshare"
 )
 
 const (
 	clientHost, bucketHost = "clients", "bucket"
 	bucketName             = "backups"
-	place                  = "s3://" + bucketName
 )
 
 // files are the keys and certificates. They are on no simulated disk.
@@ -31,11 +31,14 @@ type files struct {
 
 func (f files) path(name string) string { return filepath.Join(f.dir, name) }
 
-// build makes the machines and the bucket. It starts no server.
+// build makes the machines, the place and the database. It starts no server.
 func (w *world) build() {
 	w.buildMachines("")
 	w.writeFiles()
-	w.serveBucket()
+	w.buildPlace()
+	if w.plan.shared {
+		w.serveDatabase()
+	}
 	for _, n := range w.nodes {
 		if w.plan.has(clockJump) && w.dice.chance(40) {
 			w.tell("the clock of %s is wrong", n)
@@ -47,6 +50,7 @@ func (w *world) build() {
 
 // buildMachines names them a, b and so on, with the suffix.
 func (w *world) buildMachines(suffix string) {
+	w.suffix = suffix
 	w.size.Store(int64(w.plan.size))
 	for i := range w.plan.machines {
 		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))+suffix, w.plan.invitations))
@@ -72,6 +76,17 @@ func lasting(c *testcert.Cert) { c.NotAfter = time.Now().AddDate(10, 0, 0) }
 
 func (w *world) issueCertificate(n *node) {
 	w.must(w.files.ca.Server(n.name, testcert.BothUses, lasting).Write(w.files.path(n.name)))
+}
+
+// buildPlace makes the share or the bucket. The stores of a move have one bucket.
+func (w *world) buildPlace() {
+	if w.plan.share {
+		var err error
+		w.share, err = simshare.New(w.newDir(), w.seed)
+		w.must(err)
+	} else if w.bucket == nil {
+		w.serveBucket()
+	}
 }
 
 func (w *world) serveBucket() {
@@ -121,15 +136,17 @@ func (w *world) serverFlags(n *node) []string {
 	identity := w.identityFlags
 	if n.invited {
 		identity = invitedFlags
+	} else if w.plan.shared {
+		identity = equalFlags
 	}
 	flags = slices.Concat(flags, identity(n), w.backupFlags(), w.plan.flags)
 	if w.plan.smallQuota {
-		flags = append(flags, fmt.Sprint("--quota-backend-bytes=", max(40*w.plan.floodBytes, 1_000_000)))
+		flags = append(flags, fmt.Sprint("--quota-backend-bytes=", w.plan.quota()))
 	}
 	if relaxed(w.plan) && !w.strict.Load() {
 		flags = append(flags, "--sync=relaxed", "--sync-interval="+w.plan.syncInterval.String())
 	}
-	if !slices.Contains(w.nodes, n) && !n.invited {
+	if !slices.Contains(w.nodes, n) && !n.invited || w.plan.shared {
 		return flags
 	}
 	flags = append(flags, "--listen-peer-urls="+w.peerScheme()+"0.0.0.0:2380")
@@ -137,7 +154,7 @@ func (w *world) serverFlags(n *node) []string {
 		flags = append(flags, fmt.Sprint("--initial-size=", w.size.Load()))
 	}
 	if w.plan.witness {
-		flags = append(flags, "--witness="+place)
+		flags = append(flags, "--witness="+w.place())
 		if !hasBackups(w.plan) {
 			flags = append(flags, w.bucketFlags()...)
 		}
@@ -171,9 +188,9 @@ func (w *world) identityFlags(n *node) []string {
 	}
 }
 
-// folder is the part of the bucket that has the backups.
-func (w *world) folder() string      { return "store" }
-func (w *world) destination() string { return place + "/" + w.folder() }
+// folder is the part of the place that has the backups.
+func (w *world) folder() string      { return "store" + w.suffix }
+func (w *world) destination() string { return w.place() + "/" + w.folder() }
 
 func (w *world) backupFlags() []string {
 	p := w.plan
@@ -198,6 +215,9 @@ func (w *world) backupFlags() []string {
 }
 
 func (w *world) bucketFlags() []string {
+	if w.plan.share {
+		return nil
+	}
 	flags := []string{
 		"--backup-s3-endpoint=http://" + bucketHost + ":9000",
 		"--backup-s3-credentials-file=" + w.files.path("credentials"),

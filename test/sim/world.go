@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/sim/load"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 	"github.com/keelson-io/keelson/test/sim/simnet"
+	"github.com/keelson-io/keelson/test/sim/simshare"
 )
 
 // run is one run of one seed. It has what its stores share.
@@ -23,6 +24,11 @@ type run struct {
 	dice *dice
 	dirs atomic.Int64 // how many newDir has named
 	net  *simnet.Net
+
+	bucket        *simbucket.Bucket
+	bucketTrouble atomic.Pointer[bucketTrouble]
+	share         *simshare.Share
+	fullShares    atomic.Int64 // counts the faults that fill it
 
 	// era is nil during the founding and in a disaster. record is that of the last era.
 	era      atomic.Pointer[load.Era]
@@ -38,15 +44,19 @@ type run struct {
 // world is one store, with its machines and its operator. Only a run that moves its store has several (move.go).
 type world struct {
 	*run
-	plan  *plan
-	files files
+	plan   *plan
+	files  files
+	suffix string    // of its names in a move
+	db     *database // nil without a shared log
+	// stalled is the last server that the fault stalledHolder has paused.
+	stalled atomic.Pointer[node]
 
-	nodes         []*node
-	bucket        *simbucket.Bucket
-	bucketTrouble atomic.Pointer[bucketTrouble]
-	login         login
-	memory        memory
-	granted       granted
+	nodes   []*node
+	login   login
+	memory  memory
+	granted granted
+	// ownerFrom and ownerUpTo are the revisions of the cutovers to this store and away from it, or 0.
+	ownerFrom, ownerUpTo int64
 	// neighbour is the other store of a move.
 	neighbour *world
 
@@ -164,7 +174,11 @@ func (w *world) endEra() {
 	w.record = w.era.Load().Finish(context.Background(), serving)
 	w.haltForAudit()
 	w.requests.Add(int64(w.record.Requests()))
-	w.checkScrubbed()
+	if w.plan.shared {
+		w.checkSharedLog()
+	} else {
+		w.checkScrubbed()
+	}
 	w.strikeAfterLastWrite()
 	w.checkLoginIsNeeded()
 	w.checkTrust()

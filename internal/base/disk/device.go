@@ -34,6 +34,7 @@ const (
 	Create   Kind = "create"
 	Mkdir    Kind = "mkdir"
 	Rename   Kind = "rename"
+	Link     Kind = "link"
 	Remove   Kind = "remove"
 )
 
@@ -42,7 +43,7 @@ func (k Kind) String() string { return string(k) }
 // An Op describes a change.
 type Op struct {
 	Kind Kind
-	// Path names the file or directory. For a rename it is the new name.
+	// Path names the file or directory. For a rename or a link it is the new name.
 	Path string
 	// Offset and Size are the range of a write. For a truncation or an allocation, Size is the new length.
 	Offset, Size int64

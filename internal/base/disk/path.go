@@ -17,6 +17,11 @@ func RenameFile(from, to string) error {
 	return onPath(Rename, to, func() error { return os.Rename(from, to) })
 }
 
+// LinkFile is like os.Link.
+func LinkFile(from, to string) error {
+	return onPath(Link, to, func() error { return os.Link(from, to) })
+}
+
 // RemoveFile is like os.Remove.
 func RemoveFile(path string) error {
 	return onPath(Remove, path, func() error { return os.Remove(path) })

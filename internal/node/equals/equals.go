@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -17,7 +18,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
@@ -32,6 +32,20 @@ import (
 type Log interface {
 	store.Log
 	roster.Log
+}
+
+// Remote is a Log in a database on another machine. postgres.Log explains the methods. Only the simulator has another implementation.
+type Remote interface {
+	Log
+	drivers.Shared
+	io.Closer
+	Claim(ctx context.Context, self drivers.Server, ended drivers.BatchID) ([]drivers.Server, error)
+	Now(ctx context.Context) (time.Time, error)
+	Polled() (end drivers.End, at time.Time)
+	Locked(ctx context.Context) bool
+	Shrink(ctx context.Context) error
+	Rewrite(ctx context.Context) error
+	Upgrade(ctx context.Context, supports func(drivers.Server) bool)
 }
 
 // Options configures a Group. All fields are required.
@@ -72,7 +86,7 @@ type Group struct {
 	diverged   chan func() // gets the argument of Diverged
 
 	// The next three fields are nil for a store in memory.
-	db        *postgres.Log
+	db        Remote
 	link      *link
 	reclaimer *reclaimer
 }
@@ -89,7 +103,7 @@ func New(opts Options) *Group {
 		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
 		Position: func() int64 { return e.store.Data.Index().End.Position },
 	}
-	e.db, _ = e.log.(*postgres.Log)
+	e.db, _ = e.log.(Remote)
 	if e.db != nil {
 		o.Log, o.Rename = claimant{e}, e.rename
 	}

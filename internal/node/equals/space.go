@@ -9,7 +9,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -35,7 +34,7 @@ const (
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
 type reclaimer struct {
 	store   *store.Store
-	log     *postgres.Log
+	log     Remote
 	roster  *roster.Roster
 	errands *errands
 

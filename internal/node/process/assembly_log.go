@@ -27,9 +27,8 @@ func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) erro
 		a.useSharedLog(log, equal)
 		return nil
 	}
-	o := postgresOptionsOf(&a.opts, a.host)
 	return postgres.Await(ctx, a.logger, func() error {
-		log, err := postgres.Open(ctx, o)
+		log, err := a.host.connect(ctx, &a.opts)
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package process
 
 import (
+	"context"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -9,10 +10,11 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host describes the program that a server runs in. It has the fields of server.Host, which explains them.
+// Host describes the program that a server runs in. server.Host explains the fields that it has too.
 type Host struct {
 	Logger         *slog.Logger
 	OwnsProcess    bool
@@ -23,6 +25,8 @@ type Host struct {
 	Version        string
 	MinRevisions   int64
 	Postgres       postgres.Options
+	// Connect takes the place of the driver for Postgres. Only the simulator sets it.
+	Connect func(context.Context) (equals.Remote, error)
 }
 
 // notifySupervisor reports readiness to systemd, if systemd started the server.
@@ -45,4 +49,28 @@ func tellSupervisor(state string) error {
 	defer conn.Close()
 	_, err = conn.Write([]byte(state))
 	return err
+}
+
+// connect opens the log of --datastore.
+func (h Host) connect(ctx context.Context, o *config.Options) (equals.Remote, error) {
+	if h.Connect != nil {
+		return h.Connect(ctx)
+	}
+	log, err := postgres.Open(ctx, postgresOptionsOf(o, h))
+	if err != nil {
+		return nil, err
+	}
+	return log, nil
+}
+
+// probe tests a new connection to the database of --datastore.
+func (h Host) probe(ctx context.Context, o *config.Options) error {
+	if h.Connect == nil {
+		return postgres.Probe(ctx, postgresOptionsOf(o, h))
+	}
+	log, err := h.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	return log.Close()
 }

@@ -90,7 +90,7 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 	if effort == condition.Light || !usesPostgres(&next) || p.readOnce(next.DatastorePasswordFile) {
 		return result
 	}
-	switch err := postgres.Probe(ctx, postgresOptionsOf(&next, p.host)); {
+	switch err := p.host.probe(ctx, &next); {
 	case err == nil:
 		return result
 	case ctx.Err() != nil:

@@ -105,7 +105,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 	}
 	// NFS may send the link twice, and report that the name is taken. Place allows that. Inode numbers could tell, but some shares
 	// invent them.
-	err = os.Link(draft, file)
+	err = disk.LinkFile(draft, file)
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, fs.ErrPermission) {
 		err = renameAsFolder(draft, file, root)
 	}
@@ -187,6 +187,9 @@ func (d *Dir) read(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := disk.BeforeRead(file); err != nil {
+		return nil, err
+	}
 	info, err := os.Stat(file)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESTALE) {
 		// NFS remembers a missing name until it sees that the folder has changed. Opening a folder makes it ask the server.
@@ -224,6 +227,9 @@ func (d *Dir) List(ctx context.Context, folder string) ([]string, error) {
 }
 
 func (d *Dir) list(folder string) (names []string, _ error) {
+	if err := disk.BeforeRead(folder); err != nil {
+		return nil, err
+	}
 	subfolders, err := os.ReadDir(folder)
 	if errors.Is(err, fs.ErrNotExist) {
 		_, err = accessOf(d.root)

@@ -1,0 +1,170 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/test/sim/simdb"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+var databaseDisasters = []event{
+	{kind{"a failover loses writes", onSharedLog}, (*world).loseCommits},
+	{kind{"a failover loses writes that one server knows", func(p *plan) bool { return p.shared && p.size > 1 }}, (*world).loseCommitsOfOne},
+	{kind{"the only server that knows of a loss stops", onSharedLog}, (*world).stopAfterLoss},
+	{kind{"the database fills up", func(p *plan) bool { return p.shared && p.smallQuota }}, (*world).fillDatabase},
+}
+
+// forkDatabase makes a standby that receives nothing more. It returns a mark that the standby has.
+func (w *world) forkDatabase() (kept mark, standby simdb.State) {
+	kept = w.mark(w.members()...)
+	w.checkKept(promiseDurable, kept)
+	return kept, w.db.State()
+}
+
+// promote returns the state of the old primary.
+func (w *world) promote(standby simdb.State) (old simdb.State) {
+	w.tell("the database fails over")
+	w.db.FailOver(func(primary simdb.State) simdb.State {
+		old = primary
+		return standby
+	}, w.dice.chance(50))
+	return old
+}
+
+// checkRefuses demands that servers which know of a loss answer no request.
+func (w *world) checkRefuses(lost mark, nodes ...*node) {
+	for _, n := range nodes {
+		if c, err := w.tryContents(n); err == nil {
+			w.fail(promiseNoSilentLoss, "%s serves revision %d, although %s of revision %d is lost", n, c.Header.Revision, lost.key, lost.revision)
+		}
+		if m, err := w.tryMark(n); err == nil {
+			w.fail(promiseRaise, "%s acknowledges revision %d, although %s of revision %d is lost", n, m.revision, lost.key, lost.revision)
+		}
+	}
+}
+
+// awaitLossEverywhere demands that each server reports the loss and refuses, also after a restart.
+func (w *world) awaitLossEverywhere(lost mark) {
+	for again := true; again; {
+		for _, n := range w.members() {
+			w.awaitReport(promiseNoSilentLoss, []*node{n}, condition.WritesLost)
+		}
+		w.checkRefuses(lost, w.members()...)
+		if again = w.dice.chance(40); again {
+			time.Sleep(5 * time.Second) // a server reports the loss before it has marked the log
+			w.tell("all servers lose their power")
+			w.cutAllPowerNow()()
+		}
+	}
+}
+
+// acceptLostCommits does what keelson datastore accept does.
+func (w *world) acceptLostCommits(kept, lost mark) {
+	w.tell("$ keelson datastore accept")
+	shell := w.net.Host(clientHost).Start()
+	defer shell.Kill()
+	w.await("the acceptance", func() error {
+		log, err := w.openDatabase(context.Background(), shell, nil)
+		if err == nil {
+			_, err = loss.Accept(context.Background(), log, 0)
+			log.Close()
+		}
+		return err
+	})
+	w.checkKept(promiseDurable, kept)
+	w.checkWentBack(lost, w.members()...)
+	if hasBackups(w.plan) {
+		time.Sleep(3 * time.Minute) // the backups may report buried writes
+	}
+}
+
+// loseCommits loses writes that all servers have seen. The new primary may lose the record of that too.
+func (w *world) loseCommits() {
+	kept, standby := w.forkDatabase()
+	lost := w.mark(w.members()...)
+	w.checkKept(promiseDurable, lost)
+	oldPrimary := w.promote(standby)
+	w.dice.sleep(0, 2*time.Second)
+	w.checkRefuses(lost, w.members()...)
+	if w.dice.chance(40) {
+		w.awaitReport(promiseNoSilentLoss, w.members(), condition.WritesLost)
+		w.promote(standby)
+		time.Sleep(5 * time.Second)
+	}
+	w.awaitLossEverywhere(lost)
+	if w.dice.chance(70) {
+		w.acceptLostCommits(kept, lost)
+		return
+	}
+	w.tell("the address leads to the old primary again")
+	w.promote(oldPrimary)
+	w.checkKept(promiseDurable, kept, lost)
+}
+
+// loseCommitsOfOne loses writes that only one server has seen. It is away while the others write, and perhaps compact, another history.
+func (w *world) loseCommitsOfOne() {
+	kept, standby := w.forkDatabase()
+	knowing := pick(w.dice, w.members()...)
+	others := without(w.members(), knowing)
+	var down ends
+	for _, n := range others {
+		down = append(down, n.crash(simdisk.PowerCut))
+	}
+	lost := w.mark(knowing)
+	back := w.pause(knowing)
+	w.promote(standby)
+	down.all()
+	for range w.dice.intN(4) {
+		rival := w.mark(others...)
+		if w.dice.chance(50) {
+			w.tell("the others compact at %d", rival.revision)
+			_, _ = call(pb.NewKVClient(others[0].conn).Compact, &pb.CompactionRequest{Revision: rival.revision}) // it only varies the history
+			w.dice.sleep(time.Minute)
+		}
+	}
+	back()
+	w.checkRefuses(lost, knowing)
+	w.awaitLossEverywhere(lost)
+	w.acceptLostCommits(kept, lost)
+}
+
+// stopAfterLoss stops the only server that has seen the lost writes, before it has noticed the failover. Its knowledge must outlast it.
+func (w *world) stopAfterLoss() {
+	kept, standby := w.forkDatabase()
+	knowing := pick(w.dice, w.members()...)
+	var down ends
+	for _, n := range without(w.members(), knowing) {
+		down = append(down, n.crash(simdisk.PowerCut))
+	}
+	lost := w.mark(knowing)
+	w.promote(standby)
+	w.dice.sleep(0, 0, time.Second)
+	w.tell("%s is stopped", knowing)
+	append(down, knowing.shutDown()).all()
+	w.awaitLossEverywhere(lost)
+	w.acceptLostCommits(kept, lost)
+}
+
+// fillDatabase overwrites one key until the quota stops it. The remedy must then work through any server, also one that does not lead.
+func (w *world) fillDatabase() {
+	key, n := []byte(markPrefix+"filler"), pick(w.dice, w.members()...)
+	w.await("the alarm NOSPACE", func() (err error) {
+		for i := 0; err == nil && i < 100; i++ {
+			_, err = call(pb.NewKVClient(n.conn).Put, &pb.PutRequest{Key: key, Value: make([]byte, w.plan.quota()/40)})
+		}
+		if err == nil {
+			return fmt.Errorf("%s still takes writes", n)
+		}
+		return unless(err, rpctypes.ErrGRPCNoSpace.Error())
+	})
+	n = pick(w.dice, w.members()...)
+	w.insist("reclaim --yes --endpoints=" + n.clientURL())
+	w.mark(n)
+}
