@@ -105,7 +105,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	}
 	defer func() {
 		if f != nil {
-			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
+			err = errors.Join(err, f.Close(), disk.RemoveFile(f.Name()))
 		}
 	}()
 	// Ignore the error: some file systems do not support locks. The file is still safe there: Sweep removes only files that it can lock.
@@ -133,7 +133,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 
 // Open implements Target. It asks the kernel to drop cached pages, so that reads come from the disk.
 func (d *Dir) Open(ctx context.Context, name string) (io.ReadCloser, error) {
-	f, err := openFile(filepath.Join(d.path, name))
+	f, err := d.open(filepath.Join(d.path, name))
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +158,7 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 	if err := d.ready(); err != nil {
 		return nil, err
 	}
-	entries, err := readDir(d.path)
+	entries, err := d.readDir(d.path)
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +168,7 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 			continue
 		}
 		info, err := e.Info()
-		if errors.Is(err, fs.ErrNotExist) {
+		if err = d.unlessUnmounted(err); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
@@ -184,20 +184,33 @@ func (d *Dir) Remove(_ context.Context, name string) error {
 	return ignoreMissing(disk.RemoveFile(filepath.Join(d.path, name)))
 }
 
-// openFile is like os.Open, but a simulated disk sees the read.
-func openFile(path string) (*os.File, error) {
+// open is like os.Open, for a file in the directory.
+func (d *Dir) open(path string) (*os.File, error) {
 	if err := disk.BeforeRead(path); err != nil {
 		return nil, err
 	}
-	return os.Open(path)
+	f, err := os.Open(path)
+	return f, d.unlessUnmounted(err)
 }
 
-// readDir is like os.ReadDir, but a simulated disk sees the read.
-func readDir(path string) ([]os.DirEntry, error) {
+// readDir is like os.ReadDir, for the directory or one of its folders.
+func (d *Dir) readDir(path string) ([]os.DirEntry, error) {
 	if err := disk.BeforeRead(path); err != nil {
 		return nil, err
 	}
-	return os.ReadDir(path)
+	entries, err := os.ReadDir(path)
+	return entries, d.unlessUnmounted(err)
+}
+
+// unlessUnmounted returns err, but not fs.ErrNotExist while the directory's parent is missing. That error would say that a backup is gone,
+// although only its disk may be.
+func (d *Dir) unlessUnmounted(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(filepath.Dir(filepath.Clean(d.path))); err != nil {
+			return fmt.Errorf("the directory's parent is missing: mount or create it: %v", err)
+		}
+	}
+	return err
 }
 
 // ignoreMissing returns err, or nil if err says that a file does not exist.
@@ -210,7 +223,7 @@ func ignoreMissing(err error) error {
 
 // Sweep implements Target. It skips files that a writer has locked. It also removes abandoned probe files.
 func (d *Dir) Sweep(_ context.Context, cluster uint64) error {
-	entries, err := readDir(d.path)
+	entries, err := d.readDir(d.path)
 	if err != nil {
 		return err
 	}

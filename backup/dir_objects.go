@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
@@ -88,7 +89,7 @@ func (d *Dir) put(ctx context.Context, name string, data []byte, p *watchdog) er
 		err = disk.RenameFile(f.Name(), d.file(name))
 	}
 	if err != nil {
-		return errors.Join(err, f.Close(), ignoreMissing(os.Remove(f.Name())))
+		return errors.Join(err, f.Close(), ignoreMissing(disk.RemoveFile(f.Name())))
 	}
 	p.beat()
 	return errors.Join(f.Close(), syncdir.Sync(d.file(path.Dir(name))))
@@ -100,7 +101,7 @@ func (d *Dir) createPart(name string) (*os.File, error) {
 	defer d.objects.folders.Unlock()
 	folder := d.file(path.Dir(name))
 	if !hasEntries(folder) {
-		if err := syncdir.MkdirAll(folder); err != nil {
+		if err := d.makeFolder(path.Dir(name)); err != nil {
 			return nil, err
 		}
 	}
@@ -109,6 +110,20 @@ func (d *Dir) createPart(name string) (*os.File, error) {
 		_ = tryLock(f) // some file systems have no locks
 	}
 	return f, err
+}
+
+// makeFolder creates a durable folder, and those above it inside the directory. It never creates the directory or its parent: a share may
+// just have been unmounted, and all later backups would then go to the disk below it.
+func (d *Dir) makeFolder(folder string) error {
+	for i, c := range folder + "/" {
+		if c != '/' || folder == "." {
+			continue
+		}
+		if err := owner.Mkdir(d.file(folder[:i]), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return syncdir.Path(d.file(folder))
 }
 
 // hasEntries reports whether a folder exists and is not empty. A folder gets its first file only when its path is durable. So an upload
@@ -150,7 +165,7 @@ func (d *Dir) ReadObject(ctx context.Context, name string, offset, length int64)
 		if err := checkRange(name, offset, length); err != nil {
 			return nil, err
 		}
-		f, err := openFile(d.file(name))
+		f, err := d.open(d.file(name))
 		if err != nil {
 			return nil, err
 		}
@@ -179,11 +194,7 @@ func (d *Dir) ReadObject(ctx context.Context, name string, offset, length int64)
 func (d *Dir) ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error {
 	found, err := guarded(ctx, d.objects.running, func(ctx context.Context, p *watchdog) (listing, error) {
 		if _, err := os.Lstat(filepath.Clean(d.path)); errors.Is(err, fs.ErrNotExist) {
-			if _, err := os.Stat(filepath.Dir(filepath.Clean(d.path))); err != nil {
-				// Do not wrap the error: fs.ErrNotExist would suggest that there is no backup.
-				return nil, fmt.Errorf("the directory's parent is missing: mount or create it: %v", err)
-			}
-			return nil, nil
+			return nil, ignoreMissing(d.unlessUnmounted(err))
 		}
 		w := walk{d, prefix, p, listing{}}
 		return w.found, w.folder(ctx, ".")
@@ -203,7 +214,7 @@ type walk struct {
 }
 
 func (w walk) folder(ctx context.Context, folder string) error {
-	entries, err := readDir(w.file(folder))
+	entries, err := w.readDir(w.file(folder))
 	if err != nil {
 		return w.unlessRemoved(folder, err)
 	}
@@ -239,7 +250,7 @@ func (w walk) folder(ctx context.Context, folder string) error {
 
 // unlessRemoved returns nil if err says that a file was removed during the listing. A symbolic link to nowhere is an error.
 func (w walk) unlessRemoved(name string, err error) error {
-	if !errors.Is(err, fs.ErrNotExist) {
+	if err = w.unlessUnmounted(err); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if to, err := os.Readlink(w.file(name)); err == nil {

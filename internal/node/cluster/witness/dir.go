@@ -96,7 +96,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 		}
 	}
 	draft := filepath.Join(filepath.Dir(file), draftPrefix+rand.Text())
-	defer os.Remove(draft)
+	defer disk.RemoveFile(draft)
 	if err := writeDraft(draft, data); err != nil {
 		return withoutVerdict(err)
 	}
