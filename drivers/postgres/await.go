@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// startPatience is how long Await retries. kine retries for as long.
-	startPatience = 5 * time.Minute
+	// StartPatience is how long Await retries. kine retries for as long.
+	StartPatience = 5 * time.Minute
 	startRetry    = 500 * time.Millisecond
 )
 
@@ -29,11 +29,11 @@ func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
 	var waiting reminder.Reminder
 	for start := time.Now(); ; {
 		err := try()
-		if !unavailable(err) || ctx.Err() != nil || time.Since(start) >= startPatience {
+		if !Unavailable(err) || ctx.Err() != nil || time.Since(start) >= StartPatience {
 			return err
 		}
 		if waiting.Due(err.Error()) {
-			logger.Warn("waiting for the database, which is not available", "at-most", startPatience, "error", err)
+			logger.Warn("waiting for the database, which is not available", "at-most", StartPatience, "error", err)
 		}
 		if wait.Sleep(ctx, startRetry); ctx.Err() != nil {
 			return errors.Join(ctx.Err(), err)
@@ -41,8 +41,8 @@ func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
 	}
 }
 
-// unavailable reports whether err says that the database is down, starting, full or out of reach.
-func unavailable(err error) bool {
+// Unavailable reports whether err says that the database is down, starting, full, locked or out of reach.
+func Unavailable(err error) bool {
 	if errors.Is(err, pgclient.ErrLookAlike) { // err may also tell of another address, which is down
 		return false
 	}
@@ -53,7 +53,7 @@ func unavailable(err error) bool {
 				return false
 			}
 		}
-		return fromPooler(e.Code) || strings.HasPrefix(e.Code, "57P") || e.Code == "53300"
+		return fromPooler(e.Code) || strings.HasPrefix(e.Code, "57P") || e.Code == codeTooManyConnections || e.Code == codeLockNotAvailable
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return true

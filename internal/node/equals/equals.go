@@ -210,23 +210,24 @@ func (e *Group) LeaderID() uint64 {
 	return 0
 }
 
-func (e *Group) WithoutAuth(context.Context) (old []string, err error) {
-	for _, s := range e.roster.Servers() {
-		if !traitsOf(s).GetAuthentication() {
-			old = append(old, fmt.Sprintf("server %x", s.ID))
-		}
-	}
-	return old, nil
+// WithoutAuth implements store.Roster.
+func (e *Group) WithoutAuth(ctx context.Context) ([]string, error) {
+	return e.lacking(ctx, (*equalspb.Traits).GetAuthentication)
 }
 
 // WithoutQuotas implements store.Roster.
-func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) (old []string, err error) {
+func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error) {
+	return e.lacking(ctx, func(t *equalspb.Traits) bool { return t.GetQuotas() && (!like.Exact || t.GetExactQuotas()) })
+}
+
+// lacking names the servers without a trait. It reads their list first, because an older server may just have started.
+func (e *Group) lacking(ctx context.Context, has func(*equalspb.Traits) bool) (old []string, err error) {
 	self := e.roster.Self()
 	if err := e.roster.Join(ctx, self.ID, self.Info); err != nil { // an announcement reads the current list of servers
 		return nil, errors.New(etcdv3.Explain(err))
 	}
 	for _, s := range e.roster.Servers() {
-		if t := traitsOf(s); !t.GetQuotas() || like.Exact && !t.GetExactQuotas() {
+		if !has(traitsOf(s)) {
 			old = append(old, fmt.Sprintf("server %x", s.ID))
 		}
 	}

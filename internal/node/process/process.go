@@ -5,9 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
@@ -17,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog"
 )
 
 // Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
@@ -29,6 +34,8 @@ type Process struct {
 	// Process before this one, and so do the probeServer and two of the starter's facts.
 	plate   *nameplate.Plate
 	starter *starter
+	// began is when the start began. A start that the database has interrupted goes on in the next Process.
+	began time.Time
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -42,7 +49,7 @@ func newProcess(opts config.Options, host Host) *Process {
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
 		host.Logger, flushLog = logqueue.New(host.Logger)
 	}
-	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
+	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate), began: time.Now()}
 	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
 	return p
 }
@@ -55,7 +62,7 @@ func (p *Process) start(ctx context.Context) (*Process, error) {
 	if err == nil {
 		return p, nil
 	}
-	next, err := p.successor(err)
+	next, err := p.successor(ctx, err)
 	if next == nil {
 		return nil, errors.Join(err, p.Close())
 	}
@@ -170,11 +177,11 @@ func (p *Process) awaitSettled(ctx context.Context, failed error) error {
 	return p.group.(*equals.Group).AwaitSettled(ctx)
 }
 
-// successor returns the unprepared Process that takes the place of p, if p has ended with a start.Transition or loss.ErrSettled.
-// It then closes p. For any other error it returns nil and that error.
-func (p *Process) successor(ended error) (*Process, error) {
-	t := p.starter.facts.After(ended)
-	if t == nil && !errors.Is(ended, loss.ErrSettled) {
+// successor returns the unprepared Process that takes the place of p, if p has ended with a start.Transition or loss.ErrSettled,
+// or has lost its database during the start. It then closes p. For any other error it returns nil and that error.
+func (p *Process) successor(ctx context.Context, ended error) (*Process, error) {
+	t, interrupted := p.starter.facts.After(ended), p.lostDatabaseInStart(ctx, ended)
+	if t == nil && !interrupted && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
 	}
 	if t = cmp.Or(t, new(start.Transition)); t.To != start.Misplaced { // that server logs its condition
@@ -182,6 +189,9 @@ func (p *Process) successor(ended error) (*Process, error) {
 	}
 	next := newProcess(p.given, p.host)
 	next.opts.ForceNewCluster = false
+	if interrupted {
+		next.began = p.began
+	}
 	next.starter.facts = start.Facts{Ended: *t, Rejoined: p.starter.facts.Rejoined}
 	p.waiting.handOver(next.waiting)
 	next.plate, p.plate = p.plate, next.plate // it stays up
@@ -189,6 +199,18 @@ func (p *Process) successor(ended error) (*Process, error) {
 		next.logger.Warn("the data was not closed cleanly, so the next start is like one after a crash", "error", err)
 	}
 	return next, nil
+}
+
+// lostDatabaseInStart reports whether the database has gone away, or has lost writes, after the first connection and before the server was
+// ready. The next start waits for both.
+func (p *Process) lostDatabaseInStart(ctx context.Context, ended error) bool {
+	_, connected := p.log.(equals.Remote)
+	wasReady := p.store != nil && wait.Closed(p.store.Ready())
+	if !connected || wasReady || ctx.Err() != nil || time.Since(p.began) >= postgres.StartPatience {
+		return false
+	}
+	_, marked := errors.AsType[*loss.Error](ended)
+	return marked || errors.Is(ended, drivers.ErrDiverged) || errors.Is(ended, sqllog.ErrTimeout) || postgres.Unavailable(ended)
 }
 
 // Run serves until ctx ends, this member is removed, or serving fails. With --peers or on Postgres, pass the result to Next.
@@ -207,7 +229,7 @@ func (p *Process) Close() error {
 // Next takes the result of Run. If the server must begin again, Next closes p, and opens the Process to run next. That
 // may wait until ctx ends. Otherwise Next returns nil, and the server's result.
 func (p *Process) Next(ctx context.Context, ended error) (*Process, error) {
-	next, err := p.successor(ended)
+	next, err := p.successor(ctx, ended)
 	if next == nil {
 		return nil, err
 	}
