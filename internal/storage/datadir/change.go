@@ -117,6 +117,8 @@ func (d Dirs) moveStore(suffix string) (moved []string, _ error) {
 			if err = os.RemoveAll(moved[i]); err == nil {
 				err = Rename(path, moved[i])
 			}
+		} else if was, _ := Exists(moved[i]); was && err == nil {
+			err = syncdir.Strict(filepath.Dir(path)) // an earlier attempt may have ended between its rename and its sync
 		}
 		if err != nil {
 			return moved[:i], err
