@@ -1,6 +1,7 @@
 package reason
 
 import (
+	"iter"
 	"regexp"
 	"strings"
 )
@@ -43,3 +44,27 @@ var (
 	// LastCommand matches a remedy that ends with a whole command. One with quotes could not be broken into lines.
 	LastCommand = regexp.MustCompile(`^(.*[Rr]un:) (keelson [^']*)$`)
 )
+
+// wholeCommand matches a command with flags as condition.Command writes them, and the text that shows where it ends.
+var wholeCommand = regexp.MustCompile(`(keelson(?: store restore [\w.-]+|(?: [a-z]+){1,2})(?: --[\w-]+(?:=\S*?)?| '--(?:[^']|'\\'')*')+)(?:$|[.,;] |( (?:as|on|once|and|with)\b))`)
+
+// Commands yields each whole command in a remedy, with the prose before it. The last prose has no command. A command whose end is not
+// certain stays in the prose.
+func Commands(remedy string) iter.Seq2[string, string] {
+	return func(yield func(prose, command string) bool) {
+		rest := 0
+		for _, at := range wholeCommand.FindAllStringSubmatchIndex(remedy, -1) {
+			before := remedy[rest:at[0]]
+			if strings.HasSuffix(before, "&& ") || strings.HasSuffix(before, "| ") { // it is part of a longer line
+				continue
+			}
+			if !yield(before, remedy[at[2]:at[3]]) {
+				return
+			}
+			if rest = at[1]; at[4] >= 0 {
+				rest = at[4]
+			}
+		}
+		yield(remedy[rest:], "")
+	}
+}
