@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -68,6 +69,7 @@ func (f *fake) missing(names []string) int {
 }
 
 func TestBuriedSnapshotIsKept(t *testing.T) {
+	slow.Test(t)
 	for name, goBack := range map[string]func(*testing.T, *fake) *guardedStore{
 		"at once": func(t *testing.T, f *fake) *guardedStore { return runGuarded(t, f, 99, nil) },
 		"the place is away": func(t *testing.T, f *fake) *guardedStore {
@@ -171,6 +173,7 @@ func TestStartingFollowerBuriesNothing(t *testing.T) {
 }
 
 func TestCloneRemovesNothing(t *testing.T) {
+	slow.Test(t)
 	for _, revision := range []int64{1, 99, 98 + headroom.Revisions} {
 		simtime.Test(t, func(t *testing.T) {
 			f := daily(3)
@@ -200,6 +203,7 @@ func TestCloneKeepsSchedule(t *testing.T) {
 }
 
 func TestWrongClockRemovesNothing(t *testing.T) {
+	slow.Test(t)
 	for _, jump := range []time.Duration{400 * day, 5 * day, -400 * day} {
 		simtime.Test(t, func(t *testing.T) {
 			f := daily(6)
@@ -225,6 +229,7 @@ func TestWrongClockRemovesNothing(t *testing.T) {
 }
 
 func TestSlowerScheduleStillExpires(t *testing.T) {
+	slow.Test(t)
 	simtime.Test(t, func(t *testing.T) {
 		f := &fake{}
 		for minute := range 60 {
@@ -240,6 +245,7 @@ func TestSlowerScheduleStillExpires(t *testing.T) {
 }
 
 func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
+	slow.Test(t)
 	for name, last := range map[string]Backup{
 		"a restart":        {Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 100},
 		"a new cluster ID": {Cluster: 8, Time: at("1999-12-31T02:00:00Z"), Revision: 500},

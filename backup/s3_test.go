@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kit/s3"
@@ -42,6 +43,7 @@ func bucketOf(t *testing.T, s *s3.Server, set func(*S3Options)) *S3 {
 
 // TestS3UnansweredUpload checks that the Runner aborts an upload that is never answered.
 func TestS3UnansweredUpload(t *testing.T) {
+	slow.Test(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			io.WriteString(w, `<ListBucketResult></ListBucketResult>`)

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 type content struct {
@@ -110,6 +112,7 @@ func used(tb testing.TB, database []byte) int {
 
 // The hash detects every flipped bit.
 func TestFlippedSnapshot(t *testing.T) {
+	slow.Test(t)
 	database, _ := sample(t, 1000)
 	b := snapshot(t, database[:used(t, database)])
 	rng := rand.New(rand.NewPCG(8, 8))
@@ -132,6 +135,7 @@ func TestFlippedSnapshot(t *testing.T) {
 // Without a hash, a flipped bit in the structure is detected or harmless. A flipped bit in the data may go unnoticed. Reading never
 // hangs or panics.
 func TestFlippedDatabase(t *testing.T) {
+	slow.Test(t)
 	database, whole := sample(t, 300)
 	b := bytes.Clone(database[:used(t, database)])
 	rng := rand.New(rand.NewPCG(9, 9))

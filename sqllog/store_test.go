@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -342,7 +343,10 @@ func testCancelledWhileWaiting(t *testing.T, start starter) {
 }
 
 // TestReadsDuringPrune: while Prune runs, no value is missing from a read at a fixed revision, or from a prev_kv.
-func TestReadsDuringPrune(t *testing.T) { bothWays(t, testReadsDuringPrune) }
+func TestReadsDuringPrune(t *testing.T) {
+	slow.Test(t)
+	bothWays(t, testReadsDuringPrune)
+}
 
 func testReadsDuringPrune(t *testing.T, start starter) {
 	s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })

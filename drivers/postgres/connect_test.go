@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -22,6 +23,7 @@ import (
 
 // A log notices other servers' appends by itself: through notifications if they work, and otherwise by polling.
 func TestSignals(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	s := sharedServer(t)
 	b, err := pg.StartBouncer(t.Context(), s, pg.BouncerOptions{})

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
@@ -250,6 +251,7 @@ func awaitReady(r io.Reader) error {
 
 // test/sim/simdb stands in for this driver, and passes the same cases.
 func TestContractRemote(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	service := pg.RunService(t)
 	drivertest.RunRemote(t, drivertest.RemoteHarness{

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
@@ -40,6 +41,7 @@ func reconnects(t *testing.T, s *pg.Server, l *running, id byte) {
 
 // After the CA and all certificates are rotated, new connections use the new files, in every sslmode and for every host.
 func TestRenewedCertificates(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{TLS: true})
 	gone, err := pg.StartProxy(s)
 	if err != nil {
@@ -118,6 +120,7 @@ func TestRenewedCertificates(t *testing.T) {
 
 // A password can be rotated in every kind of file that holds one.
 func TestRenewedPassword(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	dir := t.TempDir()
 	home, service, own, passfile := filepath.Join(dir, ".pgpass"), filepath.Join(dir, "services"), filepath.Join(dir, "password"), filepath.Join(dir, "passfile")

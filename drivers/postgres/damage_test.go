@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -99,6 +100,7 @@ func wantDamaged(t *testing.T, what string, err error, positions ...int64) {
 
 // Every read notices a changed or vanished row, above and below the scrub mark. A scrub of the row ends the damage.
 func TestDamagedRow(t *testing.T) {
+	slow.Test(t)
 	for _, damage := range []string{
 		"UPDATE {s}.log SET meta = 'x'", "UPDATE {s}.log SET kind = 1", "UPDATE {s}.log SET kind = 258",
 		"UPDATE {s}.log SET batch = gen_random_uuid()", "UPDATE {s}.log SET batch = NULL, written = NULL, server = NULL",

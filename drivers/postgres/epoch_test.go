@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // ScrubIn detects a promoted standby that has every append but lacks the last scrub.
 func TestLostScrub(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	p, err := pg.StartProxy(s)
 	if err != nil {
@@ -87,6 +89,7 @@ func TestTimelineBehindPooler(t *testing.T) {
 
 // A database that reports no timeline is usable, and has one epoch.
 func TestNoTimelines(t *testing.T) {
+	slow.Test(t)
 	s := sharedServer(t)
 	name := fmt.Sprintf("plain_%d_%d", os.Getpid(), shared.n.Add(1))
 	if err := s.CreateDatabase(t.Context(), name); err != nil {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/ports"
@@ -151,6 +152,7 @@ func TestLongOutage(t *testing.T) {
 
 // Close leaves no connections or goroutines behind, even after faults.
 func TestNothingLeaks(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	before := runtime.NumGoroutine()
 	for i := range 5 {
@@ -363,6 +365,7 @@ func TestUnconfirmed(t *testing.T) {
 // An append that times out must not cancel the wait for a synchronous standby. Otherwise other servers would see the unconfirmed
 // commit.
 func TestTimeoutDoesNotCancelStandbyWait(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	other := open(t, Options{URL: s.URL("postgres")})
 	before := put(t, other, 1)
@@ -395,6 +398,7 @@ func TestTimeoutDoesNotCancelStandbyWait(t *testing.T) {
 
 // A server that freezes after Hold does not block other servers' appends.
 func TestFrozenHolder(t *testing.T) {
+	slow.Test(t)
 	o := place(t)
 	a, b := open(t, o), open(t, o)
 	before := put(t, a, 1)

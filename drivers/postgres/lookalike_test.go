@@ -43,7 +43,7 @@ func TestLookAlikesAreRefusedByName(t *testing.T) {
 		_, ofServer := Open(t.Context(), o)
 		_, ofHost := OpenDatabase(t.Context(), Options{URL: o.URL})
 		for _, err := range []error{ofServer, ofHost} {
-			if err == nil || !strings.Contains(err.Error(), "server is "+name) || isTransient(err) || unavailable(err) {
+			if err == nil || !strings.Contains(err.Error(), "server is "+name) || isTransient(err) || Unavailable(err) {
 				t.Fatalf("%s: got %v, want a final refusal", name, err)
 			}
 		}

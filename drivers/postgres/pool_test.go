@@ -7,11 +7,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestPoolLimits(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	for name, c := range map[string]struct {
 		opts   Options

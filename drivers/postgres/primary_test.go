@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // A read that a pooler sends to a standby fails. It never returns the standby's state, not even an empty result.
 func TestReadsProveThePrimary(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	ctx, primary := t.Context(), pg.Run(t, pg.Options{})
 	o := Options{URL: primary.URL("postgres"), Logger: slog.New(slog.DiscardHandler), Patience: time.Millisecond}

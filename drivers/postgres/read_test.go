@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // A scan of a few positions does not request thousands of rows.
@@ -41,6 +42,7 @@ func (c counted) Read(b []byte) (int, error) {
 // A scan without values fetches nothing beyond UpTo, and crosses large holes in few statements. Where there are no holes, a statement
 // covers at most metaRows positions. Only the first statement after a hole may cover more.
 func TestScanOfHoles(t *testing.T) {
+	slow.Test(t)
 	o := oldPlace(t)
 	first, err := Open(t.Context(), o)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -112,6 +113,7 @@ func announceAtOnce(t *testing.T, db *Database, logs []*running) []error {
 
 // Many logs need few connections, transactions and prepared statements, and a closed log needs none.
 func TestManyLogs(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const n, connections = 200, 14
 	o, ctx, wire := place(t), t.Context(), new(tap)
@@ -231,6 +233,7 @@ func TestLanes(t *testing.T) {
 
 // Writers that wait for the locks of a stopped host leave the lane to the others, and cannot starve the probe that frees them.
 func TestLockedNeighbours(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	o, ctx := place(t), t.Context()
 	o.Connections, o.Patience = leastShared, time.Minute

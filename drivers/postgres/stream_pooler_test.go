@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
@@ -28,6 +29,7 @@ func TestStreamBehindPooler(t *testing.T) {
 
 // pgbouncer reuses a session if its client disconnects after a transaction. No response to a later append may reach the next client.
 func TestCutBehindPooler(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	t.Run("session", func(t *testing.T) { cutBehindPooler(t, route{pool: 20, mode: "session"}, "none") })
 	t.Run("transaction", func(t *testing.T) { cutBehindPooler(t, route{pool: 1}, "COMMIT") })

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
@@ -137,6 +138,7 @@ func TestProbesPrecedeLockTimeout(t *testing.T) {
 // A server that freezes in the middle of a message must not block other writers, even while holding the head row's lock. When the
 // server resumes, it must learn that its append failed.
 func TestStoppedHolder(t *testing.T) {
+	slow.Test(t)
 	big := &drivers.Batch{ID: drivers.BatchID{99}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m"), Value: make([]byte, 20<<20)}}}
 	bouncer, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{})
 	if err != nil {
@@ -222,6 +224,7 @@ func TestStoppedHolder(t *testing.T) {
 
 // A server that freezes while it creates its tables does not block the creation of other logs.
 func TestStoppedDuringMigration(t *testing.T) {
+	slow.Test(t)
 	s := &stopping{before: "CREATE TABLE", stopped: make(chan struct{}), resume: make(chan struct{})}
 	o := place(t)
 	o.dial = s.dial

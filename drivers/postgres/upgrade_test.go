@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/testlog"
@@ -86,6 +87,7 @@ func awaitChecked(t *testing.T, o Options, l drivers.Checksummed) {
 
 // A log goes to schema 2, back, and there again, with writes of an older server in between.
 func TestUpgradeAndDowngrade(t *testing.T) {
+	slow.Test(t)
 	o, ctx := oldPlace(t), t.Context()
 	oldRows(t, o, 1, 5000)
 	oldScrub(t, o, 4500)

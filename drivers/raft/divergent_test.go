@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -16,6 +17,7 @@ import (
 // Two of three members lose their data, and bootstrap the cluster again while the third is down. The third member now has the only
 // copy of the data. It must not join the new cluster, and --force-new-cluster must still recover its data.
 func TestRefoundedCluster(t *testing.T) {
+	slow.Test(t)
 	for name, more := range map[string]int{"shorter": 3, "longer": 100} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
@@ -97,6 +98,7 @@ func TestImageIsNoCopy(t *testing.T) {
 
 // The disk is full from each step of the installation on, for a second. The old database has unsaved batches.
 func TestCopyIsInstalledAfterFullDisk(t *testing.T) {
+	slow.Test(t)
 	for step, reached := int64(1), true; reached; step++ {
 		simtime.Test(t, func(t *testing.T) {
 			c := newCluster(t)

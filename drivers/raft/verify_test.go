@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 func (c *cluster) ok(err error) {
@@ -95,6 +96,7 @@ func TestVerifyFindsChangedFiles(t *testing.T) {
 }
 
 func TestVerifyIgnoresOwnWork(t *testing.T) {
+	slow.Test(t)
 	c := newCluster(t)
 	c.found(1)
 	l, done := c.log(1), make(chan struct{})
@@ -116,6 +118,7 @@ func TestVerifyIgnoresOwnWork(t *testing.T) {
 }
 
 func TestLostWritesAreRecorded(t *testing.T) {
+	slow.Test(t)
 	const value = "an acknowledged value"
 	cut := func(c *cluster, id uint64) {
 		path, data := c.newestFile(id)

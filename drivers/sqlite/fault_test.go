@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -272,6 +273,7 @@ func (w *work) gone(positions []int64) bool {
 
 // TestOneFault repeats a workload of appends, scrubs, saves and defragmentations. In each run, a different disk operation fails.
 func TestOneFault(t *testing.T) {
+	slow.Test(t)
 	seed := testseed.For(t)
 	for _, lazy := range []bool{false, true} {
 		t.Run(fmt.Sprintf("Lazy=%v", lazy), func(t *testing.T) {
@@ -393,6 +395,7 @@ func (w *work) checkImages() {
 
 // TestManyFaults combines random power losses, random I/O errors, and reads in the middle of saves.
 func TestManyFaults(t *testing.T) {
+	slow.Test(t)
 	first := testseed.For(t)
 	for i := range sweep.Count(40) {
 		seed := first + uint64(i)

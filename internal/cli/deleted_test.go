@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -16,6 +17,7 @@ import (
 )
 
 func TestNoWriteIsAcknowledgedIntoDeletedFiles(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for _, lost := range []string{"", "data", "wal", "data/member/keelson.db"} {
 		t.Run(lost, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/agetest"
@@ -127,6 +128,7 @@ func damagedAfter(t *testing.T, count int, sound func(sickStore), flags ...strin
 const currentWeb = `the current value of key "app/web" at revision 3`
 
 func TestHealFromOwnBackup(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	recipient, key := agetest.Key(t)
 	for name, c := range map[string]struct {
@@ -229,6 +231,7 @@ func TestHealWithoutBackup(t *testing.T) {
 }
 
 func TestHealOnPostgres(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	db := pg.Run(t, pg.Options{})
 	sql := func(t *testing.T, format string, args ...any) {

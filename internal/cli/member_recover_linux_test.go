@@ -6,10 +6,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func TestRecoverAsksOnATerminal(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const question, begun = "Type yes: ", "the recovery has begun"
 	for _, flag := range []string{"", " --yes"} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -80,6 +81,7 @@ func continuousIn(place string) []string {
 }
 
 func TestStatusAfterRecover(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	s, _ := staleSurvivor(t)
 	expectOutput(t, 0, "check --data-dir="+s.Dir[2], "Raft log may have writes after revision")
@@ -98,6 +100,7 @@ func TestStatusAfterRecover(t *testing.T) {
 }
 
 func TestRecoverPrefersNewerBackup(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	nt.Together(t, map[string]func(*testing.T){
 		"continuous": func(t *testing.T) {
@@ -178,6 +181,7 @@ func saveInto(t *testing.T, s *nt.Site, place string, revision int64) string {
 }
 
 func TestMemberAccept(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	s := nt.NewSite(t, 3).Found()
 	s.Stop(2)

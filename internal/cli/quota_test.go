@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -104,6 +105,7 @@ func TestQuotaRights(t *testing.T) {
 }
 
 func TestQuotaInCluster(t *testing.T) {
+	slow.Test(t)
 	m := nt.NewMembers(t, 3)
 	_, stops := m.Start(t, nt.SteadyLeader)
 	for i, client := range m.Clients {

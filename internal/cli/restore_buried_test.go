@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -157,6 +158,7 @@ func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
 
 // Only its revision or its mark makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
 func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for _, c := range []struct {
 		snapshot backup.Backup
@@ -191,6 +193,7 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 
 // A second server finds the backup of a server that still takes writes.
 func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place := filepath.Join(t.TempDir(), "backup")
 	// The interval sets how long a backup must be quiet. A stall of a busy machine must not look like a stop.

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -117,6 +118,7 @@ func TestRealDiskEndsTheAlarm(t *testing.T) {
 }
 
 func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ elsewhere, named bool }{
 		"from its destination":                {},
@@ -166,6 +168,7 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 
 // The members give up what they have seen. They report later writes of the old store, although those have lower revisions.
 func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for name, later := range map[string]bool{"nothing more is written": false, "an older copy writes": true} {
 		t.Run(name, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -30,6 +31,7 @@ func twoSnapshots(t *testing.T) string {
 }
 
 func TestOldMajorityUndoesNoRestore(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, s := t.TempDir(), nt.NewSite(t, 3).Found()
 	s.Put(0, "a")

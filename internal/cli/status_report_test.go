@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
@@ -97,6 +98,7 @@ func TestReportHasNoSecrets(t *testing.T) {
 }
 
 func TestReportSaysWhatItLacks(t *testing.T) {
+	slow.Test(t)
 	nodes, stops := nt.NewMembers(t, 2).Start(t)
 	stops[1]() // no majority is left
 	address := nodes[0].Address()

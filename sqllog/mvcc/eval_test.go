@@ -10,6 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // A batch has the same results as its requests evaluated one by one.
@@ -130,6 +132,7 @@ func TestCompareOnUnreadableValue(t *testing.T) {
 
 // One request deletes many keys at one revision, in entries of bounded size.
 func TestManyDeletes(t *testing.T) {
+	slow.Test(t)
 	l, ix := newTestLog(), NewIndex()
 	var requests []any
 	const n = 30_000

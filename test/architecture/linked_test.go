@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // TestEmbedDependencies checks that package embed does not link packages that only the command needs.
@@ -40,6 +42,7 @@ func TestOfflineDependencies(t *testing.T) {
 // If any reachable function looks up methods by reflection, the linker keeps all exported methods. That adds about 6 MB to the binary.
 // After make build, this test only links.
 func TestLinkerRemovesUnusedMethods(t *testing.T) {
+	slow.Test(t)
 	tags, err := os.ReadFile("../../cmd/keelson/build-tags")
 	if err != nil {
 		t.Fatal(err)

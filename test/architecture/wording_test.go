@@ -41,11 +41,11 @@ func TestNoDecisionByWording(t *testing.T) {
 	excused := map[string]string{
 		"internal/base/reason/older.go":         "the fallbacks for older servers",
 		"internal/node/cluster/vacancy_wire.go": "the fallback for older members",
-		"internal/cli/healthcmd/screen.go":      "a pattern of older.go",
-		"internal/client/top/conditions.go":     "a pattern of older.go",
 		"internal/past/repair/plan.go":          "takes the first sentence, whatever its words",
 		"internal/kine/kineserver/flags.go":     "hides a URL, whatever the words around it",
 		"internal/base/rpctext/rpctext.go":      "the words of gRPC",
+		"internal/node/standby/settings.go":     "the words of gRPC",
+		"server/peer/healthlog.go":              "the words of gRPC",
 		"internal/cli/suggest.go":               "the words of package flag",
 		"drivers/postgres/options.go":           "the words of pgx",
 		"server/config/document.go":             "the words of the YAML parser",

@@ -32,24 +32,28 @@ func elsewhere(t *testing.T) (names []condition.Name) {
 }
 
 // demanded returns the arguments of the calls of sighting.Demand that surely run. Such a call is the first statement of a test, in a file
-// without build tags.
+// without build tags. Only slow.Test may come before it.
 func demanded(t *testing.T, source string) (names []condition.Name) {
 	if strings.HasPrefix(source, "//go:build") {
 		return nil
 	}
 	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
 	assert.OK(t, err)
+	text := func(n ast.Node) string { return source[n.Pos()-file.FileStart : n.End()-file.FileStart] }
 	for _, declaration := range file.Decls {
 		f, ok := declaration.(*ast.FuncDecl)
 		if !ok || f.Recv != nil || !strings.HasPrefix(f.Name.Name, "Test") || len(f.Body.List) == 0 {
 			continue
 		}
 		first := f.Body.List[0]
-		if !strings.HasPrefix(source[first.Pos()-file.FileStart:], "sighting.Demand(") {
+		if text(first) == "slow.Test(t)" && len(f.Body.List) > 1 {
+			first = f.Body.List[1]
+		}
+		if !strings.HasPrefix(text(first), "sighting.Demand(") {
 			continue
 		}
 		for _, argument := range first.(*ast.ExprStmt).X.(*ast.CallExpr).Args[1:] {
-			name, err := strconv.Unquote(source[argument.Pos()-file.FileStart : argument.End()-file.FileStart])
+			name, err := strconv.Unquote(text(argument))
 			assert.OK(t, err)
 			names = append(names, condition.Name(name))
 		}

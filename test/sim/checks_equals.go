@@ -273,14 +273,16 @@ func (w *world) checkOldEqual(n *node) {
 		old.Leaving = true
 		announce()
 	}()
-	if _, err := w.keelson("quota", "set", "/unused/", "--keys=1", "--endpoints="+n.clientURL()); err == nil {
-		w.fail(promiseOldEqual, "%s sets a quota", n)
+	// Only the first quota is checked, because such a server cannot read a log that has one.
+	if s := n.store(); w.dice.chance(50) && s != nil && s.Data.Index().QuotaCount() == 0 {
+		if _, err := w.keelson("quota", "set", "/unused/", "--keys=1", "--endpoints="+n.clientURL()); err == nil {
+			w.fail(promiseOldEqual, "%s sets a quota", n)
+		}
+		return
 	}
 	if w.login.wanted.Load() {
 		return
 	}
-	announce()
-	time.Sleep(announceBound)
 	auth := pb.NewAuthClient(n.conn)
 	_, addErr := call(auth.UserAdd, &pb.AuthUserAddRequest{Name: "root", Password: rootPassword})
 	_, grantErr := call(auth.UserGrantRole, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"})

@@ -8,8 +8,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/internal/datastore/loss"
+	lostwrites "github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/test/sim/simdb"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
@@ -38,13 +39,17 @@ func (w *world) promote(standby simdb.State) (old simdb.State) {
 	return old
 }
 
-// checkRefuses demands that servers which know of a loss answer no request.
+// isRaised reports whether a revision is from after a raise that has followed a mark. A server raises the revision by itself if its
+// backup shows a loss, which settles that loss.
+func isRaised(revision int64, since mark) bool { return revision > since.revision+headroom.Revisions/2 }
+
+// checkRefuses demands that servers which know of a loss answer no request before a raise.
 func (w *world) checkRefuses(lost mark, nodes ...*node) {
 	for _, n := range nodes {
-		if c, err := w.tryContents(n); err == nil {
+		if c, err := w.tryContents(n); err == nil && !isRaised(c.Header.Revision, lost) {
 			w.fail(promiseNoSilentLoss, "%s serves revision %d, although %s of revision %d is lost", n, c.Header.Revision, lost.key, lost.revision)
 		}
-		if m, err := w.tryMark(n); err == nil {
+		if m, err := w.tryMark(n); err == nil && !isRaised(m.revision, lost) {
 			w.fail(promiseRaise, "%s acknowledges revision %d, although %s of revision %d is lost", n, m.revision, lost.key, lost.revision)
 		}
 	}
@@ -73,7 +78,7 @@ func (w *world) acceptLostCommits(kept, lost mark) {
 	w.await("the acceptance", func() error {
 		log, err := w.openDatabase(context.Background(), shell, nil)
 		if err == nil {
-			_, err = loss.Accept(context.Background(), log, 0)
+			_, err = lostwrites.Accept(context.Background(), log, 0)
 			log.Close()
 		}
 		return err
@@ -131,6 +136,14 @@ func (w *world) loseCommitsOfOne() {
 	}
 	back()
 	w.checkRefuses(lost, knowing)
+	if hasBackups(w.plan) {
+		time.Sleep(time.Minute)
+		if c, err := w.tryContents(knowing); err == nil && isRaised(c.Header.Revision, lost) {
+			w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites, condition.BuriedSnapshot)
+			w.checkWentBack(lost, w.members()...)
+			return
+		}
+	}
 	w.awaitLossEverywhere(lost)
 	w.acceptLostCommits(kept, lost)
 }
@@ -165,6 +178,6 @@ func (w *world) fillDatabase() {
 		return unless(err, rpctypes.ErrGRPCNoSpace.Error())
 	})
 	n = pick(w.dice, w.members()...)
-	w.insist("reclaim --yes --endpoints=" + n.clientURL())
+	w.insist("reclaim --endpoints=" + n.clientURL())
 	w.mark(n)
 }

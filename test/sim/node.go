@@ -64,7 +64,7 @@ type node struct {
 type life struct {
 	node       *node
 	net        *simnet.Process
-	mount      *simshare.Mount // nil without a share
+	share      *simshare.User // nil without a share
 	pause      gate
 	stop       context.CancelFunc
 	done       chan struct{}
@@ -157,16 +157,15 @@ func (n *node) start() {
 	if n.invited {
 		dirs = append(dirs, "--pki-dir="+pkiBelow(n.dir))
 	}
-	args := slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs)
-	l.mount = n.w.mountShare(l, args)
+	l.share = n.w.useShare(l)
 	opts, _, err := config.Load(config.Input{
-		Args:    args,
+		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs),
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
 	logger := slog.New(n.w.newLogReader(n, l))
 	logger.Info("starting")
-	go func() {
+	go l.share.Run(func() {
 		defer close(l.done)
 		err := l.serve(ctx, opts, logger)
 		logger.Info("stopped", "error", err)
@@ -177,7 +176,7 @@ func (n *node) start() {
 		case err != nil && !n.w.mayFailToStop(l, err):
 			go n.w.failAndAudit(promiseKeepsRunning, "%s does not stop cleanly: %v", n, err)
 		}
-	}()
+	})
 }
 
 func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logger) error {
@@ -210,7 +209,7 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 		l, oldDir := n.life, n.dir
 		if l != nil {
 			l.killed.Store(true)
-			l.mount.Close()
+			l.share.End()
 			if how == simdisk.Kill {
 				l.net.Kill()
 			} else {

@@ -40,12 +40,13 @@ func (w *world) keelson(args ...string) (string, error) {
 func (w *world) runCommand(on machine.Machine, environ, args []string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute) // then the operator presses Ctrl-C
 	defer cancel()
-	args = slices.Clone(args)
-	defer w.mountShare(nil, args).Close()
 	var stdout, stderr bytes.Buffer
-	code := cli.Run(ctx, &command.Program{
-		Name: "keelson", Args: args, Environ: environ, Machine: on,
-		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr,
+	var code int
+	w.useShare(nil).Run(func() {
+		code = cli.Run(ctx, &command.Program{
+			Name: "keelson", Args: args, Environ: environ, Machine: on,
+			Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr,
+		})
 	})
 	line := "keelson " + strings.Join(args, " ")
 	w.logf("$ %s: exit code %d: %q %q", line, code, &stdout, &stderr)

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -19,8 +18,6 @@ import (
 // The place has the backups and the witness. It is a bucket, or a directory on a share. This file hides which, and has the share's faults.
 
 const (
-	// mountPoint stands for a mount of the share in a command line. Each process gets a mount of its own.
-	mountPoint = "/MOUNT"
 	// shareSyncTime is the longest that a healthy share takes for a change.
 	shareSyncTime = 4 * time.Millisecond
 
@@ -48,7 +45,7 @@ type shareLink struct {
 
 func (w *world) place() string {
 	if w.plan.share {
-		return mountPoint + "/" + simshare.Top
+		return w.share.Path()
 	}
 	return "s3://" + bucketName
 }
@@ -99,18 +96,16 @@ func (w *world) fillPlace() (end func()) {
 func (w *world) cutPowerOfShare() {
 	if w.plan.share {
 		w.tell("  the share loses its power too")
-		w.share.CutPower(w.newDir())
+		w.must(w.share.CutPower(w.newDir()))
 	}
 }
 
-// mountShare gives a process a mount, and puts its path into the arguments. The life is nil for a command. So is the result without a share.
-func (w *world) mountShare(l *life, args []string) *simshare.Mount {
+// useShare makes a process a user of the share, if there is one. The life is nil for a command.
+func (w *world) useShare(l *life) *simshare.User {
 	if !w.plan.share {
 		return nil
 	}
-	path := w.newDir()
-	w.must(os.MkdirAll(filepath.Dir(path), 0o700))
-	m, err := w.share.Mount(path, func(op disk.Op) error {
+	return w.share.NewUser(func(op disk.Op) error {
 		if op.Kind == disk.Link && w.plan.has(noHardLinks) {
 			return syscall.EPERM
 		}
@@ -122,11 +117,6 @@ func (w *world) mountShare(l *life, args []string) *simshare.Mount {
 		}
 		return l.passShare(op)
 	})
-	w.must(err)
-	for i, arg := range args {
-		args[i] = strings.ReplaceAll(arg, mountPoint, path)
-	}
-	return m
 }
 
 func (l *life) passShare(op disk.Op) error {
@@ -175,17 +165,12 @@ func (w *world) cutPowerAtShare(*node) (end func()) {
 	return end
 }
 
-// unmountShare takes the share from a server until that restarts.
-func (w *world) unmountShare(n *node) func() {
-	mount := func() error { return nil }
-	w.withinShareWrite(n, func() {
-		if l := n.running(); l != nil {
-			mount = l.mount.Hide()
-		}
-	})
+func (w *world) unmountShare(*node) func() {
+	var mount func() error
+	w.withinShareWrite(w.leader(), func() { mount = w.share.Unmount() })
 	return func() {
 		if err := mount(); err != nil {
-			w.fail(promiseMounted, "%s has created the path on its own disk: %v", n, err)
+			w.fail(promiseMounted, "a server has created the path on its own disk: %v", err)
 		}
 	}
 }

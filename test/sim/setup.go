@@ -82,7 +82,7 @@ func (w *world) issueCertificate(n *node) {
 func (w *world) buildPlace() {
 	if w.plan.share {
 		var err error
-		w.share, err = simshare.New(w.newDir(), w.seed)
+		w.share, err = simshare.New(w.newDir(), w.newDir(), w.seed)
 		w.must(err)
 	} else if w.bucket == nil {
 		w.serveBucket()

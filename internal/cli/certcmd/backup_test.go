@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -22,6 +23,7 @@ import (
 )
 
 func TestRevocationsTravelWithTheBackup(t *testing.T) {
+	slow.Test(t)
 	sighting.Demand(t, "ca_missing")
 	key := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
 	bubble.Each(t, map[string]func(*testing.T){

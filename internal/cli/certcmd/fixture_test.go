@@ -196,6 +196,13 @@ func (m *server) awaitLog(text string) {
 	await.Success(m.t, "the log of "+m.Name, func(context.Context) error { return m.log.Has(text) })
 }
 
+// awaitWaiting waits for a condition of a server that does not serve. Only its log has that.
+func (m *server) awaitWaiting(name condition.Name) {
+	m.t.Helper()
+	m.awaitLog("condition=" + string(name))
+	sighting.Record(m.t, name)
+}
+
 // condition returns the text of a condition, or "".
 func (m *server) condition(name condition.Name) string {
 	list := m.running.Load().Conditions()

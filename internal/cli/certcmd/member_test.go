@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -22,6 +23,7 @@ import (
 )
 
 func TestMachines(t *testing.T) {
+	slow.Test(t)
 	sighting.Demand(t, "eviction_unfinished", "evicted")
 	bubble.Each(t, map[string]func(*testing.T){
 		"the second waits for a third":       secondWaits,
@@ -38,6 +40,7 @@ func TestMachines(t *testing.T) {
 }
 
 func TestLongerStories(t *testing.T) {
+	slow.Test(t)
 	sweep.Repeats(t, "TestMachines")
 	bubble.Each(t, map[string]func(*testing.T){
 		"a member that was down learns a key": absentMemberLearns,
@@ -251,7 +254,7 @@ func unfinishedEviction(t *testing.T) {
 	assert.Fails(t, err, "is leaving")
 	token := a.invite() // c could have written this one into the log
 	b.start().awaitVoters("a b")
-	await.Until(t, "c reports its eviction", func() bool { return c.condition(condition.Evicted) != "" })
+	c.awaitWaiting(condition.Evicted)
 	_, err = a.machine("d").newcomer(token).Check(t.Context())
 	assert.Fails(t, err, "is void")
 }

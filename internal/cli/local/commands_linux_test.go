@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kit/testcert"
@@ -217,6 +218,7 @@ func TestHost(t *testing.T) {
 }
 
 func TestWaitingServer(t *testing.T) {
+	slow.Test(t)
 	m, url := newMachine(t), "http://"+ports.Address(t)
 	a, b := "a=http://"+ports.Address(t), "b=http://"+ports.Address(t)
 	flags := "--data-dir data --listen-client-urls " + url + " --backup-to . --backup-continuous 1s --peers " + a

@@ -24,6 +24,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/fakesystemd"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
@@ -334,6 +335,7 @@ func TestRestoreDir(t *testing.T) {
 }
 
 func TestRestoreLocalCluster(t *testing.T) {
+	slow.Test(t)
 	single, place := started(t, "10ms")
 	single.systemctl("stop")
 	var all []*box
@@ -429,6 +431,7 @@ func withPKI(t *testing.T, name, shared string) (_ *box, dir string, _ pki.Self)
 }
 
 func TestRestoreLocalWithPKI(t *testing.T) {
+	slow.Test(t)
 	place := t.TempDir()
 	shared := "backup-to: " + place + "\nbackup-continuous: 10ms\nrestore-if-empty: true\nwitness: " + t.TempDir()
 	a, dir, self := withPKI(t, "a", shared)

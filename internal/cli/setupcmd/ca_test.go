@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
@@ -29,6 +30,7 @@ func (m *machine) revokedCount() (n int) {
 }
 
 func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	old, backups := inDir(t, "old"), filepath.Join(t.TempDir(), "backups")
 	copyCA := func() string { return write(t, t.TempDir()+"/ca.pem", read(t, old.state+"/pki/"+trust.SignerFile)) }

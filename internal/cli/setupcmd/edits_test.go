@@ -9,6 +9,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -38,6 +39,7 @@ func (m *machine) wantWell(texts ...string) {
 }
 
 func TestEditsOfASingleServer(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a := withPackage(t, "a")
 	a.init().want(t, 0)
@@ -69,6 +71,7 @@ func TestEditsOfASingleServer(t *testing.T) {
 }
 
 func TestEditsLetARelaxedServerGrow(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b := withPackage(t, "a"), withPackage(t, "b")
 	a.init("--sync=relaxed").want(t, 0)
@@ -110,6 +113,7 @@ func TestEditsLetARelaxedServerGrow(t *testing.T) {
 
 // The server creates this directory, and join must not take it for a bare mount point.
 func TestEditAddsAWitness(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b := withPackage(t, "a"), inDir(t, "b")
 	a.init().want(t, 0)
@@ -127,6 +131,7 @@ func TestEditAddsAWitness(t *testing.T) {
 
 // move.md
 func TestEditMakesAStandby(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	old, a := inDir(t, "old"), withPackage(t, "a")
 	old.init().want(t, 0)

@@ -12,6 +12,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -138,6 +139,7 @@ func snapshot(t *testing.T) string {
 }
 
 func TestInitFrom(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	old := inDir(t, "old")
 	backups := filepath.Join(t.TempDir(), "backups")
@@ -188,6 +190,7 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 }
 
 func TestInitFromTakesOverBackup(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	file, backups := snapshot(t), filepath.Join(t.TempDir(), "backups")
 	flags := []string{"--from", file, "--backup-to", backups}

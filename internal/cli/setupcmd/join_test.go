@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestJoinWaitsForAThird(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b, c := withPackage(t, "a"), withPackage(t, "b"), withPackage(t, "c")
 	a.init().want(t, 0, "All is well")

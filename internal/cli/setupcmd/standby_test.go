@@ -7,11 +7,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestInitStandby(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	old, a, b, c := inDir(t, "old"), withPackage(t, "a"), withPackage(t, "b"), withPackage(t, "c")
 	backups := filepath.Join(t.TempDir(), "backups")
@@ -63,6 +65,7 @@ func TestInitStandby(t *testing.T) {
 }
 
 func TestInitStandbyOnPostgres(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	old, a, b := inDir(t, "old"), withPackage(t, "a"), withPackage(t, "b")
 	database := []string{"--datastore", pg.Database(t, pg.Run(t, pg.Options{}), "kube")}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -144,6 +145,7 @@ func TestDefaultFileAndIgnoredFlags(t *testing.T) {
 }
 
 func TestReleaseWhileServing(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		c, log, stop := serve(t, "--endpoint", d.Endpoint(), "--debug")
 		release := func() error {

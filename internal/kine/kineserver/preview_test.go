@@ -5,12 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
 func TestPreviewsAndJSON(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		prints := func(args, want string) {
 			t.Helper()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -16,6 +17,7 @@ import (
 )
 
 func TestRestoreIfEmpty(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		place := t.TempDir()
 		// start starts a server, and returns the values of kine's key and of Keelson's. It then writes Keelson's key.

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -19,6 +20,7 @@ import (
 
 // The store must show kine's create revisions although old rows were deleted by hand. It gives up only the history that it must.
 func TestRowsDeletedByHand(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 2)
 		const rows = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -13,6 +14,7 @@ import (
 
 // Like kine, the takeover waits while a pooler refuses it.
 func TestWaitsForPooler(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	for _, code := range []string{"XX000", "08P01", "53300"} {
 		pooler, log, done := pg.RunRefuser(t, db, code, "not now"), new(testlog.Log), make(chan error, 1)

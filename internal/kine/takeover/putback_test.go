@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -138,6 +139,7 @@ func TestCopyPutBackWhileServing(t *testing.T) {
 }
 
 func TestTablePutBack(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	d := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
 	// reload does what reading a dump does to a table.

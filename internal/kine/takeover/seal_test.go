@@ -6,6 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -32,6 +33,7 @@ func unseal(t *testing.T, d kinetest.Database, store string) {
 }
 
 func TestKineCannotRead(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		wantSealed(t, takenOver(t, d), true)
 		serve(t, d) // killed, so that any unnoted change of the file is reported

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -65,6 +66,7 @@ func stateOf(t *testing.T, d kinetest.Database) (got state) {
 }
 
 func TestStartupStates(t *testing.T) {
+	slow.Test(t)
 	const free, copying, owned = kinetable.Free, kinetable.Copying, kinetable.Owned
 	for _, c := range []struct {
 		name string
@@ -140,9 +142,13 @@ func startTogether(t *testing.T, d kinetest.Database) {
 	d.Query(t, insert)
 }
 
-func TestStartTogether(t *testing.T) { kinetest.Each(t, startTogether) }
+func TestStartTogether(t *testing.T) {
+	slow.Test(t)
+	kinetest.Each(t, startTogether)
+}
 
 func TestThroughPgbouncer(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	b, err := pg.StartBouncer(t.Context(), pg.Run(t, pg.Options{}), pg.BouncerOptions{})
 	assert.OK(t, err)
@@ -151,6 +157,7 @@ func TestThroughPgbouncer(t *testing.T) {
 }
 
 func TestEveryReleaseKeepsItsStore(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		stores := map[string]bool{}
@@ -195,6 +202,7 @@ func (f faultyDraft) Append(ctx context.Context, end drivers.End, b *drivers.Bat
 }
 
 func TestFailedTakeoverUnblocksTable(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		ctx, cancel := context.WithCancel(await.Context(t))
@@ -251,6 +259,7 @@ func TestVerificationComparesCopyWithTable(t *testing.T) {
 }
 
 func TestSchemasAreIndependent(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	public := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	names := map[string]bool{run(t, public): true}

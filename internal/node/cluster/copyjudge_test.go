@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -51,6 +52,7 @@ func startWithoutPeers(s *nt.Site, servers ...int) {
 }
 
 func TestCopyReplacesNoWrite(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const installed = "installed a copy"
 	bubble.Each(t, map[string]func(*testing.T){

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -91,6 +92,7 @@ func putAtOnce(s *nt.Site, i int, keys ...string) {
 }
 
 func TestDamagedMemberJoinsAnew(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	rejoins := func(t *testing.T, s *nt.Site, i int, keys string) {
 		s.AwaitLog(i, "is set aside")
@@ -172,6 +174,7 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 }
 
 func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	keeps := func(t *testing.T, s *nt.Site, i int, why string) {
 		t.Helper()

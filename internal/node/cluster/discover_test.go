@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -23,6 +24,7 @@ import (
 //
 // This test runs in real time, so it is not parallel: under the race detector it would share one thread with busy bubbles.
 func TestDiscoveredBeforeALeader(t *testing.T) {
+	slow.Test(t)
 	service := newMembers(t, 1)
 	s, err := service.Open(t, 0, config.ClusterStateNew)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -34,6 +35,7 @@ func countCalls(t *testing.T, urls []string) *atomic.Int64 {
 }
 
 func TestNewPeerURLs(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	moves := func(change func(*testing.T, *nt.Site)) func(*testing.T) {
 		return func(t *testing.T) {
@@ -79,6 +81,7 @@ func TestNewPeerURLs(t *testing.T) {
 
 // After a kill, a member may apply the entries of one move only during the next. So does n2 here, which misses the first move.
 func TestPeerURLsMoveTwice(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	// moveFirst returns a stopped cluster, and the URLs that it had at first.
 	moveFirst := func(t *testing.T) (*nt.Site, []string) {

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -58,6 +59,7 @@ func startWithoutWitness(t *testing.T, s *nt.Site, i int) {
 }
 
 func TestOldCopyOfAPair(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"only the witness knows of the lone writes": func(t *testing.T) {
 			s, seen := lostLoneWrites(t)

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -106,6 +107,7 @@ func TestPactNamesTheCurrentMembers(t *testing.T) {
 }
 
 func TestCopyFromBeforeALaterPair(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"of a pair that had shrunk": func(t *testing.T) {
 			s, _ := newPair(t)

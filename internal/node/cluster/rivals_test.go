@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -95,6 +96,7 @@ func hasLastKey(ctx context.Context, conn *grpc.ClientConn, keys string) error {
 }
 
 func TestRecoveryMeetsOldSide(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Each(t, map[string]func(*testing.T){
 		"starts together": func(t *testing.T) {
@@ -198,6 +200,7 @@ func testTwoRecoveries(t *testing.T) {
 }
 
 func TestUnrankedHistories(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Each(t, map[string]func(*testing.T){
 		"a forced member meets the majority": func(t *testing.T) {
@@ -290,6 +293,7 @@ func termOf(s *nt.Site, i int) (term uint64) {
 }
 
 func TestOldDiskImages(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	// aged returns a stopped cluster with later writes, in which some members have got their old disks back.
 	aged := func(t *testing.T, back ...int) *nt.Site {

@@ -8,12 +8,14 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 func TestWrongVolume(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Each(t, map[string]func(*testing.T){
 		"two are swapped": func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -460,6 +461,7 @@ func restoredIfEmpty(t *testing.T) {
 }
 
 func TestNumbersNeverFall(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"one server, continuous":            raisedAtStart(1, continuously),
 		"one server, snapshots":             raisedAtStart(1, bySnapshots),

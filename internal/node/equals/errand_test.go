@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -25,6 +26,7 @@ func overwrite(t *testing.T, c *clientv3.Client, n int, opts ...clientv3.Compact
 
 // If another server reaches the quota, the keeper still decides which entries may go.
 func TestKeeperDecidesAtTheQuota(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const quota, dead, recent = "--quota-backend-bytes=4000000", 29, 12
 	for name, c := range map[string]struct {

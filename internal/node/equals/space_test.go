@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -42,6 +43,7 @@ func compactAndDefragment(t *testing.T, compacting, defragmenting *clientv3.Clie
 
 // Compact, defrag and disarm end a NOSPACE alarm, on any server and behind a pooler.
 func TestNoSpaceOnPostgres(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	db := pg.Run(t, pg.Options{Settings: map[string]string{"autovacuum": "off"}}) // the snapshot of an ANALYZE would keep deleted rows
 	bouncer := nt.Must[*pg.Bouncer](t)(pg.StartBouncer(t.Context(), db, pg.BouncerOptions{PoolSize: 16}))

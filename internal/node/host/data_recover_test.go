@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
@@ -77,7 +78,10 @@ func (p place) entries() (text string) {
 	return text
 }
 
-func TestRecoverLostHost(t *testing.T) { onBothKinds(t, testRecoverLostHost) }
+func TestRecoverLostHost(t *testing.T) {
+	slow.Test(t)
+	onBothKinds(t, testRecoverLostHost)
+}
 
 func testRecoverLostHost(t *testing.T, storage func() []string) {
 	p, secret := newPlace(t), nt.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())

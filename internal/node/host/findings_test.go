@@ -10,12 +10,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 func TestKnownDamageOutlastsRestart(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{}) // in a directory, the Raft log would heal the value
 	flag := "--datastore=" + db.URL("postgres")
 	f, sound, flipped := newFixture(t, flag), []byte("a sound value"), []byte("a Sound value")

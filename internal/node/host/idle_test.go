@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -65,6 +66,7 @@ func TestLeasesOfUnloadedStores(t *testing.T) {
 
 // On Postgres the leases run on from when the last host has unloaded the store, whichever host loads it next.
 func TestLeasesOnTwoHosts(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const ttl = 3600
 	flags := []string{"--idle-time=10ms", "--datastore=" + pg.Database(t, pg.Run(t, pg.Options{}), "hosts")}

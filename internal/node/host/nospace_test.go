@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -53,6 +54,7 @@ func testLargerQuota(t *testing.T, flags ...string) {
 }
 
 func TestLargerQuotaOnTwoHosts(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	flags := []string{"--datastore=" + pg.Run(t, pg.Options{}).URL("postgres"), "--quota-backend-bytes=2000000"}
 	a, b := newFixture(t, append(flags, "--name=a")...), newFixture(t, append(flags, "--name=b")...)

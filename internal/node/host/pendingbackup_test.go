@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -84,7 +85,10 @@ func onBothKinds(t *testing.T, test func(t *testing.T, storage func() []string))
 	})
 }
 
-func TestBackupCatchesUpAfterUnload(t *testing.T) { onBothKinds(t, testBackupCatchesUp) }
+func TestBackupCatchesUpAfterUnload(t *testing.T) {
+	slow.Test(t)
+	onBothKinds(t, testBackupCatchesUp)
+}
 
 func testBackupCatchesUp(t *testing.T, storage func() []string) {
 	p := newPlace(t)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -46,6 +47,7 @@ func TestBudgetFlag(t *testing.T) {
 
 // A JSON answer stays in the budget until its HTTP client has read it, or is cut off.
 func TestUnreadJSONAnswers(t *testing.T) {
+	slow.Test(t)
 	t.Parallel() // it waits for the server's patience
 	address := nt.ServeNode(t, "--answer-budget-bytes=50MB")
 	kv := pb.NewKVClient(nt.PlainConn(t, address))

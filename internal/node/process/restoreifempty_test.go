@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -246,6 +247,7 @@ func TestRefusalsOfRestoreIfEmpty(t *testing.T) {
 
 // Of several servers on an empty database, exactly one restores. None starts empty meanwhile, even if it sees no backup.
 func TestOneOfSeveralEqualsRestores(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, _ := backedUp(t)
 	url := pg.Run(t, pg.Options{}).URL("postgres")

@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -192,6 +193,7 @@ func halfCopy(t *testing.T) (source, standby *server) {
 
 // The source goes back to the keys a and b while the standby is down. It then goes on in one of several ways.
 func TestSourceGoesBack(t *testing.T) {
+	slow.Test(t)
 	for name, c := range map[string]struct {
 		goOn func(source *server)
 		text string

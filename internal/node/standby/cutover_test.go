@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -27,6 +28,7 @@ import (
 )
 
 func TestCutover(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"between two clusters, under load": cutoverUnderLoad,
 		"the leases go on":                 leasesGoOn,

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -264,6 +265,7 @@ func checkAuthOnAll(t *testing.T, addresses []string) {
 
 // Every member requires passwords, and a token stays valid under the next leader.
 func TestAuthInCluster(t *testing.T) {
+	slow.Test(t)
 	m := nt.NewMembers(t, 3)
 	nodes, stops := m.Start(t, nt.SteadyLeader)
 	checkAuthOnAll(t, m.Clients)
@@ -280,6 +282,7 @@ func TestAuthInCluster(t *testing.T) {
 }
 
 func TestAuthOnPostgres(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	var addresses []string
 	for range 2 {

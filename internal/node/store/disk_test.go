@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
@@ -97,6 +98,7 @@ func overwriteAndCompact(t *testing.T, kv pb.KVClient) {
 }
 
 func TestKeptDataGiveWayToFreeDisk(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"retention": func(t *testing.T) { overwriteAndCompact(t, onSmallDisks(t, 1, "--history-retention=24h")) },
 		"Raft log":  func(t *testing.T) { overwriteAndCompact(t, onSmallDisks(t, 2)) },
@@ -119,6 +121,7 @@ func (failingDisk) Do(disk.Call) error { return syscall.EIO }
 
 // A store that has filled its disk with old versions takes the compaction of kube-apiserver, and then goes on.
 func TestFullDiskTakesCompaction(t *testing.T) {
+	slow.Test(t)
 	single := func(t *testing.T, flags ...string) {
 		kv := onSmallDisks(t, 1, flags...)
 		fillDisk(t, kv)

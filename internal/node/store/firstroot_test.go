@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -158,6 +159,7 @@ func TestFirstRootOnPostgres(t *testing.T) {
 }
 
 func TestFirstRootWithPeers(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	m, flag := nt.NewMembers(t, 3), rootFlag(t, "root")
 	cert, key := kinetest.Certificate(t)

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -66,6 +67,7 @@ func serveWithTranscript(t *testing.T, args ...string) (string, *transcript) {
 
 // The manual's cure for NOSPACE makes room, and costs only the oldest history.
 func TestCureForNoSpaceKeepsHistory(t *testing.T) {
+	slow.Test(t)
 	t.Run("sqlite", func(t *testing.T) { cureNoSpace(t, 0) })
 	t.Run("postgres", func(t *testing.T) { cureNoSpace(t, 0, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")) })
 	t.Run("postgres, nearly half live", func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -71,6 +72,7 @@ func (b *board) wantStrictUntil(want string) {
 }
 
 func TestCrashesStayWithinReachOfARestore(t *testing.T) {
+	slow.Test(t)
 	for name, flag := range map[string]string{"continuous": "--backup-continuous=5s", "scheduled": "--backup-schedule=@every 1m"} {
 		t.Run(name, func(t *testing.T) { bubble.Test(t, func(t *testing.T) { crashWithoutBackup(t, flag) }) })
 	}
@@ -124,6 +126,7 @@ func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {
 
 // The start after a crash waits for a full disk. If the Raft log fails for good meanwhile, no room helps, and only an exit leads on.
 func TestStartOnFullDiskServesOrExits(t *testing.T) {
+	slow.Test(t)
 	failed := 0
 	for lucky := range 10 {
 		bubble.Test(t, func(t *testing.T) {

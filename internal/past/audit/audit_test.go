@@ -23,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -208,6 +209,7 @@ func TestLossOutlastsTheLeader(t *testing.T) {
 }
 
 func TestDamagedFiles(t *testing.T) {
+	slow.Test(t)
 	harms := map[string]func(path string, data []byte) error{
 		"deleted": func(path string, _ []byte) error { return os.Remove(path) },
 		"emptied": func(path string, _ []byte) error { return os.Truncate(path, 0) },

@@ -58,7 +58,7 @@ func TestRaftLogOfStoppedServer(t *testing.T) {
 			assert.OK(s.T, sqlite.Downgrade(s.Context(), sqlite.Options{Path: s.database()}))
 			s.ruin(s.segment(), "value-two")
 		}, false},
-		"lost": {func(s *store) { ok(s.T, os.RemoveAll(s.raftDir())) }, true},
+		"lost": {func(s *store) { assert.OK(s.T, os.RemoveAll(s.raftDir())) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := base.clone(t)
@@ -101,8 +101,8 @@ func TestRowsFromRaftLog(t *testing.T) {
 	for name, damage := range map[string]func(*store){
 		"value":   func(s *store) { s.ruin(s.database(), "value-two") },
 		"meta":    func(s *store) { s.ruin(s.database(), "key-three") },
-		"emptied": func(s *store) { ok(s.T, os.Truncate(s.database(), 100)) },
-		"missing": func(s *store) { ok(s.T, os.Remove(s.database())) },
+		"emptied": func(s *store) { assert.OK(s.T, os.Truncate(s.database(), 100)) },
+		"missing": func(s *store) { assert.OK(s.T, os.Remove(s.database())) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := base.clone(t)

@@ -16,7 +16,7 @@ type sighting struct{ test, condition string }
 var seen sync.Map
 
 // Demand fails a test at its end, unless it or one of its subtests has recorded each condition. Call it with string literals, as
-// the first statement of a top-level test. It demands nothing if go test -run selects single subtests.
+// the first statement of a top-level test, or right after slow.Test. It demands nothing if go test -run selects single subtests.
 func Demand(tb testing.TB, conditions ...string) {
 	if strings.Contains(flag.Lookup("test.run").Value.String(), "/") {
 		return

@@ -3,10 +3,11 @@ package simdb
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"io"
 	"net"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -21,7 +22,7 @@ const (
 // tableCheck is how often a backend looks whether the table is free again.
 const tableCheck = 20 * time.Millisecond
 
-var errLockTimeout = errors.New("canceling statement due to lock timeout")
+var errLockTimeout = &pgconn.PgError{Severity: "ERROR", Code: "55P03", Message: "canceling statement due to lock timeout"}
 
 // backend is the database's end of a connection. The wire carries only the number of a request, and one byte for its response.
 type backend struct {

@@ -2,6 +2,7 @@ package simdb
 
 import (
 	"context"
+	"crypto/rand"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -41,7 +42,7 @@ func (r *rig) open() (*Log, error) {
 }
 
 func harness(prepare func(*rig)) drivertest.RemoteHarness {
-	var rigs sync.Map
+	var rigs sync.Map // by place, and by DB
 	of := func(place any) *rig {
 		r, _ := rigs.Load(place)
 		return r.(*rig)
@@ -52,12 +53,14 @@ func harness(prepare func(*rig)) drivertest.RemoteHarness {
 			New: func(t *testing.T) string {
 				r := newRig(t, 20*time.Millisecond)
 				prepare(r)
-				rigs.Store(t.Name(), r)
-				return t.Name()
+				place := rand.Text()
+				rigs.Store(place, r)
+				rigs.Store(r.DB, r)
+				return place
 			},
 			Open: func(place string) (drivertest.Log, error) { return of(place).open() },
-			Doubt: func(t *testing.T, _ drivertest.Log, d drivertest.Doubt) {
-				of(t.Name()).next.Store(int64(map[bool]Outcome{false: BrokenBefore, true: BrokenAfter}[d.Done]))
+			Doubt: func(_ *testing.T, l drivertest.Log, d drivertest.Doubt) {
+				of(l.(*Log).db).next.Store(int64(map[bool]Outcome{false: BrokenBefore, true: BrokenAfter}[d.Done]))
 			},
 		},
 		Fork: func(_ *testing.T, place string) func() {

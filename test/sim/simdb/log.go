@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/node/equals"
@@ -135,7 +136,7 @@ func (l *Log) write(ctx context.Context, conn net.Conn, c commit, condition func
 	})
 	if l.release(conn, err); errors.Is(err, errBroken) {
 		l.locked(func() { l.unresolved = max(l.unresolved, number) })
-		return fmt.Errorf("%w: %v", drivers.ErrUncertain, err)
+		return fmt.Errorf("%w: %w", drivers.ErrUncertain, err)
 	}
 	return err
 }
@@ -179,8 +180,10 @@ func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) erro
 	if epoch != l.Epoch() {
 		return drivers.ErrEpoch
 	}
+	var found atomic.Uint64
+	defer func() { l.observe(found.Load()) }()
 	return l.write(ctx, nil, commit{positions: slices.Clone(positions)}, func() error {
-		if l.db.timeline != epoch {
+		if found.Store(l.db.timeline); l.db.timeline != epoch {
 			return drivers.ErrEpoch
 		}
 		return nil

@@ -71,8 +71,10 @@ func (l *Log) retry(ctx context.Context, try func() error) error {
 		if err := l.usable(ctx); err != nil {
 			return err
 		}
-		if err := try(); !errors.Is(err, errBroken) || time.Since(began) > patience {
+		if err := try(); !errors.Is(err, errBroken) {
 			return err
+		} else if time.Since(began) > patience {
+			return cmp.Or(l.usable(ctx), err)
 		}
 	}
 }

@@ -19,13 +19,13 @@ type Folder struct {
 	name  string
 }
 
-// Objects returns a folder below Top, or Top itself for "".
+// Objects returns a folder below Path, or that path itself for "".
 func (s *Share) Objects(folder string) *Folder { return &Folder{s, folder} }
 
-func (f *Folder) String() string { return "the share's " + path.Join(Top, f.name) + "/" }
+func (f *Folder) String() string { return "the share's " + path.Join(top, f.name) + "/" }
 
 func (f *Folder) path(name string) string {
-	return filepath.Join(f.share.present().Dir(), Top, f.name, name)
+	return filepath.Join(f.share.present().Dir(), top, f.name, name)
 }
 
 // isUnfinished reports whether a file or a folder is still being written, or was left by a crash.
@@ -89,12 +89,12 @@ func (f *Folder) RemoveObject(_ context.Context, name string) error {
 
 // Removed returns the sizes of all whole files that the folder has had and that are gone, by name.
 func (f *Folder) Removed() map[string]int64 {
-	top := f.share.Objects("").path("")
+	root := f.share.Objects("").path("")
 	f.share.mu.Lock()
 	defer f.share.mu.Unlock()
 	sizes := map[string]int64{}
 	for full, size := range f.share.removed {
-		_, err := os.Stat(filepath.Join(top, full))
+		_, err := os.Stat(filepath.Join(root, full))
 		if name, ok := strings.CutPrefix(full, f.name+"/"); ok && err != nil && !isUnfinished(name) {
 			sizes[name] = size
 		}

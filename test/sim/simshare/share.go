@@ -1,18 +1,24 @@
-// Package simshare is a directory that several machines share, on a simdisk.Disk. Each process has a mount of its own, with its own
-// faults. A mount is a symbolic link, so that it can vanish: the goroutines of a killed server then reach no file, even with package os.
+// Package simshare is a directory that several machines share, on a simdisk.Disk. All have it at the same path, as the manual asks.
+// Each operation goes to the hook of the process that makes it, which the package knows by a label of its goroutine.
 //
-// The share shows each change to all mounts at once, so it lacks the caches of NFS. It loses its power only together with all its users.
-// A real file server would not lose a rename that it has confirmed to a client that still runs.
+// The share shows each change to all processes at once, so it lacks the caches of NFS. It loses its power only together with all its users.
+// A real file server would not lose a rename that it has confirmed to a client that still runs. The goroutines of a killed process can
+// still create folders and unfinished files, because package disk does not see that.
 //
-// All methods are safe for concurrent use.
+// The program must run with GODEBUG=tracebacklabels=1. All methods are safe for concurrent use.
 package simshare
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
+	"runtime/pprof"
 	"strings"
 	"sync"
 	"syscall"
@@ -22,27 +28,41 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
-// Top is the folder of the share that its owner has made for Keelson. All names are relative to it.
-const Top = "keelson"
+// top is the folder of the share that its owner has made for Keelson. All names are relative to it.
+const top = "keelson"
 
 // Read is the disk.Kind with which a hook is told of a read or a listing.
 const Read disk.Kind = "read"
 
+// Hook is called before each operation, and may block. If it returns an error, the operation fails with it.
+type Hook func(disk.Op) error
+
+// Late is the error of a hook for an operation that takes effect, while its response is lost.
+type Late struct{ syscall.Errno }
+
 // Share is the file server.
 type Share struct {
-	mu      sync.Mutex
-	disk    *simdisk.Disk
-	mounts  map[*Mount]bool
-	removed map[string]int64 // the sizes of the files that were removed
+	mountPoint string // a symbolic link to the disk's directory
+
+	mu       sync.Mutex
+	disk     *simdisk.Disk
+	users    map[string]Hook // by label; nil after the end of a process
+	unmounts int
+	removed  map[string]int64 // the sizes of the files that were removed
 }
 
-// New makes a share in a new directory.
-func New(dir string, seed uint64) (*Share, error) {
-	if err := os.MkdirAll(filepath.Join(dir, Top), 0o700); err != nil {
+// New makes a share in a new directory, and mounts it at a new path.
+func New(dir, mountPoint string, seed uint64) (*Share, error) {
+	if err := errors.Join(os.MkdirAll(filepath.Join(dir, top), 0o700), os.Symlink(dir, mountPoint)); err != nil {
 		return nil, err
 	}
-	return &Share{disk: simdisk.New(dir, seed), mounts: map[*Mount]bool{}, removed: map[string]int64{}}, nil
+	s := &Share{mountPoint: mountPoint, disk: simdisk.New(dir, seed), users: map[string]Hook{}, removed: map[string]int64{}}
+	disk.Mount(mountPoint, device{s})
+	return s, nil
 }
+
+// Path returns the folder that the processes may use.
+func (s *Share) Path() string { return filepath.Join(s.mountPoint, top) }
 
 func (s *Share) present() *simdisk.Disk {
 	s.mu.Lock()
@@ -53,126 +73,125 @@ func (s *Share) present() *simdisk.Disk {
 // SetFree is like simdisk.Disk.SetFree.
 func (s *Share) SetFree(bytes int64) { s.present().SetFree(bytes) }
 
-// CutPower ends all mounts, and loses what was not synced. The share then lies in a new directory.
-func (s *Share) CutPower(dir string) {
+// CutPower ends all users, and loses what was not synced. The share then lies in a new directory.
+func (s *Share) CutPower(dir string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for m := range s.mounts {
-		m.close()
+	for label := range s.users {
+		s.users[label] = nil
 	}
 	old := s.disk
 	s.disk = old.Crash(simdisk.PowerCut, dir)
 	old.Close()
-	os.RemoveAll(old.Dir())
+	if s.unmounts == 0 {
+		if err := errors.Join(os.Symlink(dir, s.mountPoint+".new"), os.Rename(s.mountPoint+".new", s.mountPoint)); err != nil {
+			return err
+		}
+	}
+	os.RemoveAll(old.Dir()) // it only takes room
+	return nil
 }
 
-// Mount is one process's way to the share.
-type Mount struct {
-	share   *Share
-	path    string
-	hook    func(disk.Op) error
-	unmount func()
-	hidden  int // Share.mu guards it
-}
-
-// Mount makes the share appear at a new path. The hook is like that of simdisk.Disk.OnOp, but its error may be Late.
-func (s *Share) Mount(path string, hook func(disk.Op) error) (*Mount, error) {
+// Unmount takes the share from all machines until mount is called. That fails if a process has meanwhile created the path on its own disk.
+func (s *Share) Unmount() (mount func() error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := &Mount{share: s, path: path, hook: hook}
-	m.unmount = disk.Mount(path, device{m})
-	s.mounts[m] = true
-	return m, os.Symlink(s.disk.Dir(), path)
-}
-
-// Late is the error of a hook for an operation that takes effect, while its response is lost.
-type Late struct{ syscall.Errno }
-
-// Path returns the mount point.
-func (m *Mount) Path() string { return m.path }
-
-// Close takes the share away for good. A nil Mount is allowed.
-func (m *Mount) Close() {
-	if m != nil {
-		m.share.mu.Lock()
-		defer m.share.mu.Unlock()
-		m.close()
-	}
-}
-
-func (m *Mount) close() {
-	if m.share.mounts[m] {
-		delete(m.share.mounts, m)
-		m.unmount()
-		os.RemoveAll(m.path)
-		_ = os.WriteFile(m.path, nil, 0o600) // nobody can create a directory there
-	}
-}
-
-// Hide unmounts the share until end is called. That returns an error if the process has meanwhile created the path on its own disk.
-func (m *Mount) Hide() (end func() error) {
-	s := m.share
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if m.hidden++; m.hidden == 1 && s.mounts[m] {
-		os.Remove(m.path)
+	if s.unmounts++; s.unmounts == 1 {
+		os.Remove(s.mountPoint)
 	}
 	return func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if m.hidden--; m.hidden > 0 || !s.mounts[m] {
+		if s.unmounts--; s.unmounts > 0 {
 			return nil
 		}
-		return os.Symlink(s.disk.Dir(), m.path)
+		return os.Symlink(s.disk.Dir(), s.mountPoint)
 	}
+}
+
+// User is a process that uses the share. A nil User stands for one that does not.
+type User struct {
+	share *Share
+	label string
+}
+
+// NewUser returns a process whose operations go to a hook.
+func (s *Share) NewUser(hook Hook) *User {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u := &User{s, fmt.Sprint(len(s.users))}
+	s.users[u.label] = hook
+	return u
+}
+
+// Run calls f as the process. The goroutines that f starts belong to it too.
+func (u *User) Run(f func()) {
+	if u == nil {
+		f()
+		return
+	}
+	pprof.Do(context.Background(), pprof.Labels("share", u.label), func(context.Context) { f() })
+}
+
+// End makes all further operations of the process fail, and those that are in its hook.
+func (u *User) End() {
+	if u != nil {
+		u.share.mu.Lock()
+		defer u.share.mu.Unlock()
+		u.share.users[u.label] = nil
+	}
+}
+
+var labelInStack = regexp.MustCompile(`^goroutine .*labels:\{"share": "(\d+)"`)
+
+// ask calls the hook of the calling goroutine's process.
+func (s *Share) ask(op disk.Op) error {
+	var stack [128]byte
+	found := labelInStack.FindSubmatch(stack[:runtime.Stack(stack[:], false)])
+	if found == nil {
+		panic("simshare: a goroutine of no process uses the share")
+	}
+	hook := func() Hook {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.users[string(found[1])]
+	}
+	var fault error
+	if before := hook(); before != nil {
+		fault = before(op)
+	}
+	if hook() == nil {
+		return syscall.ESTALE
+	}
+	return fault
 }
 
 // device implements disk.Device.
-type device struct{ *Mount }
+type device struct{ *Share }
 
-// server returns the device of the file server, or nil if the mount has ended.
-func (d device) server() disk.Device {
-	s := d.share
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.mounts[d.Mount] {
-		return nil
-	}
-	return disk.At(s.disk.Dir())
-}
+func (d device) server() disk.Device { return disk.At(d.present().Dir()) }
 
 func (d device) Opened(*os.File) {} // the product writes to a share without disk.File
 
-func (d device) Room() (free, total int64) {
-	if server := d.server(); server != nil {
-		return server.Room()
-	}
-	return 0, 0
-}
+func (d device) Room() (free, total int64) { return d.server().Room() }
 
 func (d device) Read(path string) error {
-	return failure(disk.Op{Kind: Read, Path: path}, d.hook(disk.Op{Kind: Read, Path: path}))
+	op := disk.Op{Kind: Read, Path: path}
+	return failure(op, d.ask(op))
 }
 
 func (d device) Do(c disk.Call) error {
-	fault := d.hook(c.Op)
-	late, isLate := errors.AsType[Late](fault)
-	server := d.server()
-	switch {
-	case server == nil:
-		return failure(c.Op, syscall.ESTALE)
-	case isLate:
-		fault = late.Errno
-	case fault != nil:
+	fault := d.ask(c.Op)
+	if _, late := errors.AsType[Late](fault); fault != nil && !late {
 		return failure(c.Op, fault)
 	}
 	if c.Kind == disk.Sync {
 		_ = os.Chtimes(c.Path, time.Time{}, time.Now()) // the kernel has used the real clock
 	}
 	before, _ := os.Stat(c.Path)
-	err := server.Do(c)
+	err := d.server().Do(c)
 	if c.Kind == disk.Remove && err == nil && before != nil {
-		d.share.noteRemoval(strings.TrimPrefix(c.Path, filepath.Join(d.path, Top)+"/"), before.Size())
+		d.noteRemoval(strings.TrimPrefix(c.Path, d.Path()+"/"), before.Size())
 	}
 	return cmp.Or(err, failure(c.Op, fault))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
@@ -65,6 +66,7 @@ func tailOf(t *testing.T, name string, data []byte) (from, end int64) {
 // After a bit flip, Open must report the damage or return the same log. Only the final frames (see tailOf) may be lost, with a Doubt.
 // The test damages each byte in turn.
 func TestFlippedBits(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for seed := range uint64(2) {
 		l := damaged(t, seed)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
@@ -64,6 +65,7 @@ func (a *actor) ready(do func(m model) action) func(m model) action {
 
 // TestOneFault fails each disk operation of the script in turn. It checks the log after each step and after a power loss.
 func TestOneFault(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	reached := map[disk.Kind]int{}
 	for _, errno := range []error{syscall.EIO, syscall.ENOSPC} {
@@ -137,6 +139,7 @@ func (l *simulation) runOneFault(r *rand.Rand, errno error) error {
 
 // TestCrashAtEachStep cuts the power at each disk operation of the script, with several random outcomes.
 func TestCrashAtEachStep(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for at := 1; ; at++ {
 		if !sweep.Takes(at) {

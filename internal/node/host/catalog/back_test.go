@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
@@ -62,6 +63,7 @@ func (r rewinder) asEarlierRelease(versions int, s *Store) {
 }
 
 func TestPostgresGoesBack(t *testing.T) {
+	slow.Test(t)
 	server := pg.Run(t, pg.Options{})
 	for i, c := range []struct {
 		name, want string

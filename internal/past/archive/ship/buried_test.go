@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -129,6 +130,7 @@ func TestWritesAfterARestoreAreBuried(t *testing.T) {
 
 // A restored copy runs on the place of production, with a shorter retention.
 func TestCopyRemovesNothingOfProduction(t *testing.T) {
+	slow.Test(t)
 	for _, production := range []string{"runs", "is stopped", "keeps everything", "is of an older version"} {
 		t.Run(production, func(t *testing.T) {
 			inBothWorlds(t, func(t *testing.T, w *world) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // The restore of a drill names a timeline. That accepts a loss for the drill's store, and not for production.
@@ -73,6 +74,7 @@ func TestRestoreEndsBuriedWrites(t *testing.T) {
 
 // A copy of production's data continues production's own timeline, with a shorter retention.
 func TestCloneRemovesNothingOfProduction(t *testing.T) {
+	slow.Test(t)
 	for _, name := range []string{"nobody writes", "both write", "production keeps everything", "production lists rarely"} {
 		t.Run(name, func(t *testing.T) {
 			inBothWorlds(t, func(t *testing.T, w *world) {
@@ -108,6 +110,7 @@ func TestCloneRemovesNothingOfProduction(t *testing.T) {
 
 // Nobody objects to a shorter retention, so it counts after a few listings. That holds also if the place has no room for its note.
 func TestShorterRetentionCounts(t *testing.T) {
+	slow.Test(t)
 	for _, full := range []bool{false, true} {
 		inBothWorlds(t, func(t *testing.T, w *world) {
 			w.opts.Interval = 10 * time.Second
