@@ -14,7 +14,7 @@ GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 .DEFAULT_GOAL := help
 
 TIERS  := test test-ci test-all
-DAILY  := run build lint sim fuzz kube kube-down bench docs package release vulncheck image clean
+DAILY  := run build lint sim fuzz mutants kube kube-down bench docs package release vulncheck image clean
 SUITES := $(shell grep -oE '^test-[a-z0-9-]+' .ci/suites)
 
 # The targets that have a description.
@@ -102,17 +102,23 @@ JOBS    := $(shell echo $$((2 * $$(nproc))))
 OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 
 # Where the tests keep their temporary files.
-test sim $(SUITES): export TMPDIR = $(shell test/tools/tmpdir)
+test sim mutants $(SUITES): export TMPDIR = $(shell test/tools/tmpdir)
 
 # go test starts the packages in the order of its arguments. These take longest, so they come first.
-SLOWEST := ./internal/node/cluster ./drivers/postgres
+SLOWEST := ./drivers/postgres ./internal/cli ./internal/node/cluster ./drivers/raft
+
+# The compiler, the linker and the tests all have small heaps. Collecting them less often saves a third of the CPU time.
+test test-race-engine test-race-cluster test-race-slow test-race-servers mutants: export GOGC ?= 400
+
+# Package internal/testing/slow reads TEST_QUICK.
+test: export TEST_QUICK = $(if $(SLOW),,1)
 
 .PHONY: test
-test: build postgres ## Test every product package, a few seeds of the simulator, and etcd's recorded answers. Five to six minutes on two cores.
+test: build postgres ## Test every product package, two seeds of the simulator, and etcd's recorded answers. Under seven minutes on two cores, after the build. SLOW=1 adds the slow tests.
 	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
 
 # make test runs the first of the simulator's fixed seeds, and test-sim runs the rest.
-FIRST_SEEDS := 6
+FIRST_SEEDS := 2
 
 .PHONY: product-tests corpus-test sim-test
 product-tests:
@@ -120,7 +126,7 @@ product-tests:
 corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 sim-test:
-	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -cutovers 5 -workers 1
+	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -workers 1
 
 .PHONY: test-ci test-all test-changed
 test-ci: ## Run what CI runs for this commit. Nearly an hour on two cores, as root.
@@ -139,6 +145,13 @@ sim: tools ## Look for rare faults with new seeds of the simulator, on all cores
 .PHONY: fuzz
 fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. After a change of a parser, select its package, as in FUZZ=archive.
 	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
+
+# The packages that decide.
+MUTATED := ./sqllog/mvcc ./sqllog/lessor ./watch ./compact ./internal/storage/lineage ./internal/rules/...
+
+.PHONY: mutants
+mutants: tools ## Change conditions, boundaries and returned errors in the code that decides, and count the changes that its tests notice. MUTANTS takes flags, as in MUTANTS="-seed 2".
+	GO=$(GO) $(GO) run ./test/mutants -tags $(TAGS) $(MUTANTS) $(MUTATED)
 
 .PHONY: bench
 bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 110 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".

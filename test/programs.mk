@@ -67,7 +67,7 @@ clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluste
 hosted-etcd: build ## Build hosted-etcd, which takes etcd's flags and serves a hosted store.
 	$(GO) build -tags $(TAGS) -o $(BIN)/ ./test/hosted/cmd/hosted-etcd
 
-$(BIN)/pg: $(wildcard test/kit/pg/*.go test/kit/pg/cmd/pg/*.go test/kit/await/*.go test/kit/child/*.go test/kit/testcert/*.go)
+$(BIN)/pg: $(wildcard test/kit/pg/*.go test/kit/pg/cmd/pg/*.go test/kit/await/*.go test/kit/child/*.go test/kit/testcert/*.go test/kit/relay/*.go)
 	$(GO) build -tags $(TAGS) -o $@ ./test/kit/pg/cmd/pg
 
 .PHONY: peers

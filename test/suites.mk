@@ -6,13 +6,13 @@ test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make
 	full=$$(GO=$(GO) test/tools/packages full) && tests=$$(test/tools/sampled $$full) && $(GO) test $(TEST_FLAGS) -tags $(TAGS),peers -run "$$tests" $$full
 
 test-sim: tools ## Run the fixed seeds of the simulator that follow those of make test. Together they are 50, and TEST_SEED is the first.
-	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS))) -cutovers 20
+	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS))) -cutovers 25
 
 test-fuzz: tools ## Run each fuzzer for a moment.
 	GO=$(GO) test/tools/fuzz 1m
 
 # These tests go through many faults, bytes or simulated days, one after another. The race detector makes them ten times slower,
-# and has little to find in them. make test runs them.
+# and has little to find in them. make test SLOW=1 runs them.
 SEQUENTIAL := ^Test(PowerLoss|ManyFaults|OneFault|CrashAtEachStep|Flipped.*|Truncated|RowsDeletedByHand|ProveDiffers|RangeEncoding.*|WatchEncoding)$$
 SEQUENTIAL := $(SEQUENTIAL)|^Test(EstimateSize|Memory|BadObjects|FoldHoldsFewLines|MixedCopiesAreRefused|DamagedEndIsNeverHidden|ChangesOfManyKeys)$$
 SEQUENTIAL := $(SEQUENTIAL)|^Test(BuriedSnapshotIsKept|SlowerScheduleStillExpires|Expiry|ShortRunsExpire|ShorterRetentionCounts)$$
@@ -26,8 +26,10 @@ RACE = $(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)'
 SERVERS := /(internal/(node|cli|kine)|embed|migrate)(/|$$)
 
 .PHONY: test-race
-test-race: test-race-engine test-race-cluster test-race-servers ## Run the three suites that use the race detector.
-test-race-cluster: tools ## Test internal/node/cluster under the race detector.
+test-race: test-race-engine test-race-slow test-race-servers ## Run all tests that use the race detector.
+test-race-cluster: tools ## Test internal/node/cluster under the race detector, without its slow tests.
+	TEST_QUICK=1 $(RACE) ./internal/node/cluster
+test-race-slow: tools ## Test internal/node/cluster under the race detector, with its slow tests.
 	$(RACE) ./internal/node/cluster
 test-race-servers: postgres ## Test the other packages that start whole servers under the race detector.
 	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)' | grep -vxF ./internal/node/cluster)
