@@ -1,5 +1,5 @@
-// Package sim runs real servers, their clients, a bucket and an operator in one process, on simulated time. CONTRIBUTING.md says how to
-// run it, and how to add a fault or a check.
+// Package sim runs real servers, their clients, a bucket or a share, and an operator in one process, on simulated time. CONTRIBUTING.md
+// says how to run it, and how to add a fault or a check.
 //
 // A seed chooses a plan: the members, the features, and a few seams, faults, tasks and disasters. The run then goes like this:
 //
@@ -10,10 +10,13 @@
 // Half of the runs also test the promises of keelson status, in the founding and after the last era (bluff.go).
 // Half of the clusters have distance between their members. Some faults then strike while several batches are in flight (flights.go).
 // Some clusters have --pki-dir, and grow by invitations (joining.go). That directory has a disk of its own, which outlasts a loss of the data.
+// One plan in five has equal servers on one log, as on Postgres (equals.go). Its faults strike the database and the way to it.
+// The backups and the witness are in a bucket, or in a directory on a share (place.go).
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // The seeds from 10,000,000,000 on move a store instead (move.go). In one era it goes from cluster to cluster by --standby-of and
-// Cutover, while faults strike both sides, the links between them, and the steps of the copy and the cutover.
+// Cutover, while faults strike both sides, the links between them, and the steps of the copy and the cutover. The backup of each store
+// must have the revisions that it has owned.
 //
 // # The fault model
 //
@@ -29,10 +32,12 @@
 //	simnet     TCP and DNS
 //	simdisk    the disk, under SQLite, the Raft log and all other files of a server
 //	simbucket  an S3 server, for the real client
+//	simshare   a directory that all machines share
+//	simdb      Postgres and its driver
 //	load       the clients, and the checks of their answers
 //	moments    the check of the backup
 //
-// The product meets them in two packages: internal/base/machine and internal/base/disk.
+// The product meets them in two packages: internal/base/machine and internal/base/disk. process.Host.Connect leads to simdb.
 //
 // # What it cannot show
 //
@@ -45,8 +50,11 @@
 //   - No watch, keep-alive or lock lasts through a disaster. Single writes stand for the clients then.
 //   - The rollback of SQLite's journal is never torn. Reads fail only in the Raft log and in an open database, and never for one sector alone.
 //   - A deadlock on a lock of package sync stops the time for all servers. That fails the run, but no audit can follow.
-//   - Backups and the witness are always in the bucket, which stores an object whole or not at all.
+//   - The share has no caches as NFS has them, and never loses its power alone. An unmount leaves no empty mount point.
 //   - Of keelson init and keelson join only the part in package pki runs. The clients of an era use no TLS.
-//   - A move is between Keelsons of one version, without TLS or backups. The operator calls the RPC, and not keelson cutover.
-//   - Postgres, keelson host and kine's takeover are not simulated.
+//   - A move is between Keelsons of one version, without TLS, and with its backups in the bucket.
+//     The operator calls the RPC, and not keelson cutover.
+//   - No SQL runs, so the driver for Postgres is left to its own tests and to make test-shared. Nothing is restored into a shared log,
+//     and its operator calls loss.Accept, and not keelson datastore accept.
+//   - keelson host and kine's takeover are not simulated.
 package sim

@@ -74,6 +74,26 @@ func TestFates(t *testing.T) {
 	}
 }
 
+// The database must not be set aside before the Raft log is durably gone, even if an earlier attempt has renamed that log.
+func TestSetAsideRepeatsAFailedSync(t *testing.T) {
+	d, _ := withFiles(t, "d/member/keelson.db w/raft/reserved-v1")
+	device := simdisk.New(d.WALDir, 1)
+	defer device.Close()
+	syncs := 0
+	device.OnOp(func(op disk.Op) error {
+		if there, _ := Exists(d.RaftDir()); op.Kind != disk.SyncDir || there {
+			return nil
+		}
+		if syncs++; syncs == 1 {
+			return syscall.EIO
+		}
+		return nil
+	})
+	assert.Fails(t, d.SetAside(), syscall.EIO.Error())
+	assert.OK(t, d.SetAside())
+	assert.Equal(t, syncs, 2)
+}
+
 // Whichever step fails, the file is whole. WriteFile succeeds only after the sync of the file, its rename, and the sync of its directory.
 func TestWriteFileIsAtomic(t *testing.T) {
 	for failing := 1; ; failing++ {
