@@ -22,7 +22,8 @@ import (
 )
 
 // TestScripts runs the files in testdata. A line "== title" begins the start of the server a, without facts. Each other line has facts
-// that the server learns, "=>", and the step that must follow. After a colon comes a part of the step's reason.
+// that the server learns, "=>", and the step that must follow. After a colon comes a part of the step's reason. A ! before
+// that part says that the reason must lack it.
 // As in a server, a Wait forgets what was heard. The facts order=… and ended-by=… ask Judge and After instead of Next.
 func TestScripts(t *testing.T) {
 	files, _ := filepath.Glob("testdata/*.txt")
@@ -39,7 +40,8 @@ func TestScripts(t *testing.T) {
 			case ok:
 				got, why := s.learn(strings.Fields(words))
 				seen[Action(got)] = true
-				if action, part, _ := strings.Cut(strings.TrimSpace(want), ": "); got != action || !strings.Contains(fmt.Sprint(why), part) {
+				action, part, _ := strings.Cut(strings.TrimSpace(want), ": ")
+				if part, unwanted := strings.CutPrefix(part, "!"); got != action || strings.Contains(fmt.Sprint(why), part) == unwanted {
 					t.Errorf("%s:%d: got %s: %v\nwant%s", file, i+1, got, why, want)
 				}
 			case line != "" && line[0] != '#':
@@ -182,7 +184,10 @@ func (s *script) store(list []string) *Store {
 			founders.Members = append(founders.Members, listed(word))
 		}
 	}
-	b, results := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{founders})
+	if store.Index = mvcc.NewIndex(); founders.Members == nil {
+		return store
+	}
+	b, results := mvcc.Evaluate(store.Index, mvcc.Env{}, []any{founders})
 	assert.OK(s.t, results[0].Err)
 	store.Index = b.Index(drivers.End{})
 	return store
