@@ -31,6 +31,9 @@ func (w *world) awaitUpload(revision int64) (id string) {
 		}
 		return nil
 	})
+	if w.plan.share { // a share shows a file before its writer has synced the name
+		w.must(w.share.Objects(w.folder()).WriteBack())
+	}
 	return id
 }
 

@@ -2,6 +2,7 @@ package simdb
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,7 +66,7 @@ func (db *DB) Open(ctx context.Context, c Client) (*Log, error) {
 	l.open, l.close = context.WithCancel(context.Background())
 	conn, err := l.acquire(ctx)
 	if err != nil {
-		return nil, err
+		return nil, cmp.Or(ctx.Err(), err)
 	}
 	l.release(conn, nil)
 	return l, nil

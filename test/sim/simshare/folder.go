@@ -101,3 +101,17 @@ func (f *Folder) Removed() map[string]int64 {
 	}
 	return sizes
 }
+
+// WriteBack makes the names in the folder durable, as the file server does some time after a writer has failed to ask for it.
+// It leaves the contents of the files as they are.
+func (f *Folder) WriteBack() error {
+	return filepath.WalkDir(f.path(""), func(name string, e fs.DirEntry, err error) error {
+		if err == nil && e.IsDir() {
+			err = syncdir.Sync(name)
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	})
+}
