@@ -428,3 +428,25 @@ func TestCompactsAtStart(t *testing.T) {
 		})
 	}
 }
+
+// A standby and a fenced source leave compactions to the other store.
+func TestNoCompactionDuringAMove(t *testing.T) {
+	following := mvcc.Standby{Phase: mvcc.Following}
+	put := &pb.PutRequest{Key: []byte("k")}
+	for _, requests := range [][]any{
+		{&mvcc.Mirror{Next: &following}, &mvcc.Mirror{Expect: following, Changes: []mvcc.Event{{Version: mvcc.Version{Main: 2}}}}},
+		{put, put, put, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: following.Fence()}},
+	} {
+		running(t, Options{Mode: Periodic, Period: time.Minute}, func(t *testing.T, s *fakeStore, _ *Compactor) {
+			for _, r := range requests {
+				if _, err := s.Do(t.Context(), r, 0); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(time.Hour)
+			if got := s.seen(); len(got) > 0 {
+				t.Errorf("compacted %v", got)
+			}
+		})
+	}
+}

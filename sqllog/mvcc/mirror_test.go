@@ -13,31 +13,8 @@ import (
 
 var followingRecord = Standby{Phase: Following, ID: 7, Source: 9}
 
-// mirrored is a standby with its log.
-type mirrored struct {
-	*Index
-	log *testLog
-}
-
-func newMirrored(t *testing.T, record Standby) *mirrored {
-	m := &mirrored{NewIndex(), newTestLog()}
-	m.must(t, &Mirror{Next: &record})
-	return m
-}
-
-func (m *mirrored) do(request any) error {
-	b, results := Evaluate(m.Index, Env{Values: m.log.values}, []any{request})
-	m.Index = b.Index(m.log.append(b.Entries()))
-	return results[0].Err
-}
-
-func (m *mirrored) must(t *testing.T, requests ...any) {
-	t.Helper()
-	for _, r := range requests {
-		if err := m.do(r); err != nil {
-			t.Fatalf("%+v: %v", r, err)
-		}
-	}
+func newMirrored(t *testing.T, record Standby) *testStore {
+	return storeAfter(t, &Mirror{Next: &record})
 }
 
 func change(key string, main, create, count int64) Event {
@@ -99,7 +76,7 @@ func TestMirrorRefusesWhatDoesNotFit(t *testing.T) {
 			t.Errorf("%s: %v, and the log has moved from %v to %v; want %v", name, err, end, standby.End, c.want)
 		}
 	}
-	used := &mirrored{NewIndex(), newTestLog()}
+	used := storeAfter(t)
 	used.must(t, &pb.LeaseGrantRequest{ID: 1, TTL: 5})
 	if err := used.do(&Mirror{Next: &followingRecord}); !errors.Is(err, ErrOutdated) {
 		t.Errorf("a store with a lease becomes a standby: %v", err)
@@ -127,7 +104,7 @@ func TestStandbyChangesNothingItself(t *testing.T) {
 	cutting, owner := following, following
 	cutting.Phase, cutting.Attempt, cutting.PauseMs, owner.Phase = Cutting, 1, 1500, Owner
 	standby.must(t, &Mirror{Expect: following, Next: &cutting})
-	recovered := &mirrored{standby.Index, &testLog{entries: newTestLog().entries, end: standby.End}}
+	recovered := &testStore{standby.Index, &testLog{entries: newTestLog().entries, end: standby.End}}
 	if recovered.must(t, &Bump{By: 100}); recovered.Standby().Diverged == "" || recovered.Standby().Phase != Cutting {
 		t.Errorf("a Bump during a cutover leads to %+v", recovered.Standby())
 	}

@@ -7,10 +7,15 @@ import (
 	"slices"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // restored dumps entries and restores them into a new log.
@@ -236,5 +241,86 @@ func TestGrantAdoptsKeysOfMissingLease(t *testing.T) {
 	}
 	if _, results := sequence(t, b.Index(drivers.End{Position: 1}), &pb.LeaseGrantRequest{ID: 9, TTL: 60}); results[0].Err != nil {
 		t.Errorf("a grant of the missing lease returned %v", results[0].Err)
+	}
+}
+
+// A restore that goes on after a failed write would leave a store with a hole.
+func TestRestorerReportsEachFailedWrite(t *testing.T) {
+	for _, authEnabled := range []bool{false, true} {
+		state := &Metadata{
+			Leases: []Lease{{ID: 1, TTL: 5}}, Alarms: []Alarm{{Member: 1, Type: 1}}, Quotas: []Quota{{Prefix: "/a/", Keys: 1}},
+			Standby: Standby{Phase: Owner}, AuthRev: 2, AuthEnabled: authEnabled,
+			Users: []*authpb.User{{Name: []byte("u")}}, Roles: []*authpb.Role{{Name: []byte("r")}},
+		}
+		version := func(main int64) *Version { return &Version{Main: main, Create: main, Count: 1} }
+		for name, last := range map[string]func(*Restorer) error{
+			"a key":   func(r *Restorer) error { return r.Put("b", version(4), nil) },
+			"a row":   func(r *Restorer) error { return r.Add(&Row{Main: 4}) },
+			"a raise": func(r *Restorer) error { return r.Bump(9) },
+			"nothing": func(*Restorer) error { return nil },
+		} {
+			for failing := 1; ; failing++ {
+				log, writes := newTestLog(), 0
+				r := NewRestorer(3, func(e drivers.Entry) error {
+					if writes++; writes == failing {
+						return errDisk
+					}
+					e.Position = log.end.Position + 1
+					log.append([]drivers.Entry{e})
+					return nil
+				})
+				err := errors.Join(r.Put("a", version(3), nil), last(r), r.Finish(state), r.Descend(new(lineage.Lineage), 3))
+				if writes >= failing {
+					assertIs(t, err, errDisk)
+					continue
+				}
+				assert.OK(t, err)
+				ix := log.load(t)
+				if got := ix.Metadata(); got.Standby != state.Standby || got.AuthEnabled != authEnabled || len(got.Users) != 1 || ix.Get("a", ix.Rev) == nil {
+					t.Errorf("the restore with %s has %+v", name, got)
+				}
+				break
+			}
+		}
+	}
+}
+
+func TestRestorerChecksEachField(t *testing.T) {
+	row := func(main int64, sub int32, change func(*mvccpb.KeyValue)) *Row {
+		kv := &mvccpb.KeyValue{Key: []byte("k"), Version: 1, CreateRevision: 1, ModRevision: main}
+		change(kv)
+		data, err := proto.Marshal(kv)
+		assert.OK(t, err)
+		return &Row{Main: main, Sub: sub, KeyValue: data}
+	}
+	sound := func(*mvccpb.KeyValue) {}
+	restorer := func() *Restorer { return NewRestorer(0, func(drivers.Entry) error { return nil }) }
+	for _, bad := range []*Row{
+		row(5, 1, sound), row(5, 0, sound), row(4, 2, sound), row(6, -1, sound), {Main: 6, Sub: 1}, {Main: 6, Tombstone: true},
+		{Main: 6, KeyValue: []byte{0xff}},
+		row(6, 0, func(kv *mvccpb.KeyValue) { kv.Key = nil }),
+		row(6, 0, func(kv *mvccpb.KeyValue) { kv.Version = 0 }),
+		row(6, 0, func(kv *mvccpb.KeyValue) { kv.CreateRevision = 0 }),
+		row(6, 0, func(kv *mvccpb.KeyValue) { kv.CreateRevision = 7 }),
+		row(6, 0, func(kv *mvccpb.KeyValue) { kv.ModRevision = 5 }),
+	} {
+		r := restorer()
+		assert.OK(t, r.Add(row(5, 1, sound)))
+		assertIs(t, r.Add(bad), ErrBadEntry)
+	}
+	assertIs(t, restorer().Add(row(1, 0, sound)), ErrBadEntry)
+	assertIs(t, restorer().Put("k", &Version{Main: 2}, nil), ErrBadEntry)
+	assertIs(t, restorer().Put("k", &Version{Main: 2, Create: 2, Count: 1, Size: 1}, nil), ErrBadEntry)
+	assertIs(t, restorer().Finish(&Metadata{AuthRev: 1, Roles: []*authpb.Role{{}}}), ErrBadEntry)
+
+	// The auth revision survives the removal of all users and roles.
+	for authRev := int64(1); authRev < 4; authRev++ {
+		log := newTestLog()
+		assert.OK(t, NewRestorer(0, func(e drivers.Entry) error {
+			e.Position = 1
+			log.append([]drivers.Entry{e})
+			return nil
+		}).Finish(&Metadata{AuthRev: authRev}))
+		assert.Equal(t, log.load(t).AuthRev, authRev)
 	}
 }

@@ -1,0 +1,81 @@
+package lineage
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+func TestGuessesAtTheirBounds(t *testing.T) {
+	const half = headroom.Revisions / 2
+	pair := func(a, b bool) string { return fmt.Sprint(a, b) }
+	assert.Equal(t, pair(GuessLacks(5, 5), GuessLacks(5, 6)), "false true")
+	assert.Equal(t, pair(GuessRaised(5, 4+half), GuessRaised(5, 5+half)), "false true")
+	assert.Equal(t, pair(GuessFollows(5, 4), GuessFollows(5, 5)), "false true")
+	assert.Equal(t, pair(GuessFollows(5, 5+half), GuessFollows(5, 4+half)), "false true")
+	assert.Equal(t, pair(GuessWaived(6, 5+headroom.Revisions), GuessWaived(5, 5+headroom.Revisions)), "false true")
+	assert.Equal(t, pair(GuessWaived(headroom.Revisions+1, headroom.Revisions), GuessWaived(headroom.Revisions, headroom.Revisions)), "false true")
+}
+
+func TestWhatVerdictsAndRelationsMean(t *testing.T) {
+	var settled, lost, parted []int
+	for i := range 6 {
+		for list, is := range map[*[]int]bool{&settled: Verdict(i).Settled(), &lost: Verdict(i).Lost(), &parted: Relation(i).Parted()} {
+			if is {
+				*list = append(*list, i)
+			}
+		}
+	}
+	assert.Equal(t, fmt.Sprint(settled, lost, parted), fmt.Sprint([]Verdict{Has, Waived}, []Verdict{Lacks, Foreign}, []Relation{Forked, Unrelated}))
+}
+
+func TestOnlyABegunGenerationIsOpen(t *testing.T) {
+	for l, want := range map[*Lineage]bool{{}: true, Adopt(1, 5): true, Adopt(1, 5).Begin(2, 5): false, history(1, 5): false} {
+		assert.Equal(t, l.Closed(), want)
+	}
+}
+
+func TestRelatives(t *testing.T) {
+	p := history(1, 5, 2, 9).Point()
+	for l, want := range map[*Lineage]bool{nil: false, {}: false, history(2, 5): false, history(1, 3, 7, 8): true} {
+		assert.Equal(t, l.Related(p), want)
+	}
+	assert.Equal(t, len((*Lineage)(nil).Points()), 0)
+}
+
+func TestKnowsRestoreOf(t *testing.T) {
+	before := history(1, 5)
+	restored := before.Restore(100).Begin(2, 100).At(Tally{Revision: 101})
+	assert.Equal(t, len(restored.SinceRestore()), 1)
+	assert.Equal(t, restored.KnowsRestoreOf(before), true)
+	assert.Equal(t, restored.Begin(3, 101).KnowsRestoreOf(restored), true)
+	assert.Equal(t, history(1, 5, 4, 500).KnowsRestoreOf(restored), false)
+	assert.Equal(t, before.Waive(restored.Points()...).KnowsRestoreOf(restored), true)
+	assert.Equal(t, before.Waive(history(1, 5, 4, 500).Points()...).KnowsRestoreOf(restored), false)
+}
+
+// The first lost revision is named only if the lists show it.
+func TestLossToAStranger(t *testing.T) {
+	assert.Equal(t, history(1, 5).LossTo(history(2, 9)), Loss{First: 2, Last: 9})
+	assert.Equal(t, new(Lineage).LossTo(Adopt(2, 9)), Loss{Last: 9})
+	for loss, want := range map[Loss]string{
+		{}: "x may have writes", {Settings: true}: "x has changes of users", {Last: 9}: "x has writes up to revision 9,",
+		{First: 9, Last: 9}: "x has revision 9,", {First: 2, Last: 9, Settings: true}: "x has revisions 2 to 9 and changes",
+	} {
+		if got := loss.In("x"); !strings.HasPrefix(got, want) {
+			t.Errorf("%+v reads %q", loss, got)
+		}
+	}
+}
+
+func TestPointInAName(t *testing.T) {
+	for _, p := range []Point{{Known: true}, Adopt(0xab, 9).Restore(7).Point(), history(1, 5, 2, 9).Point()} {
+		assert.Equal(t, ParsePoint(p.String()), p)
+	}
+	for _, text := range []string{"", "v2-0-1-1-1-5-0-0", "v1-2-1-1-1-5-0-0", "v1-0-1-1-1-5-0-0x", "v1-0-1-1-1--5-0-0"} {
+		assert.Equal(t, ParsePoint(text), Point{})
+	}
+}

@@ -1,0 +1,79 @@
+package watch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+func TestAdmitBlocksAClientThatDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, h := newScriptedHub(Options{})
+		s := h.NewStream()
+		fill := func() {
+			for range maxAnswers {
+				assert.OK(t, s.Admit(t.Context()))
+				s.Refuse("no")
+			}
+		}
+		fill()
+		gone, cancel := context.WithCancel(t.Context())
+		cancel()
+		assert.Equal(t, s.Admit(gone), context.Canceled)
+
+		admitted := make(chan error, 1)
+		go func() { admitted <- s.Admit(t.Context()) }()
+		synctest.Wait()
+		assert.Equal(t, len(admitted), 0)
+		assert.Equal(t, len(next(t, s)), maxAnswers)
+		assert.OK(t, <-admitted)
+
+		_, err := s.Next(gone)
+		assert.Equal(t, err, context.Canceled)
+		fill()
+		s.Close()
+		assert.OK(t, s.Admit(t.Context()))
+		_, err = s.Next(t.Context())
+		assert.Equal(t, errors.Is(err, ErrClosed), true)
+	})
+}
+
+// A response ends at the first revision after its limit, and never within a revision.
+func TestLargeResponsesAreSplit(t *testing.T) {
+	store, h := newScriptedHub(Options{})
+	s := h.NewStream()
+	defer s.Close()
+	s.Watch(Request{Range: mvcc.Everything})
+	next(t, s)
+	exactly := &pb.PutRequest{Key: []byte("a"), Value: make([]byte, responseBytes-1)}
+	store.do(t, h, exactly, put("b"), put("c"), exactly, &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("z")})
+	var got []string
+	for _, r := range next(t, s) {
+		got = append(got, fmt.Sprint(len(r.Events), "@", r.Revision))
+	}
+	assert.Equal(t, fmt.Sprint(got), "[2@3 2@5 3@6]")
+}
+
+func TestSoundPartEndsBeforeTheDamagedRevision(t *testing.T) {
+	var events []*Event
+	for i, main := range []int64{2, 3, 3, 4} {
+		events = append(events, new(Event))
+		events[i].Event = &mvcc.Event{Version: mvcc.Version{Main: main, Position: int64(i + 1)}}
+	}
+	for _, c := range []struct {
+		damaged []int64
+		sound   int
+		bad     *Event
+	}{{nil, 4, nil}, {[]int64{9}, 4, nil}, {[]int64{3, 4}, 1, events[2]}, {[]int64{1}, 0, events[0]}} {
+		sound, bad := (&part{damaged: c.damaged}).soundPart(events)
+		assert.Equal(t, len(sound), c.sound)
+		assert.Equal(t, bad, c.bad)
+	}
+}
