@@ -77,7 +77,9 @@ func (w *world) checkMoments() {
 	}
 	w.awaitUpload(w.record.Last())
 	w.checkBackup()
-	w.checkKeylessChange()
+	if !w.plan.hosted {
+		w.checkKeylessChange()
+	}
 }
 
 // owned is the part of an era in which a store took the writes. Only a move makes that less than the whole era.

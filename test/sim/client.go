@@ -26,18 +26,22 @@ func (w *world) connect(n *node) *grpc.ClientConn {
 	if n.index >= 0 { // a copy has clients of its own
 		options = append(options, grpc.WithUnaryInterceptor(w.memory.intercept))
 	}
+	if w.plan.hosted {
+		options = append(options, w.asClient(busyStore))
+	}
 	return w.dial(n, options...)
 }
 
 func (w *world) dial(n *node, more ...grpc.DialOption) *grpc.ClientConn {
 	pause := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second}
-	conn, err := grpc.NewClient("passthrough:///"+n.name+":2379", append(more,
+	conn, err := grpc.NewClient("passthrough:///"+n.name+":2379", append([]grpc.DialOption{
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(w.net.Host(clientHost).Start().Connect),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pause, MinConnectTimeout: callTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}), // as kube-apiserver
-		grpc.WithStaticStreamWindowSize(64<<10),                                                                 // a slow reader soon holds the server up
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...)
+		grpc.WithStaticStreamWindowSize(64 << 10),                                                               // a slow reader soon holds the server up
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
+	}, more...)...)
 	w.must(err)
 	return conn
 }

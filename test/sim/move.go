@@ -63,7 +63,7 @@ func newMovingPlan(seed uint64) *plan {
 	d := newDice(seed, 0)
 	size := pick(d, 1, 3)
 	p := &plan{size: size, machines: size, shrink: 1, syncTime: pick(d, syncTimes...), longestFault: 3 * time.Second}
-	p.chooseFeatures(seed, slices.DeleteFunc(slices.Clone(features), func(f feature) bool { return !slices.Contains(movingFeatures, f.name) }))
+	p.chooseFeatures(seed, rowsNamed(features, movingFeatures))
 	p.seams = choose(seed, p, seams, pick(d, 0, 2, 4))
 	brief := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.name == flakyBucket })
 	p.faults = slices.Concat(choose(seed, p, brief, 4), choose(seed, p, linkFaults, 2))
@@ -92,7 +92,6 @@ func (r *run) moveStore() {
 		w := r.newWorld(newMovingPlan(plans.seed()))
 		w.tell("store %d: %v", number, w.plan)
 		w.buildMachines(fmt.Sprint(number))
-		w.writeFiles()
 		w.buildPlace()
 		return w
 	}

@@ -160,6 +160,7 @@ func (n *node) start() {
 	l.share = n.w.useShare(l)
 	opts, _, err := config.Load(config.Input{
 		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs),
+		Host:    n.w.plan.hosted,
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
@@ -180,6 +181,9 @@ func (n *node) start() {
 }
 
 func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logger) error {
+	if l.node.w.plan.hosted {
+		return serveHost(ctx, opts, logger)
+	}
 	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OpenBucket: server.BackupTarget, Connect: l.connect})
 	for p != nil {
 		l.process.Store(p)

@@ -32,6 +32,9 @@ func (w *world) keelson(args ...string) (string, error) {
 	if w.login.wanted.Load() {
 		environ = append(environ, "ETCDCTL_USER=root:"+rootPassword)
 	}
+	if w.plan.hosted {
+		environ = append(environ, w.adminVariables()...)
+	}
 	shell := w.net.Host(clientHost).Start()
 	defer shell.Kill()
 	return w.runCommand(machine.Machine{Network: shell}, environ, args)
@@ -217,6 +220,10 @@ func (w *world) settle() {
 	w.await("a store that is well", func() error {
 		if err := w.isWhole(); err != nil {
 			return errors.Join(err, w.acceptLosses())
+		}
+		if w.plan.hosted { // a host mends itself, and its status has another form
+			_, err := w.keelson("status")
+			return err
 		}
 		return w.attend()
 	})

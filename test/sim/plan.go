@@ -18,6 +18,7 @@ type plan struct {
 	// invitations puts --pki-dir in the place of --peers. The field peers is set too.
 	invitations bool
 	shared      bool // the servers are equals on one log
+	hosted      bool // the server is a keelson host
 	share       bool // the place is a directory
 
 	interval       time.Duration // of the continuous backup, or 0
@@ -147,6 +148,10 @@ func choose[T interface{ about() kind }](seed uint64, p *plan, table []T, n int)
 	fitting := slices.DeleteFunc(slices.Clone(table), func(row T) bool { return !p.takes(row.about()) })
 	slices.SortFunc(fitting, func(a, b T) int { return cmp.Compare(rank[a.about().name], rank[b.about().name]) })
 	return fitting[:min(n, len(fitting))]
+}
+
+func rowsNamed[T interface{ about() kind }](table []T, names []string) []T {
+	return slices.DeleteFunc(slices.Clone(table), func(row T) bool { return !slices.Contains(names, row.about().name) })
 }
 
 func namesOf[T interface{ about() kind }](table []T) (names []string) {

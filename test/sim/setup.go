@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -34,7 +35,6 @@ func (f files) path(name string) string { return filepath.Join(f.dir, name) }
 // build makes the machines, the place and the database. It starts no server.
 func (w *world) build() {
 	w.buildMachines("")
-	w.writeFiles()
 	w.buildPlace()
 	if w.plan.shared {
 		w.serveDatabase()
@@ -51,10 +51,12 @@ func (w *world) build() {
 // buildMachines names them a, b and so on, with the suffix.
 func (w *world) buildMachines(suffix string) {
 	w.suffix = suffix
+	w.writeFiles()
 	w.size.Store(int64(w.plan.size))
 	for i := range w.plan.machines {
 		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))+suffix, w.plan.invitations))
 	}
+	each(w.nodes, w.issueCertificate)
 	if distant(w.plan) {
 		w.spreadOut()
 	}
@@ -68,7 +70,9 @@ func (w *world) writeFiles() {
 	w.must(os.WriteFile(w.files.path("credentials"), []byte(simbucket.Credentials), 0o600))
 	w.files.ca = testcert.Root("peers", lasting)
 	w.must(w.files.ca.Write(w.files.path("ca")))
-	each(w.nodes, w.issueCertificate)
+	if w.plan.hosted {
+		w.writeAdminFiles()
+	}
 }
 
 // lasting keeps a certificate from looking old to a clock that jumps.
@@ -111,7 +115,13 @@ func (w *world) serveBucket() {
 	go func() { w.must(http.Serve(l, w.bucket)) }()
 }
 
-func (n *node) clientURL() string { return "http://" + n.name + ":2379" }
+func (n *node) clientURL() string {
+	if n.w.plan.hosted {
+		return "https://" + n.name + ":2379"
+	}
+	return "http://" + n.name + ":2379"
+}
+
 func (n *node) secureURL() string { return "https://" + n.name + ":2381" }
 func (n *node) peerURL() string   { return n.w.peerScheme() + n.name + ":2380" }
 
@@ -132,6 +142,9 @@ func peerList(nodes []*node) string {
 
 // serverFlags returns a server's usual command line, without its data directory.
 func (w *world) serverFlags(n *node) []string {
+	if w.plan.hosted {
+		return w.hostFlags(n)
+	}
 	flags := []string{"--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=" + n.clientURL(), "--bcrypt-cost=4"}
 	identity := w.identityFlags
 	if n.invited {
@@ -189,8 +202,8 @@ func (w *world) identityFlags(n *node) []string {
 }
 
 // folder is the part of the place that has the backups.
-func (w *world) folder() string      { return "store" + w.suffix }
-func (w *world) destination() string { return w.place() + "/" + w.folder() }
+func (w *world) folder() string      { return path.Join("store"+w.suffix, w.storeID) }
+func (w *world) destination() string { return w.place() + "/store" + w.suffix }
 
 func (w *world) backupFlags() []string {
 	p := w.plan

@@ -22,6 +22,7 @@ var (
 	huntFor  = flag.Duration("time", 0, "run new seeds for this long, instead of the fixed ones")
 	seeds    = flag.Uint64("seeds", 8, "the number of fixed seeds. TEST_SEED is the first")
 	cutovers = flag.Uint64("cutovers", 0, "also run seeds that move a store, for so many cutovers. With -time, run only such seeds")
+	hosts    = flag.Uint64("hosts", 0, "also run so many seeds that restore the stores of a host. With -time, run only such seeds")
 	oneSeed  = flag.Uint64("seed", 0, "repeat this seed until it fails, and keep its files")
 	repeats  = flag.Int("repeat", 20, "how often to run -seed at most")
 	only     = flag.String("with", "", "run only seeds whose plan has all of these names, such as 'relaxed, full disk'")
@@ -52,11 +53,14 @@ func TestSim(t *testing.T) {
 		h.repeat(*oneSeed)
 		return
 	}
-	if *huntFor == 0 || *cutovers == 0 {
+	if *huntFor == 0 || *cutovers+*hosts == 0 {
 		h.runStorms()
 	}
 	if *cutovers > 0 {
 		h.runMoves()
+	}
+	if *hosts > 0 {
+		h.runHosts()
 	}
 }
 
@@ -75,22 +79,37 @@ func (h *hunt) runStorms() {
 
 // runMoves fails if its seeds have missed one of the paths that each of them aims at.
 func (h *hunt) runMoves() {
-	h.tally = newTally(movePaths())
-	first, began := firstMovingSeed+firstSeed(), time.Now()
+	first := h.runFrom(firstMovingSeed, (*cutovers+movesPerRun-1)/movesPerRun, movePaths())
+	reached := h.tally.sum.Reached
+	fmt.Printf("From seed %d: %d cutovers, %d attempts given up, %d second copies, %d late fences. %d more cutovers accepted a loss.\n",
+		first, reached[pathCutover], reached[pathGivenUp], reached[pathSecondCopy], reached[pathLateFence], reached[pathLossAccepted])
+	h.demand(pathCutover, pathGivenUp, pathSecondCopy, pathLateFence)
+}
+
+func (h *hunt) runHosts() {
+	h.runFrom(firstHostSeed, *hosts, hostPaths())
+	h.demand(pathHostRestored, pathHostRecovered)
+}
+
+// runFrom runs seeds of one of the special ranges, with a tally of their own. It returns the first.
+func (h *hunt) runFrom(base, count uint64, paths []string) uint64 {
+	h.tally = newTally(paths)
+	first, began := base+firstSeed(), time.Now()
 	var given atomic.Uint64
 	h.tryAll(func() (uint64, bool) {
 		i := given.Add(1) - 1
-		return first + i, i*movesPerRun < *cutovers && (*huntFor == 0 || time.Since(began) < *huntFor)
+		return first + i, i < count && (*huntFor == 0 || time.Since(began) < *huntFor)
 	})
 	if !testing.Short() {
 		h.tally.printPaths(os.Stdout)
 	}
 	h.tally.printSums(os.Stdout)
-	reached := h.tally.sum.Reached
-	fmt.Printf("From seed %d: %d cutovers, %d attempts given up, %d second copies, %d late fences. %d more cutovers accepted a loss.\n",
-		first, reached[pathCutover], reached[pathGivenUp], reached[pathSecondCopy], reached[pathLateFence], reached[pathLossAccepted])
-	for _, path := range []string{pathCutover, pathGivenUp, pathSecondCopy, pathLateFence} {
-		if reached[path] == 0 {
+	return first
+}
+
+func (h *hunt) demand(paths ...string) {
+	for _, path := range paths {
+		if h.tally.sum.Reached[path] == 0 {
 			h.Errorf("no seed has reached %q", path)
 		}
 	}

@@ -46,8 +46,10 @@ type world struct {
 	*run
 	plan   *plan
 	files  files
-	suffix string    // of its names in a move
-	db     *database // nil without a shared log
+	suffix string // of its names in a move
+	// storeID is set for a store of a host.
+	storeID string
+	db      *database // nil without a shared log
 	// stalled is the last server that the fault stalledHolder has paused.
 	stalled atomic.Pointer[node]
 
@@ -87,6 +89,9 @@ func simulate(seed uint64, j *journal) {
 	r := &run{
 		journal: j, seed: seed, dice: newDice(seed, 1), net: simnet.New(seed),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
+	}
+	if seed >= firstHostSeed {
+		r.hostStores()
 	}
 	if seed >= firstMovingSeed {
 		r.moveStore()
@@ -136,9 +141,12 @@ func (w *world) runEra(length time.Duration) {
 		conns = append(conns, n.conn)
 	}
 	w.beginEra(conns)
-	if relaxed(w.plan) {
+	switch {
+	case relaxed(w.plan):
 		w.stretchOnly(length / 8)
-	} else {
+	case w.plan.hosted:
+		w.storm(length, func() {})
+	default:
 		w.storm(length, w.checkService)
 	}
 	w.endEra()
@@ -146,7 +154,7 @@ func (w *world) runEra(length time.Duration) {
 
 func (w *world) beginEra(conns []grpc.ClientConnInterface) {
 	era, err := load.Begin(context.Background(), load.Options{
-		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage, Moves: w.seed >= firstMovingSeed,
+		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage, Moves: w.seed >= firstMovingSeed && !w.plan.hosted,
 		Reached: func(path string) { w.reach("clients: " + path) },
 		Broken: func(promise string, err error) {
 			if promise == load.Progress {
@@ -176,7 +184,7 @@ func (w *world) endEra() {
 	w.requests.Add(int64(w.record.Requests()))
 	if w.plan.shared {
 		w.checkSharedLog()
-	} else {
+	} else if !w.plan.hosted {
 		w.checkScrubbed()
 	}
 	w.strikeAfterLastWrite()

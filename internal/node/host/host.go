@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
@@ -138,7 +139,7 @@ func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
 		return err
 	}
 	h.service = admin.New(admin.Options{Catalog: h.catalog, Host: h, Logger: h.logger})
-	return h.openSocket()
+	return h.openSocket(o.Machine)
 }
 
 func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
@@ -169,12 +170,12 @@ func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 }
 
 // openSocket binds the admin socket, for this user alone.
-func (h *Host) openSocket() (err error) {
+func (h *Host) openSocket(on machine.Machine) (err error) {
 	path := h.settings.adminSocket
 	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("--admin-socket: %w", err)
 	}
-	if h.socket, err = listen.Open([]url.URL{{Scheme: "unix", Path: path}}, listen.Options{Private: true}); err != nil {
+	if h.socket, err = listen.Open([]url.URL{{Scheme: "unix", Path: path}}, listen.Options{Private: true, Machine: on}); err != nil {
 		return fmt.Errorf("--admin-socket: %w", err)
 	}
 	return nil

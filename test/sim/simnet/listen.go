@@ -9,6 +9,9 @@ import (
 
 // Listen implements machine.Network. A port is open on all addresses of its host.
 func (p *Process) Listen(ctx context.Context, _ *net.ListenConfig, network, address string) (net.Listener, error) {
+	if network == "unix" { // it gets a port that nobody knows
+		network, address = "tcp", ":0"
+	}
 	at, err := p.parse(ctx, network, address)
 	h := p.host
 	h.net.mu.Lock()
