@@ -88,7 +88,7 @@ func (n *Node) Ready() <-chan struct{} { return n.process.Load().Store().Ready()
 // ClientURLs returns the URLs that the server advertises to clients.
 func (n *Node) ClientURLs() []string { return n.process.Load().ClientURLs() }
 
-// Metrics returns the server's metrics. They are complete when the server is ready.
+// Metrics returns the server's metrics. Call it once the server is ready, because a start that loses its database begins with new ones.
 func (n *Node) Metrics() prometheus.Collector { return n.process.Load().Metrics() }
 
 // Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm applies to this server.

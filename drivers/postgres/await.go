@@ -41,7 +41,7 @@ func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
 	}
 }
 
-// Unavailable reports whether err says that the database is down, starting, full, locked or out of reach.
+// Unavailable reports whether err says that the database is down, starting, full or out of reach.
 func Unavailable(err error) bool {
 	if errors.Is(err, pgclient.ErrLookAlike) { // err may also tell of another address, which is down
 		return false
@@ -53,7 +53,7 @@ func Unavailable(err error) bool {
 				return false
 			}
 		}
-		return fromPooler(e.Code) || strings.HasPrefix(e.Code, "57P") || e.Code == codeTooManyConnections || e.Code == codeLockNotAvailable
+		return fromPooler(e.Code) || strings.HasPrefix(e.Code, "57P") || e.Code == codeTooManyConnections
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return true
@@ -61,3 +61,6 @@ func Unavailable(err error) bool {
 	return pgconn.Timeout(err) || errors.As(err, new(*net.DNSError)) ||
 		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
+
+// LockTimedOut reports whether err says that a statement has waited too long for a lock.
+func LockTimedOut(err error) bool { return code(err) == codeLockNotAvailable }

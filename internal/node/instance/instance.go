@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -120,19 +121,35 @@ func Start(ctx context.Context, o config.Options, host process.Host) (*Instance,
 	}
 	ctx, stop := context.WithCancel(ctx)
 	in := &Instance{Process: node, stop: stop, done: make(chan struct{})}
+	ready := node.Store().Ready()
 	go func() {
-		err := node.Run(ctx)
+		err := in.run(ctx, ready)
 		stop()
-		in.cleanUp() // clean up first: after node.Close, another server may open the store
-		in.err = errors.Join(err, node.Close())
+		in.cleanUp() // clean up first: after Process.Close, another server may open the store
+		in.err = errors.Join(err, in.Process.Close())
 		close(in.done)
 		in.cleanUp()
 	}()
 	select {
-	case <-node.Store().Ready():
+	case <-ready:
 		return in, nil
 	case <-ctx.Done():
 		return nil, cmp.Or(in.Close(), ctx.Err())
+	}
+}
+
+// run lets the server begin again only until it is ready. From then on the caller holds the Process.
+func (in *Instance) run(ctx context.Context, ready <-chan struct{}) error {
+	for {
+		ended := in.Process.Run(ctx)
+		if wait.Closed(ready) {
+			return ended
+		}
+		next, err := in.Process.Next(ctx, ended)
+		if next == nil {
+			return err
+		}
+		in.Process = next
 	}
 }
 

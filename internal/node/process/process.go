@@ -5,10 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
-	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -21,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/sqllog"
 )
 
 // Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
@@ -34,8 +30,7 @@ type Process struct {
 	// Process before this one, and so do the probeServer and two of the starter's facts.
 	plate   *nameplate.Plate
 	starter *starter
-	// began is when the start began. A start that the database has interrupted goes on in the next Process.
-	began time.Time
+	attempt attempt
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -49,7 +44,8 @@ func newProcess(opts config.Options, host Host) *Process {
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
 		host.Logger, flushLog = logqueue.New(host.Logger)
 	}
-	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate), began: time.Now()}
+	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
+	p.attempt.ready = make(chan struct{})
 	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
 	return p
 }
@@ -92,13 +88,16 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.checkWitness(ctx); err != nil {
 		return err
 	}
-	if err := p.starter.openLog(ctx, p.equalOptions()); err != nil {
+	equal := p.equalOptions()
+	equal.Seen = p.attempt.seen
+	if err := p.starter.openLog(ctx, equal); err != nil {
 		return err
 	}
 	o, err := p.storeOptions(p.unshared())
 	if err != nil {
 		return err
 	}
+	o.Ready = p.attempt.ready
 	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the settings", Run: settings.prove})
 	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
@@ -190,7 +189,9 @@ func (p *Process) successor(ctx context.Context, ended error) (*Process, error) 
 	next := newProcess(p.given, p.host)
 	next.opts.ForceNewCluster = false
 	if interrupted {
-		next.began = p.began
+		next.attempt = p.nextAttempt()
+	} else if !wait.Closed(p.attempt.ready) {
+		next.attempt.ready = p.attempt.ready
 	}
 	next.starter.facts = start.Facts{Ended: *t, Rejoined: p.starter.facts.Rejoined}
 	p.waiting.handOver(next.waiting)
@@ -198,19 +199,10 @@ func (p *Process) successor(ctx context.Context, ended error) (*Process, error) 
 	if err := p.Close(); err != nil {
 		next.logger.Warn("the data was not closed cleanly, so the next start is like one after a crash", "error", err)
 	}
-	return next, nil
-}
-
-// lostDatabaseInStart reports whether the database has gone away, or has lost writes, after the first connection and before the server was
-// ready. The next start waits for both.
-func (p *Process) lostDatabaseInStart(ctx context.Context, ended error) bool {
-	_, connected := p.log.(equals.Remote)
-	wasReady := p.store != nil && wait.Closed(p.store.Ready())
-	if !connected || wasReady || ctx.Err() != nil || time.Since(p.began) >= postgres.StartPatience {
-		return false
+	if interrupted {
+		wait.Sleep(ctx, attemptPause)
 	}
-	_, marked := errors.AsType[*loss.Error](ended)
-	return marked || errors.Is(ended, drivers.ErrDiverged) || errors.Is(ended, sqllog.ErrTimeout) || postgres.Unavailable(ended)
+	return next, nil
 }
 
 // Run serves until ctx ends, this member is removed, or serving fails. With --peers or on Postgres, pass the result to Next.

@@ -50,6 +50,8 @@ type Options struct {
 	Checks []condition.Check
 	// Proofs have the evidence that the store cannot gather itself. Optional.
 	Proofs []Proof
+	// Ready becomes the result of Store.Ready, and must be open. Optional.
+	Ready chan struct{}
 	// Observer hears of each commit. Optional.
 	Observer sqllog.Observer
 	// Dirs are the directories whose disks must have room for the store. Optional.
@@ -190,6 +192,9 @@ const defaultProgressInterval = 10 * time.Minute
 const defaultTimeout = 7 * time.Second
 
 func (o *Options) ensureDefaults() {
+	if o.Ready == nil {
+		o.Ready = make(chan struct{})
+	}
 	o.Shared = cmp.Or(o.Shared, new(Shared))
 	o.Limits.Timeout = cmp.Or(o.Limits.Timeout, defaultTimeout)
 	o.Conditions = cmp.Or(o.Conditions, condition.NewList(o.Logger))

@@ -79,7 +79,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	o.ensureDefaults()
 	s := &Store{
 		Limits: o.Limits, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group, Tracer: o.Tracer,
-		hub: watch.NewHub(o.hubOptions()), ready: make(chan struct{}), diverged: make(chan error, 1), updated: o.updateSignal(),
+		hub: watch.NewHub(o.hubOptions()), ready: o.Ready, diverged: make(chan error, 1), updated: o.updateSignal(),
 	}
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine
