@@ -181,7 +181,7 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 
 // Remove implements Target.
 func (d *Dir) Remove(_ context.Context, name string) error {
-	return ignoreMissing(disk.RemoveFile(filepath.Join(d.path, name)))
+	return ignoreMissing(d.unlessUnmounted(disk.RemoveFile(filepath.Join(d.path, name))))
 }
 
 // open is like os.Open, for a file in the directory.

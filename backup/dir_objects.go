@@ -268,7 +268,7 @@ func (d *Dir) RemoveObject(ctx context.Context, name string) error {
 		if err := checkName(name); err != nil {
 			return nil, err
 		}
-		err := ignoreMissing(disk.RemoveFile(d.file(name)))
+		err := ignoreMissing(d.unlessUnmounted(disk.RemoveFile(d.file(name))))
 		d.prune(path.Dir(name))
 		return nil, err
 	})
