@@ -111,11 +111,12 @@ SLOWEST := ./drivers/postgres ./internal/cli ./internal/node/cluster ./drivers/r
 test test-race-engine test-race-cluster test-race-slow test-race-servers mutants: export GOGC ?= 400
 
 # Package internal/testing/slow reads TEST_QUICK.
-test: export TEST_QUICK = $(if $(SLOW),,1)
+test: export TEST_QUICK = $(if $(filter-out 0,$(SLOW)),,1)
 
 .PHONY: test
 test: build postgres ## Test every product package, two seeds of the simulator, and etcd's recorded answers. Under seven minutes on two cores, after the build. SLOW=1 adds the slow tests.
 	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
+	@[ -z "$$TEST_QUICK" ] || echo "The slow tests were left out. make test SLOW=1 runs them too, as CI does."
 
 # make test runs the first of the simulator's fixed seeds, and test-sim runs the rest.
 FIRST_SEEDS := 2
@@ -173,6 +174,7 @@ kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident and anonymo
 
 .PHONY: package
 package: tools nfpm ## Build only the .deb and the .rpm for this machine's architecture, into .build/package.
+	$(if $(filter command line,$(origin ARCHES)),$(error make package takes no ARCHES: use make release for another architecture))
 	GO=$(GO) deploy/tools/release --package
 
 .PHONY: release
@@ -183,7 +185,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
 .PHONY: vulncheck
 vulncheck: tools ## Look for known vulnerabilities in the release's programs. It fails if it cannot reach its database, which VULNDB names.
-	GOBIN=$(BIN) $(GO) install $(GOVULNCHECK)
+	GOBIN=$(BIN) $(GO) install $(GOVULNCHECK) || { echo "NOT CHECKED: govulncheck cannot be installed" >&2; exit 1; }
 	deploy/tools/vulncheck
 
 .PHONY: image

@@ -53,7 +53,10 @@ func TestSignature(t *testing.T) {
 	verify := func(key string) string {
 		return `echo "keelson $(cat ` + keys + "/" + key + `.pub)" >signers && ssh-keygen -Y verify -f signers -I keelson -n file -s SHA256SUMS.sig <SHA256SUMS`
 	}
-	contains(t, shell(t, clone, "! SIGNING_KEY=README.md ./release amd64 && test ! -e .build"), "must be the file of an SSH key")
+	shell(t, keys, "cp ours.pub lone.pub")
+	for _, useless := range []string{"README.md", keys + "/lone.pub"} {
+		contains(t, shell(t, clone, "! SSH_AUTH_SOCK= SIGNING_KEY="+useless+" ./release amd64 && test ! -e .build"), "must be the file of an SSH key")
+	}
 	shell(t, clone, "SIGNING_KEY="+keys+"/ours ./release amd64")
 	contains(t, shell(t, out, verify("ours")), "Good")
 	shell(t, out, "! ("+verify("other")+")")
@@ -69,7 +72,7 @@ func TestOldGoIsRefused(t *testing.T) {
 	for _, version := range []string{"go1.26.10 X:nodwarf5", "go1.27.3"} {
 		shell(t, clone, "FAKE_VERSION='"+version+"' ./release amd64")
 	}
-	contains(t, shell(t, clone, "FAKE_VERSION=go1.26.5 ./release --package"), "security advisories", ".deb")
+	contains(t, shell(t, clone, "! FAKE_VERSION=go1.26.5 ./release --package && test ! -e .build/package"), "security advisories")
 }
 
 func TestOnlyThePackage(t *testing.T) {
