@@ -18,6 +18,8 @@
 // Cutover, while faults strike both sides, the links between them, and the steps of the copy and the cutover. The backup of each store
 // must have the revisions that it has owned.
 //
+// The seeds from 20,000,000,000 on run keelson host (hosted.go). Crashes strike the steps of keelson store restore and recover.
+//
 // # The fault model
 //
 //   - A fault destroys no synced data. Any number may overlap, on all members. Some strike at a sync, a read or a send (seams.go).
@@ -56,5 +58,6 @@
 //     The operator calls the RPC, and not keelson cutover.
 //   - No SQL runs, so the driver for Postgres is left to its own tests and to make test-shared. Nothing is restored into a shared log,
 //     and its operator calls loss.Accept, and not keelson datastore accept.
-//   - keelson host and kine's takeover are not simulated.
+//   - A host has its stores in a directory, and a true clock. Nobody uses its socket.
+//   - kine's takeover is not simulated.
 package sim

@@ -106,7 +106,6 @@ func (w *world) asClient(name string) grpc.DialOption {
 	return grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{RootCAs: w.files.ca.Pool(), Certificates: []tls.Certificate{cert}}))
 }
 
-// writeAdminFiles is a part of writeFiles.
 func (w *world) writeAdminFiles() {
 	ca := testcert.Root("administrators", lasting)
 	w.must(errors.Join(ca.Write(w.files.path("admin-ca")), ca.Client("operator", lasting).Write(w.files.path("operator"))))
