@@ -34,7 +34,7 @@ const (
 	// The stores admit the clients of the same names.
 	busyStore, quietStore = "busy", "quiet"
 
-	promiseWholeRestore = "a host's store has its old data or the restored data, and the command says which"
+	promiseWholeRestore = "a host's store has its old data or the restored data, and a restore that has succeeded lasts"
 	promiseNeighbour    = "a restore leaves the host's other stores alone"
 
 	pathHostRestored  = "host: a store is restored"
@@ -171,7 +171,7 @@ func (h hosting) amidCrash(percent int, args ...string) error {
 			defer h.disturb()()
 			how := pick(h.dice, simdisk.Kill, simdisk.PowerCut)
 			isStep := func(op disk.Op) bool { return op.Kind != disk.Write }
-			n.diskTrap.spring(1+h.dice.intN(60), 30*time.Second, isStep, func(op disk.Op) {
+			n.diskTrap.spring(1+h.dice.intN(pick(h.dice, 60, 200)), 30*time.Second, isStep, func(op disk.Op) {
 				h.tell("a %v strikes %s in a %v of %s", how, n, op.Kind, kindOfFile(op.Path))
 				time.AfterFunc(h.dice.upTo(restartDelay), n.crash(how))
 			})
