@@ -11,10 +11,11 @@ import (
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func TestAdmitBlocksAClientThatDoesNotRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		_, h := newScriptedHub(Options{})
 		s := h.NewStream()
 		fill := func() {
