@@ -174,11 +174,12 @@ type remover struct {
 
 func (r *remover) done() bool { return r.err != nil || r.locked >= maxLocked }
 
-// mayReplace reports whether a timeline has objects before a base, and the base is intact (rule SH15).
+// mayReplace reports whether a timeline has objects before a base of its spans, and that position has an intact base (rule SH15).
 func (r *remover) mayReplace(ctx context.Context, t *archive.Timeline, b *archive.Base) (good bool) {
 	earlier := t.Bases[0].To.Position < b.To.Position || len(t.Logs) > 0 && t.Logs[0].From.Position < b.To.Position
 	if earlier && !r.done() {
-		good, r.err = r.intact(ctx, b)
+		i := slices.IndexFunc(t.Spans, func(s archive.Span) bool { return slices.Contains(s.Bases, b) })
+		good, r.err = r.intactBeside(ctx, &t.Spans[i], b)
 	}
 	return good
 }

@@ -61,9 +61,14 @@ func (s *Shipper) intact(ctx context.Context, b *archive.Base) (bool, error) {
 
 // endsIntact reports whether one of the bases at the span's last position with a base is intact.
 func (s *Shipper) endsIntact(ctx context.Context, span *archive.Span) (bool, error) {
+	return s.intactBeside(ctx, span, span.Bases[len(span.Bases)-1])
+}
+
+// intactBeside reports whether a base of the span is intact, or another one at its position. A bad base may have been taken again.
+func (s *Shipper) intactBeside(ctx context.Context, span *archive.Span, base *archive.Base) (bool, error) {
 	for _, b := range slices.Backward(span.Bases) {
-		if b.To != span.Bases[len(span.Bases)-1].To {
-			break
+		if b.To != base.To {
+			continue
 		}
 		if good, err := s.intact(ctx, b); good || err != nil {
 			return good, err

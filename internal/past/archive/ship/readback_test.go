@@ -2,6 +2,7 @@ package ship
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // unsure is a way to a place that mistreats some objects. Each removal of one times out, and takes effect only in settle.
@@ -142,11 +144,28 @@ func TestUnreadBaseReplacesNothing(t *testing.T) {
 					place.settle()
 				}
 				if repairs {
-					w.has(archive.Moment{}, w.rev)
+					w.shows(w.openAsRestore(), w.rev)
+					if bases := w.place.store(t).Timelines[0].Bases; bases[0].ToRev != w.rev {
+						t.Errorf("the base of revision %d was not replaced", bases[0].ToRev)
+					}
 				} else {
 					w.has(archive.Moment{Revision: w.rev - 1}, w.rev-1) // from the first base
 				}
 			})
 		})
+	}
+}
+
+// openAsRestore opens the newest moment, and opens it again if another base can replace a bad one. Two bases of one position have no
+// fixed order, so a reader may meet either first.
+func (w *world) openAsRestore() *archive.View {
+	ctx, store := w.t.Context(), w.place.store(w.t)
+	for {
+		v := got(store.Open(ctx, archive.OpenOptions{}))
+		w.t.Cleanup(func() { v.Close() })
+		err := v.Live(ctx, got(v.Index(ctx)), func(string, *mvcc.Version, []byte) error { return nil })
+		if bad, ok := errors.AsType[*archive.BadObjectError](err); !ok || !bad.Retry {
+			return v
+		}
 	}
 }
