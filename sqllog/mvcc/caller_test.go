@@ -10,8 +10,7 @@ import (
 )
 
 func TestWhatEachCallerMay(t *testing.T) {
-	b, log := signedIn(t), newTestLog()
-	s := &testStore{b.Index(log.append(b.Entries())), log}
+	s := signedInStore(t)
 	s.must(t, &pb.LeaseGrantRequest{ID: 8, TTL: 100}, &pb.LeaseGrantRequest{ID: 9, TTL: 100}, leasedPut("u1", 9))
 	each := func(err error) [3]error { return [3]error{err, err, err} }
 	denied, old := ErrPermissionDenied, ErrAuthOldRevision

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // led returns a member of cluster 1 whose first voter leads, with the given wanted size and forks.
@@ -131,4 +132,36 @@ func FuzzJudge(f *testing.F) {
 			t.Errorf("the majority yields to %v", x)
 		}
 	})
+}
+
+// Only a newer server of the same history keeps a superseded one from a recovery.
+func TestMayRevive(t *testing.T) {
+	superseded := func(member byte, index uint64) *peerspb.State {
+		s := memberOf("abc", 1, index)
+		s.Phase, s.Member = peerspb.State_SUPERSEDED, uint64(member)
+		return s
+	}
+	for name, c := range map[string]struct {
+		change  func(*peerspb.State)
+		refusal string
+	}{
+		"a newer one":         {func(*peerspb.State) {}, "b has the newest data"},
+		"an older one":        {func(s *peerspb.State) { s.LastIndex = 1 }, ""},
+		"another cluster":     {func(s *peerspb.State) { s.Cluster = 2 }, ""},
+		"another origin":      {func(s *peerspb.State) { s.Origin = new(uint64(7)) }, ""},
+		"another fork":        {func(s *peerspb.State) { s.Forks = []*peerspb.Fork{forkOf(1, "c")} }, ""},
+		"an unknown member":   {func(s *peerspb.State) { s.Member = 'x' }, ""},
+		"one that removed it": {func(s *peerspb.State) { s.Members = s.Members[1:] }, ""},
+		"a leaderless member": {func(s *peerspb.State) { s.Phase = peerspb.State_MEMBER }, ""},
+		"a member that leads": {func(s *peerspb.State) { s.Phase, s.Leader = peerspb.State_MEMBER, 'b' }, "is being served"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			own := superseded('a', 5)
+			if err := surveyOf(own, with(superseded('b', 9), c.change), nil).MayRevive(own); c.refusal == "" {
+				assert.OK(t, err)
+			} else {
+				assert.Fails(t, err, c.refusal)
+			}
+		})
+	}
 }

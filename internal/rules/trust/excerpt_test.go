@@ -128,3 +128,26 @@ func FuzzDecodeExcerpt(f *testing.F) {
 		}
 	})
 }
+
+func TestLacksOlderCA(t *testing.T) {
+	c, other := newCluster(t, "a"), newCluster(t, "a")
+	c.revokeNew("alice") // a record that refuses nothing has no excerpt
+	other.revokeNew("bob")
+	assert.OK(t, c.Rotate(c.signer()))
+	rotating, foreign := c.published()[0], other.published()[0]
+	assert.Equal(t, c.LacksOlderCA([]*Excerpt{rotating}), false)
+	c.Retire()
+	assert.Equal(t, c.LacksOlderCA(nil), false)
+	assert.Equal(t, c.LacksOlderCA([]*Excerpt{foreign, rotating}), true)
+	assert.Equal(t, c.LacksOlderCA([]*Excerpt{c.published()[0], rotating}), false)
+}
+
+// A CA whose key a machine cannot receive would leave that machine unable to sign.
+func TestUnsealableKeyIsAnError(t *testing.T) {
+	c := newCluster(t, "a", "b")
+	ca, id := c.signer(), c.id("b")
+	deaf := c.Machines[id]
+	deaf.Recipient = "no recipient"
+	c.Machines[id] = deaf
+	assert.Fails(t, c.Rotate(ca), "seal the CA's key for b")
+}

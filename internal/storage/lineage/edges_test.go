@@ -79,3 +79,20 @@ func TestPointInAName(t *testing.T) {
 		assert.Equal(t, ParsePoint(text), Point{})
 	}
 }
+
+func TestWrote(t *testing.T) {
+	batch := func(stamp func(*[16]byte, uint64), generation uint64) (id [16]byte) {
+		id[0] = 9
+		stamp(&id, generation)
+		return id
+	}
+	l := history(1, 5, 2, 9)
+	assert.Equal(t, l.Wrote(batch(StampWrite, 1)), true)
+	assert.Equal(t, l.Wrote(batch(Stamp, 1)), false)
+	assert.Equal(t, l.Wrote(batch(StampWrite, 3)), false)
+	assert.Equal(t, (*Lineage)(nil).Wrote(batch(StampWrite, 1)), false)
+	restored := l.Restore(100).Begin(3, 100)
+	assert.Equal(t, restored.At(Tally{Revision: 100}).Wrote(batch(StampWrite, 3)), false)
+	assert.Equal(t, restored.At(Tally{Revision: 101}).Wrote(batch(StampWrite, 3)), true)
+	assert.Equal(t, l.Restore(7).Wrote(batch(StampWrite, 2)), false)
+}
