@@ -11,7 +11,8 @@
 // Half of the clusters have distance between their members. Some faults then strike while several batches are in flight (flights.go).
 // Some clusters have --pki-dir, and grow by invitations (joining.go). That directory has a disk of its own, which outlasts a loss of the data.
 // One plan in five has equal servers on one log, as on Postgres (equals.go). Its faults strike the database and the way to it.
-// The backups and the witness are in a bucket, or in a directory on a share (place.go).
+// The backups and the witness are in a bucket, or in a directory on a share (place.go). A run with a share first holds the code for
+// directories to its promises, without any server (checks_directories.go).
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // The seeds from 10,000,000,000 on move a store instead (move.go). In one era it goes from cluster to cluster by --standby-of and

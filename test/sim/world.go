@@ -99,6 +99,9 @@ func simulate(seed uint64, j *journal) {
 	w := r.newWorld(newPlan(seed))
 	go j.keepTime(func() { go w.failAndAudit(promiseProgress, "the run does not end") })
 	w.tell("seed %d: %v", seed, w.plan)
+	if w.plan.share {
+		w.checkDirectories()
+	}
 	w.build()
 	if w.plan.smallQuota {
 		background(w.answerAlert, 5*time.Second)
