@@ -19,6 +19,7 @@ var databaseDisasters = []event{
 	{kind{"a failover loses writes", onSharedLog}, (*world).loseCommits},
 	{kind{"a failover loses writes that one server knows", func(p *plan) bool { return p.shared && p.size > 1 }}, (*world).loseCommitsOfOne},
 	{kind{"the only server that knows of a loss stops", onSharedLog}, (*world).stopAfterLoss},
+	{kind{"any server compacts while the backup is away", func(p *plan) bool { return p.shared && backedUp(p) }}, (*world).compactUnshipped},
 	{kind{"the database fills up", func(p *plan) bool { return p.shared && p.smallQuota }}, (*world).fillDatabase},
 }
 
@@ -41,7 +42,9 @@ func (w *world) promote(standby simdb.State) (old simdb.State) {
 
 // isRaised reports whether a revision is from after a raise that has followed a mark. A server raises the revision by itself if its
 // backup shows a loss, which settles that loss.
-func isRaised(revision int64, since mark) bool { return revision > since.revision+headroom.Revisions/2 }
+func isRaised(revision int64, since mark) bool {
+	return revision > since.revision+headroom.Unattended/2
+}
 
 // checkRefuses demands that servers which know of a loss answer no request before a raise.
 func (w *world) checkRefuses(lost mark, nodes ...*node) {
@@ -180,4 +183,34 @@ func (w *world) fillDatabase() {
 	n = pick(w.dice, w.members()...)
 	w.insist("reclaim --endpoints=" + n.clientURL())
 	w.mark(n)
+}
+
+// compactUnshipped asks each server for a physical compaction of writes that the backup lacks. Only the leader knows that it lacks them.
+func (w *world) compactUnshipped() {
+	first := w.uploadedMark(w.members()...)
+	var away ends
+	for _, n := range w.members() {
+		away = append(away, w.cutFromPlace(n))
+	}
+	for _, n := range shuffled(w.dice, w.members()) {
+		kv := pb.NewKVClient(n.conn)
+		var put *pb.PutResponse
+		for range 3 {
+			w.await("a write by "+n.name, func() (err error) {
+				w.logInAgain(n)
+				put, err = call(kv.Put, &pb.PutRequest{Key: []byte(markPrefix + "overwritten")})
+				return err
+			})
+		}
+		w.tell("%s compacts at %d", n, put.Header.Revision)
+		_, _ = call(kv.Compact, &pb.CompactionRequest{Revision: put.Header.Revision, Physical: true}) // the scrub may outlast the call
+		w.dice.sleep(10 * time.Second)
+	}
+	away.all()
+	last := w.uploadedMark(w.members()...)
+	for revision := first.revision; revision < last.revision; revision++ {
+		if !w.backupHas(revision) && !w.mayHaveGaps() {
+			w.fail(promiseMoments, "the backup lacks revision %d", revision)
+		}
+	}
 }

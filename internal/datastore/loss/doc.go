@@ -6,8 +6,9 @@
 //     needs no table or privilege, every later append has seen it, and servers that do not know it refuse requests too.
 //   - L2. A detector marks only a log that lacks what it has seen, and checks that while no other server can append. The batch shows
 //     that until it is scrubbed, and the lineage from then on.
-//   - L3. A loss is settled once the log's revision was raised above the detector's, by Accept or by a restore. So a late detector does not
-//     stop the store again. A standby keeps its revision, and has the raised one in its record instead.
+//   - L3. A loss is settled once the log's revision was raised above the detector's, by Accept, by a restore, or by a server whose backup shows
+//     the loss and that reports buried_writes. So a late detector does not stop the store again. A standby keeps its revision, and has
+//     the raised one in its record instead.
 //   - L4. Accept raises the revision, compacts there and removes the marks in one batch.
 //   - L5. An empty log is never marked. It may be a dump that is still being read in.
 //
