@@ -19,7 +19,7 @@ type attempt struct {
 	ready chan struct{}
 	// seen is the last state that the start has loaded. The interruption may have been a failover that has lost it.
 	seen loss.Seen
-	// deadline is set by the first interruption. A later one ends the start.
+	// deadline is set by the first interruption. An interruption after the deadline ends the start, which could otherwise go on for ever.
 	deadline time.Time
 }
 
