@@ -95,7 +95,7 @@ func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 			if len(kept) < n {
 				kept = append(kept, *v)
 			} else {
-				if by == 0 || v.Tombstone() {
+				if v.Tombstone() { // the newest version is freed only if it is a tombstone
 					by = v.Position
 				}
 				freed = append(freed, Freed{v.Position, by, int64(len(key)) + int64(v.Size)})
