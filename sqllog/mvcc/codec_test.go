@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestPutRoundTrip(t *testing.T) {
@@ -113,4 +114,62 @@ func FuzzLoad(f *testing.F) {
 		_, _ = ix.Events(&e, 0)
 		_ = ix.NewHasher(10).Add(&e)
 	})
+}
+
+// A reader that skipped a malformed entry would serve, hash or back up a store with a hole.
+func TestMalformedEntriesAreRefused(t *testing.T) {
+	put := appendPut(nil, "k", &Version{Main: 2, Create: 2, Count: 1})
+	deletion, _ := appendDelete(nil, 2, 0, []string{"k"})
+	for name, e := range map[string]drivers.Entry{
+		"a put without a key":           {Kind: KindPut, Meta: put[:len(put)-1]},
+		"a put of version 0":            {Kind: KindPut, Meta: appendPut(nil, "k", &Version{Main: 2, Create: 2})},
+		"a delete of no keys":           {Kind: KindDelete, Meta: appendInts(nil, 2, 0, 0)},
+		"an expiry without a lease":     {Kind: KindDelete, Meta: appendOrigin(deletion, Cause{Reason: LeaseExpired}, "")},
+		"a put by an empty name":        {Kind: KindPutBy, Meta: append([]byte{0}, put...)},
+		"a name beyond the end":         {Kind: KindDeleteBy, Meta: []byte{9, 'u'}},
+		"a short lease":                 {Kind: KindLease, Meta: appendInts(nil, 1, 60)},
+		"a long compaction":             {Kind: KindCompaction, Meta: appendInts(nil, 2, 2)},
+		"a user with trailing bytes":    {Kind: KindUser, Meta: []byte{2, 0, 10, 1, 'u', 0xff}},
+		"a short authentication":        {Kind: KindAuth, Meta: appendInts(nil, 2)},
+		"auth revision 0":               {Kind: KindAuth, Meta: appendInts(nil, 0, 1)},
+		"authentication in state 2":     {Kind: KindAuth, Meta: appendInts(nil, 2, 2)},
+		"authentication in state -1":    {Kind: KindAuth, Meta: appendInts(nil, 2, -1)},
+		"a member without a cluster":    {Kind: KindMember},
+		"a member with trailing bytes":  {Kind: KindMember, Meta: []byte{1, 8, 7, 0xff}},
+		"a member in state 2":           {Kind: KindJoined, Meta: []byte{1, 2, 8, 7}},
+		"a short record of a standby":   {Kind: KindStandby, Meta: []byte{standbyMeta, standbyVersion, byte(Following)}},
+		"a standby in an unknown phase": {Kind: KindStandby, Meta: Standby{Phase: Owner + 1}.entry().Meta},
+		"an unknown kind":               {Kind: 200},
+	} {
+		e.Position = 7
+		log := []drivers.Entry{e}
+		_, err := Decode(&e)
+		readers := map[string]error{
+			"Decode":        err,
+			"Builder":       NewIndex().Edit(false).Load(log),
+			"Loader":        NewLoader().Load(log),
+			"LoadLean":      NewLoader().LoadLean(log),
+			"Dump":          NewDump(NewIndex()).Add(&e, func(*Row) error { return nil }),
+			"LineageReader": new(LineageReader).Add(&e),
+			"LeaseEnds":     new(LeaseEnds).Add(log),
+		}
+		if changesKeys(e.Kind) {
+			readers["Hasher"] = NewIndex().NewHasher(2).Add(&e)
+		}
+		if e.Kind == KindPut || e.Kind == KindPutBy || e.Kind == KindDeleteBy { // Events does not read the cause of a delete
+			_, readers["Events"] = NewIndex().Events(&e, 0)
+		}
+		for reader, err := range readers {
+			if !errors.Is(err, ErrBadEntry) {
+				t.Errorf("%s: %s returned %v, want ErrBadEntry", name, reader, err)
+			}
+		}
+		assert.Fails(t, readers["Builder"], "position 7")
+		assert.Fails(t, readers["Loader"], "position 7")
+	}
+}
+
+func TestDeleteStoresACommonPrefixOnce(t *testing.T) {
+	meta, _ := appendDelete(nil, 2, 0, []string{"/registry/pods/a", "/registry/pods/b", "/registry/pods/c"})
+	assert.Equal(t, bytes.Count(meta, []byte("/registry/pods/")), 1)
 }

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"math/rand/v2"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func rowsOf(t *testing.T, index *Index, entries []drivers.Entry) (rows []string, state *Index, ok bool) {
@@ -108,5 +110,73 @@ func sameNonKeyState(t *testing.T, state, ix *Index) {
 	}
 	if got, want := show(state), show(ix); !slices.Equal(got, want) {
 		t.Fatalf("the state has\n%q, the index\n%q", got, want)
+	}
+}
+
+// dumpedRevisions returns the revision of each row of a dump.
+func dumpedRevisions(t *testing.T, index *Index, log *testLog) string {
+	t.Helper()
+	var revisions []int64
+	d := NewDump(index)
+	for _, e := range log.sorted() {
+		assert.OK(t, d.Add(&e, func(r *Row) error { revisions = append(revisions, r.Main); return nil }))
+	}
+	assert.Equal(t, d.Rows(), len(revisions))
+	return fmt.Sprint(revisions)
+}
+
+func TestDumpHasWhatTheCompactionKeeps(t *testing.T) {
+	a, b, copying := putValue("a", "1"), putValue("b", "1"), Standby{Phase: Copying}
+	for name, c := range map[string]struct {
+		requests []any
+		want     string
+	}{
+		"keys on both sides of a marker": {[]any{a, &Bump{By: 10}, b, &pb.CompactionRequest{Revision: 13}}, "[2 12 13]"},
+		"only the last marker":           {[]any{a, &Bump{By: 10}, &Bump{By: 10}}, "[2 22]"},
+		"a key that was deleted and put at the compact revision": {[]any{
+			a, &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp("a", "\x00"), putOp("a", "2")}}, &pb.CompactionRequest{Revision: 3},
+		}, "[3]"},
+		"a compaction beyond the last change": {[]any{&Mirror{Next: &copying}, &Mirror{
+			Expect: copying, Changes: []Event{change("a", 2, 2, 1), change("b", 3, 3, 1), change("b", 4, 0, 0)}, Compact: 9, Next: &followingRecord,
+		}}, "[2]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := storeAfter(t, c.requests...)
+			assert.Equal(t, dumpedRevisions(t, s.Index, s.log), c.want)
+		})
+	}
+}
+
+func TestDumpOfAStoppedHalfCopyEndsAtTheLastWholeCopy(t *testing.T) {
+	stopped := Standby{Phase: Copying, Whole: 3, Diverged: "gone"}
+	s := newMirrored(t, Standby{Phase: Copying})
+	s.must(t, &Mirror{Expect: s.Standby(), Next: &stopped, Changes: []Event{
+		change("a", 2, 2, 1), change("b", 3, 3, 1), change("a", 7, 2, 5), change("", 8, 0, 0),
+	}})
+	whole, err := s.ForSnapshot()
+	assert.OK(t, err)
+	assert.Equal(t, dumpedRevisions(t, whole, s.log), "[2 3]")
+}
+
+func TestDumpReportsAFailedWrite(t *testing.T) {
+	for _, request := range []any{putValue("a", "1"), &Bump{By: 10}} {
+		s := storeAfter(t, request)
+		assertIs(t, NewDump(s.Index).Add(&s.log.sorted()[0], func(*Row) error { return errDisk }), errDisk)
+	}
+}
+
+// A damaged value fails a dump or a hash, unless the value is empty or compacted.
+func TestDamagedValueFailsOnlyIfNeeded(t *testing.T) {
+	s := storeAfter(t, putValue("a", "old"), putValue("a", "new"), putValue("empty", ""), &pb.CompactionRequest{Revision: 4})
+	d, h := NewDump(s.Index), s.NewHasher(s.Rev)
+	for _, e := range s.log.sorted()[:3] {
+		e.Value, e.Damaged = nil, true
+		for _, err := range []error{d.Add(&e, func(*Row) error { return nil }), h.Add(&e)} {
+			if e.Position != 2 {
+				assert.OK(t, err)
+			} else if damage, ok := errors.AsType[*drivers.DamagedValues](err); !ok || !slices.Equal(damage.Positions, []int64{2}) {
+				t.Errorf("got %v, want the damage at position 2", err)
+			}
+		}
 	}
 }

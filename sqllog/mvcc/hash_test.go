@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // modelRow is a row of etcd's key bucket.
@@ -157,5 +158,67 @@ func TestHashOfEtcd(t *testing.T) {
 	do(&pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
 	if got := logHash(t, ix, l, 6); got != 3438234829 {
 		t.Errorf("at revision 6, where nothing lives: %d", got)
+	}
+}
+
+// hashOfRevisions returns etcd's hash of the rows of some revisions.
+func hashOfRevisions(t *testing.T, l *testLog, revisions []int64) uint32 {
+	t.Helper()
+	data, all := []byte("key"), NewDump(NewIndex())
+	for _, e := range l.sorted() {
+		assert.OK(t, all.Add(&e, func(r *Row) error {
+			if slices.Contains(revisions, r.Main) {
+				data = append(AppendRevision(data, r.Main, r.Sub, r.Tombstone), r.KeyValue...)
+			}
+			return nil
+		}))
+	}
+	return crc32.Checksum(data, crc32.MakeTable(crc32.Castagnoli))
+}
+
+// etcd hashes a marker as a version of the empty key. So a store with a marker never counts as empty.
+func TestHashOfMarkers(t *testing.T) {
+	history := []Event{change("a", 2, 2, 1), change("", 3, 0, 0), change("", 4, 0, 0), change("a", 5, 0, 0), change("", 6, 0, 0)}
+	for _, c := range []struct {
+		compact, rev int64
+		hashed       []int64
+	}{
+		{0, 3, []int64{2, 3}},
+		{0, 6, []int64{2, 3, 4, 5, 6}},
+		{3, 3, []int64{2, 3}},
+		{3, 4, []int64{2, 4}},
+		{4, 4, []int64{2, 4}},
+		{4, 5, []int64{4, 5}},
+		{4, 6, []int64{5, 6}},
+	} {
+		s := newMirrored(t, followingRecord)
+		s.must(t, &Mirror{Changes: history, Compact: c.compact})
+		if logHash(t, s.Index, s.log, c.rev) != hashOfRevisions(t, s.log, c.hashed) {
+			t.Errorf("after a compaction at %d, the hash at %d is not that of the revisions %v", c.compact, c.rev, c.hashed)
+		}
+	}
+}
+
+// A compaction hashes the rows since the previous one. It adds the older rows that it keeps, or all older rows if it keeps no row at all.
+func TestHashOfACompaction(t *testing.T) {
+	for _, c := range []struct {
+		Compaction
+		hashed []int64
+	}{
+		{Compaction{-1, 4}, []int64{2, 3, 4}},
+		{Compaction{2, 3}, []int64{3}},
+		{Compaction{2, 4}, []int64{3, 4}}, // it keeps the tombstone
+		{Compaction{2, 9}, []int64{2, 3, 4}},
+	} {
+		s := newMirrored(t, Standby{Phase: Copying})
+		s.must(t, &Mirror{Expect: s.Standby(), Next: &followingRecord, Compact: 9,
+			Changes: []Event{change("a", 2, 2, 1), change("a", 3, 2, 2), change("a", 4, 0, 0)}})
+		h := s.NewCompactionHasher(c.Compaction)
+		for _, e := range s.log.sorted() {
+			assert.OK(t, h.Add(&e))
+		}
+		if h.Sum() != hashOfRevisions(t, s.log, c.hashed) {
+			t.Errorf("the hash of %+v is not that of the revisions %v", c.Compaction, c.hashed)
+		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // descendant is a log with its index. A copy of the struct is a copy of the disk.
@@ -218,5 +219,69 @@ func TestPendingLineageHoldsOnlyAtItsEnd(t *testing.T) {
 		if got := c.ix.Lineage().Point(); got != c.want {
 			t.Errorf("%s: the point is %v, want %v", name, got, c.want)
 		}
+	}
+}
+
+func TestOnlyAnUntouchedStoreNeedsNoLineage(t *testing.T) {
+	known := lineage.Point{Known: true}
+	assert.Equal(t, NewIndex().Lineage().Point(), known)
+	assert.Equal(t, NewIndex().LoggedLineage().Point(), known)
+	for _, request := range []any{putOf("k", 0), &pb.AuthRoleAddRequest{Name: "r"}, &Quota{Prefix: "/", Keys: 9}} {
+		if s := storeAfter(t, request); s.Lineage() != nil || s.LoggedLineage() != nil {
+			t.Errorf("the lineage is known after a %T of an earlier release", request)
+		}
+	}
+}
+
+func TestOnlyUnexplainedWritesAreAdopted(t *testing.T) {
+	raised := newDescendant()
+	raised.commit(&Bump{By: 100})
+	raised.commit(putOf("k", 0))
+	assert.Equal(t, raised.ix.Lineage().Adopted, false)
+
+	// This batch ID looks like that of a store without writes.
+	old := &descendant{ix: storeAfter(t, putOf("k", 0)).Index}
+	old.ix.End.Batch[0] = 1
+	lineage.Stamp((*[16]byte)(&old.ix.End.Batch), 0)
+	assert.Equal(t, old.commit(deleteOf("missing")), 0) // the adoption waits for a write
+	old.commit(putOf("k", 0))
+	assert.Equal(t, old.ix.Lineage().Adopted, true)
+}
+
+func TestWaiveGivesUpTheWritesOfAnotherHistory(t *testing.T) {
+	d := newDescendant()
+	d.commit(putOf("a", 0))
+	other, earlier := d.copied(), d.copied()
+	other.commit(putOf("b", 0))
+	lost := other.ix.Lineage()
+	earlier.earlier = true
+	assert.Equal(t, earlier.commit(&Waive{Other: lost}), 0)
+	assert.Equal(t, d.commit(&Waive{}), 0)
+	assert.Equal(t, d.ix.Lineage().Judge(lost.Point()), lineage.Lacks)
+	d.commit(&Waive{Other: lost})
+	assert.Equal(t, d.ix.Lineage().Judge(lost.Point()), lineage.Waived)
+}
+
+func TestRestoredLogKeepsItsLineage(t *testing.T) {
+	for _, want := range []*lineage.Lineage{nil, lineage.Adopt(7, 2)} {
+		log, r := restoring()
+		assert.OK(t, r.Put("k", &Version{Main: 2, Create: 2, Count: 1}, nil), r.Descend(want, 2))
+		var reader LineageReader
+		for _, e := range log.sorted() {
+			assert.OK(t, reader.Add(&e))
+			assert.Equal(t, HoldsLineage(&e), e.Position == 2)
+		}
+		log.end.Batch = drivers.BatchID{1}
+		reader.Stamp(&log.end.Batch)
+		assert.Equal(t, log.end.Batch != drivers.BatchID{1}, want != nil)
+		assert.Equal(t, log.load(t).Lineage().Point(), want.Point())
+	}
+}
+
+func TestPendingLineageOfAnotherBatchIsIgnored(t *testing.T) {
+	own := lineage.Adopt(7, 2)
+	ix := storeAfter(t, putOf("k", 0)).WithPending(lineage.Pending{Lineage: own})
+	for _, ignored := range []lineage.Pending{{}, {Batch: drivers.BatchID{1}, Lineage: lineage.Adopt(8, 2)}} {
+		assert.Equal(t, ix.WithPending(ignored).Lineage(), own)
 	}
 }

@@ -57,12 +57,13 @@ func TestSwapTrustNeedsTheOldRecord(t *testing.T) {
 func TestUnknownBarriersChangeNothing(t *testing.T) {
 	for _, meta := range [][]byte{
 		{}, {200}, {restMeta}, {restMeta, 2, 2, 2}, {inventoryMeta}, {inventoryMeta, byte(backupKinds), 'x'}, {standbyMeta},
-		{standbyMeta, standbyVersion}, {standbyMeta, standbyVersion + 1}, {lineageMeta, 2}, {tallyMeta, 2},
+		{standbyMeta, standbyVersion}, {standbyMeta, standbyVersion + 1}, {lineageMeta, 2}, {tallyMeta, 2}, {sizeMeta, 0, 1},
 	} {
 		log := newTestLog()
 		log.append([]drivers.Entry{{Position: 1, Kind: KindBarrier, Meta: meta}})
 		ix := log.load(t)
-		if ix.Rest() != nil || ix.Trust()+ix.Inventory(0)+ix.Inventory(1) != "" || ix.Standby() != (Standby{}) || ix.descent != (descent{}) {
+		if ix.Rest() != nil || ix.Trust()+ix.Inventory(0)+ix.Inventory(1) != "" || ix.Standby() != (Standby{}) || ix.descent != (descent{}) ||
+			ix.WantedSize() != (WantedSize{}) {
 			t.Errorf("the barrier %v has an effect", meta)
 		}
 	}

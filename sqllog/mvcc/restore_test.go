@@ -324,3 +324,51 @@ func TestRestorerChecksEachField(t *testing.T) {
 		assert.Equal(t, log.load(t).AuthRev, authRev)
 	}
 }
+
+// The compaction follows all rows up to its revision, and precedes the others. Only a restored log has Index.Begun.
+func TestRestoredCompactionFollowsItsRows(t *testing.T) {
+	s := storeAfter(t, putValue("a", ""), putValue("b", ""), putValue("c", ""), &pb.CompactionRequest{Revision: 3}, &Barrier{})
+	log := restored(t, s.Index, s.log.sorted())
+	var kinds []uint8
+	for _, e := range log.sorted() {
+		kinds = append(kinds, e.Kind)
+	}
+	if want := []uint8{KindPut, KindPut, KindCompaction, KindBarrier, KindPut}; !slices.Equal(kinds, want) {
+		t.Errorf("the entries have the kinds %v, want %v", kinds, want)
+	}
+	assert.Equal(t, log.load(t).Begun, 3)
+	assert.Equal(t, s.log.load(t).Begun, 0)
+}
+
+func TestRestorerReportsItsOnlyWrite(t *testing.T) {
+	restorer := func() *Restorer { return NewRestorer(0, func(drivers.Entry) error { return errDisk }) }
+	assertIs(t, restorer().Add(&Row{Main: 2, KeyValue: AppendKeyValue(nil, "k", &Version{Main: 2, Create: 2, Count: 1}, nil)}), errDisk)
+	assertIs(t, restorer().Add(&Row{Main: 2, Tombstone: true, KeyValue: AppendKeyValue(nil, "k", &Version{}, nil)}), errDisk)
+	assertIs(t, restorer().Identify(Identity{Store: 1}), errDisk)
+	assertIs(t, restorer().Finish(&Metadata{AuthRev: 5}), errDisk)
+}
+
+func TestRestorerRefusesAUserThatCannotBeEncoded(t *testing.T) {
+	_, r := restoring()
+	assert.Fails(t, r.Finish(&Metadata{AuthRev: 2, Users: []*authpb.User{{Name: []byte("u"), Roles: []string{"\xff"}}}}), "UTF-8")
+}
+
+// A restore leaves out the token key. The first EnableAuth sets it, and later ones must not end the sessions.
+func TestRestoredAuthenticationGetsOneTokenKey(t *testing.T) {
+	log, r := restoring()
+	assert.OK(t, r.Finish(&Metadata{AuthRev: 1, AuthEnabled: true}))
+	s := &testStore{log.load(t), log}
+	assert.Equal(t, s.AuthEnabled(), true)
+	s.must(t, &EnableAuth{TokenKey: []byte("first")}, &EnableAuth{TokenKey: []byte("second")})
+	assert.Equal(t, string(s.TokenKey()), "first")
+}
+
+// restoring returns an empty log, and a Restorer that appends to it.
+func restoring() (*testLog, *Restorer) {
+	log := newTestLog()
+	return log, NewRestorer(0, func(e drivers.Entry) error {
+		e.Position = log.end.Position + 1
+		log.append([]drivers.Entry{e})
+		return nil
+	})
+}
