@@ -260,3 +260,40 @@ func TestAnswerTooLarge(t *testing.T) {
 		t.Errorf("a transaction: %v, after %d values were read", err, read)
 	}
 }
+
+func TestEffortMayReachItsLimit(t *testing.T) {
+	const keys = 2 * deferEffort
+	ix, l := filled(t, keys, nil)
+	most := slices.Repeat([]*pb.RequestOp{rangeOp(everything())}, maxEffort/keys+1) // the largest operation is free
+	assertIs(t, evaluateOne(ix, l, &pb.TxnRequest{Success: most}), nil)
+	assertIs(t, evaluateOne(ix, l, &pb.TxnRequest{Success: append(most, rangeOp(&pb.RangeRequest{Key: []byte("k")}))}), ErrTooCostly)
+}
+
+func TestOnlyCostlyRangesAreDeferred(t *testing.T) {
+	ix, l := filled(t, deferEffort+1, nil)
+	for _, c := range []struct {
+		r        *pb.RangeRequest
+		deferred bool
+	}{
+		{&pb.RangeRequest{Limit: deferEffort}, false},
+		{&pb.RangeRequest{Limit: deferEffort + 1}, true},
+		{&pb.RangeRequest{CountOnly: true, Revision: ix.Rev}, false},
+		{&pb.RangeRequest{CountOnly: true, Revision: ix.Rev - 1}, true},
+		{&pb.RangeRequest{Limit: 1, SortTarget: pb.RangeRequest_VALUE}, true},
+	} {
+		c.r.Key, c.r.RangeEnd = []byte{0}, []byte{0}
+		result := ReadTxn(ix, Env{Values: l.values, Later: true}, &pb.TxnRequest{Success: ops(c.r)})
+		if result.Err != nil || (len(result.Reads) == 1) != c.deferred {
+			t.Errorf("%v: got %d deferred reads and the error %v, want deferred = %v", c.r, len(result.Reads), result.Err, c.deferred)
+		}
+	}
+}
+
+func TestRangeOfATransactionReportsWhyItStopped(t *testing.T) {
+	s := storeAfter(t, putValue("k", "v"))
+	txn := &pb.TxnRequest{Success: ops(&pb.RangeRequest{Key: []byte("k"), SortTarget: pb.RangeRequest_VALUE})}
+	gone := errors.New("the client is gone")
+	assertIs(t, ReadTxn(s.Index, Env{Ended: func() error { return gone }}, txn).Err, gone)
+	deferred := ReadTxn(s.Index, Env{Later: true}, txn)
+	assertIs(t, deferred.Finish(Env{Values: failingValues}), errDisk)
+}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A batch has the same results as its requests evaluated one by one.
@@ -195,4 +196,12 @@ func TestCorruptMember(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Env.Values knows only the log before the batch.
+func TestValuesOfTheBatchAreNotRead(t *testing.T) {
+	env := Env{Values: failingValues}
+	_, results := Evaluate(NewIndex(), env, []any{putValue("k", "old"), &pb.PutRequest{Key: []byte("k"), PrevKv: true}})
+	assert.OK(t, results[1].Err, results[1].Finish(env))
+	assert.Equal(t, string(results[1].Response.(*pb.PutResponse).PrevKv.Value), "old")
 }

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 type leaseState struct {
@@ -262,4 +263,21 @@ func TestRenewFreesTheOldEntry(t *testing.T) {
 	if ix.Rev != 1 {
 		t.Errorf("got revision %d, want 1", ix.Rev)
 	}
+}
+
+func TestCheckpointSkipsAnotherGrantOfTheID(t *testing.T) {
+	grant := &pb.LeaseGrantRequest{ID: 1, TTL: 60}
+	s := storeAfter(t, grant)
+	old := s.Lease(1).Grant
+	s.must(t, &pb.LeaseRevokeRequest{ID: 1}, grant, &Checkpoint{Leases: []Remaining{{ID: 1, Remaining: 5, Grant: old}}})
+	assert.Equal(t, s.Lease(1).Remaining, 0)
+	s.must(t, &Checkpoint{Leases: []Remaining{{ID: 1, Remaining: 5, Grant: s.Lease(1).Grant}}})
+	assert.Equal(t, s.Lease(1).Remaining, 5)
+}
+
+// A running member must agree with one that has loaded the scrubbed log.
+func TestRevokedLeaseLeavesNoTrace(t *testing.T) {
+	s := storeAfter(t, &pb.LeaseGrantRequest{ID: 1, TTL: 60}, &pb.LeaseRevokeRequest{ID: 1})
+	running := s.Empty()
+	assert.Equal(t, running, s.restarted(t).Empty())
 }

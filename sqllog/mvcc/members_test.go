@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestMemberRoundTrip(t *testing.T) {
@@ -350,4 +351,56 @@ func TestFounding(t *testing.T) {
 	if _, results := sequence(t, ix, founder(2)); results[0].Response.(*Member).ClusterID != 1 {
 		t.Errorf("Founding returned %v, want a member of cluster 1", results[0])
 	}
+}
+
+// The only voter may add a second one although that makes no quorum. A learner may leave a cluster that has no quorum.
+func TestExceptionsToTheStrictCheck(t *testing.T) {
+	started, waiting, learner := &pb.Member{ID: 1, Name: "a"}, &pb.Member{ID: 2}, &pb.Member{ID: 3, IsLearner: true}
+	add := &AddMember{Member: &pb.Member{ID: 4}}
+	assertIs(t, add.Ready([]*pb.Member{started, learner}), nil)
+	assertIs(t, add.Ready([]*pb.Member{waiting}), ErrNotEnoughStarted)
+	assertIs(t, add.Ready([]*pb.Member{started, waiting}), ErrNotEnoughStarted)
+	all := []*pb.Member{started, waiting, learner}
+	assertIs(t, (&RemoveMember{ID: learner.ID}).Ready(all), nil)
+	assertIs(t, (&RemoveMember{ID: started.ID}).Ready(all), ErrNotEnoughStarted)
+}
+
+// Names and URLs may come from flags, which need not be UTF-8.
+func TestMemberThatCannotBeEncodedIsRefused(t *testing.T) {
+	founder := &Bootstrap{ClusterID: 9, Members: []*pb.Member{{ID: 1}}}
+	for _, requests := range [][]any{
+		{&Bootstrap{ClusterID: 9, Members: []*pb.Member{{ID: 1}, {ID: 2, Name: "\xff"}}}},
+		{&Founding{&Member{ClusterID: 9, Member: &pb.Member{ID: 1, Name: "\xff"}}}},
+		{founder, &AddMember{Member: &pb.Member{ID: 2, Name: "\xff"}}},
+		{founder, &UpdateMember{ID: 1, PeerURLs: []string{"\xff"}}},
+		{founder, &PublishMember{ID: 1, Name: "\xff"}},
+	} {
+		last := len(requests) - 1
+		s := storeAfter(t, requests[:last]...)
+		before := dump(s.Index)
+		assert.Fails(t, s.do(requests[last]), "UTF-8")
+		assert.Equal(t, dump(s.Index), before)
+	}
+}
+
+func TestSameMembers(t *testing.T) {
+	ix, add := three(t), &AddMember{Member: &pb.Member{ID: 40}}
+	for _, c := range []struct {
+		requests []any
+		same     bool
+	}{
+		{[]any{putValue("k", "")}, true},
+		{[]any{add}, false},
+		{[]any{&PublishMember{ID: 20, Name: "b"}}, false},
+		{[]any{add, &RemoveMember{ID: 40}}, false},
+	} {
+		after, _ := sequence(t, ix, c.requests...)
+		assert.Equal(t, after.SameMembers(ix), c.same)
+	}
+}
+
+func TestNewerFounderReplacesTheOlder(t *testing.T) {
+	log := newTestLog()
+	log.append([]drivers.Entry{{Position: 1, Kind: KindMember, Meta: []byte{9, 8, 1}}, {Position: 2, Kind: KindMember, Meta: []byte{9, 8, 2}}})
+	assert.Equal(t, fmt.Sprint(ids(log.load(t).Members())), "[2]")
 }

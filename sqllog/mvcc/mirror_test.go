@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var followingRecord = Standby{Phase: Following, ID: 7, Source: 9}
@@ -61,6 +62,7 @@ func TestMirrorRefusesWhatDoesNotFit(t *testing.T) {
 		"a gap":                        {&Mirror{Changes: []Event{change("b", 4, 4, 1)}}, ErrUnfit},
 		"a repeated revision":          {&Mirror{Changes: []Event{change("b", 2, 2, 1)}}, ErrUnfit},
 		"a skipped version":            {&Mirror{Changes: []Event{change("a", 3, 2, 3)}}, ErrUnfit},
+		"a creation in the past":       {&Mirror{Changes: []Event{change("b", 3, 2, 1)}}, ErrUnfit},
 		"a second creation":            {&Mirror{Changes: []Event{change("a", 3, 3, 1)}}, ErrUnfit},
 		"an update of an unknown key":  {&Mirror{Changes: []Event{change("b", 3, 2, 2)}}, ErrUnfit},
 		"a deletion of an unknown key": {&Mirror{Changes: []Event{change("b", 3, 3, 1), change("c", 4, 0, 0)}}, ErrUnfit},
@@ -171,5 +173,32 @@ func TestStandbyFormat(t *testing.T) {
 	e.Meta[1] = 2
 	if _, err := Decode(&e); !errors.Is(err, ErrBadEntry) {
 		t.Errorf("a later version: %v", err)
+	}
+}
+
+func TestCopyMaySkipButNotRepeatARevision(t *testing.T) {
+	s := newMirrored(t, Standby{Phase: Copying})
+	s.must(t, &Mirror{Expect: s.Standby(), Changes: []Event{change("a", 5, 2, 3)}})
+	assertIs(t, s.do(&Mirror{Expect: s.Standby(), Changes: []Event{change("b", 5, 5, 1)}}), ErrUnfit)
+}
+
+// Deletes share an entry if their keys ascend and their sub revisions are consecutive.
+func TestMirroredDeletesShareEntries(t *testing.T) {
+	deleted := func(key string, sub int32) Event { return Event{Key: key, Version: Version{Main: 4, Sub: sub}} }
+	for _, c := range []struct {
+		changes []Event
+		entries int
+		want    error
+	}{
+		{[]Event{deleted("a", 0), deleted("b", 1)}, 1, nil},
+		{[]Event{deleted("b", 0), deleted("a", 1)}, 2, nil},
+		{[]Event{deleted("a", 0), deleted("b", 2)}, 2, nil},
+		{[]Event{deleted("a", 0), deleted("a", 1)}, 0, ErrUnfit},
+	} {
+		s := newMirrored(t, followingRecord)
+		s.must(t, &Mirror{Changes: []Event{change("a", 2, 2, 1), change("b", 3, 3, 1)}})
+		result := s.ask(&Mirror{Changes: c.changes})
+		assertIs(t, result.Err, c.want)
+		assert.Equal(t, result.Entries, c.entries)
 	}
 }

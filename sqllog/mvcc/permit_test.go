@@ -90,3 +90,44 @@ func TestEachLimitAloneMakesAQuota(t *testing.T) {
 		assert.Equal(t, len(s.Quotas()), 0)
 	}
 }
+
+func TestAuthenticationNeedsRoot(t *testing.T) {
+	s := storeAfter(t)
+	assertIs(t, s.do(NewEnableAuth()), ErrNoRootUser)
+	s.must(t, &pb.AuthUserAddRequest{Name: RootName})
+	assertIs(t, s.do(NewEnableAuth()), ErrNoRootRole)
+	assert.Equal(t, s.AuthEnabled(), false)
+}
+
+func TestRequestsWithoutKeysCheckTheCaller(t *testing.T) {
+	s := signedInStore(t)
+	for _, c := range []struct {
+		caller  *Caller
+		request any
+		want    error
+	}{
+		{nil, &pb.TxnRequest{}, nil},
+		{InvalidCaller, &pb.TxnRequest{}, ErrInvalidAuthToken},
+		{nil, &pb.LeaseRevokeRequest{ID: 99}, ErrUserEmpty},
+		{nil, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}, ErrUserEmpty},
+	} {
+		_, results := Evaluate(s.Index, Env{Callers: []*Caller{c.caller}}, []any{c.request})
+		assertIs(t, results[0].Err, c.want)
+	}
+}
+
+func TestRevokingALeaseNeedsAllItsKeys(t *testing.T) {
+	for key, want := range map[string]error{"a": ErrPermissionDenied, "u2": nil, "v": ErrPermissionDenied, "z": nil} {
+		s := signedInStore(t)
+		s.must(t, grantOf(authpb.Permission_WRITE, "x", "\x00"), &pb.LeaseGrantRequest{ID: 1, TTL: 9}, leasedPut("u1", 1), leasedPut(key, 1))
+		_, results := Evaluate(s.Index, Env{Callers: []*Caller{{User: "u"}}}, []any{&pb.LeaseRevokeRequest{ID: 1}})
+		assertIs(t, results[0].Err, want)
+	}
+}
+
+// etcd's sort is stable for a few permissions.
+func TestPermissionsWithOneKeyStayInTheOrderOfTheirGrants(t *testing.T) {
+	s := signedInStore(t)
+	s.must(t, grantOf(authpb.Permission_READ, "u", "w"))
+	assert.Equal(t, string(s.Role("r").KeyPermission[1].RangeEnd), "w")
+}

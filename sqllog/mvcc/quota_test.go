@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func sized(key string, size int) *pb.PutRequest {
@@ -275,6 +276,7 @@ func TestQuotaKubernetes(t *testing.T) {
 		{"/old", object("PodDisruptionBudget", ""), true},
 		{"/new", "k8s:enc:aescbc:v1:", false},
 		{"compact_rev_key", "123456", true},
+		{"compact_rev_key", "9223372036854775807", true},
 		{"compact_rev_key", large[:30], false},
 	} {
 		_, results := sequence(t, NewIndex(), sized("/old", 0), sized("/big", 992), &Quota{Bytes: 1000, Keys: 2},
@@ -375,4 +377,69 @@ func BenchmarkCreateUnderQuotas(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestQuotaValidate(t *testing.T) {
+	longest := strings.Repeat("p", maxQuotaPrefix)
+	assert.OK(t, (&Quota{Prefix: longest}).Validate())
+	assert.Fails(t, (&Quota{Prefix: longest + "p"}).Validate(), "at most")
+	assert.Fails(t, (&Quota{Prefix: "k", Exact: true, Each: true}).Validate(), "either")
+	assert.Fails(t, (&Quota{Exact: true}).Validate(), "empty")
+}
+
+func TestQuotasOfAKey(t *testing.T) {
+	of := func(ix *Index, key string) (prefixes string) {
+		for q := range ix.QuotasOf(key) {
+			prefixes += q.Prefix + " "
+		}
+		return strings.TrimSpace(prefixes)
+	}
+	assert.Equal(t, of(NewIndex(), "k"), "")
+	s := storeAfter(t, &Quota{Prefix: "/t/", Keys: 1}, &Quota{Prefix: "/t/long-name-a/", Keys: 1}, &Quota{Prefix: "/t/long-name-b/", Keys: 1})
+	for key, want := range map[string]string{
+		"/": "", "/u/k": "", "/t/k": "/t/", "/t/long-name-a/k": "/t/long-name-a/ /t/", "/t/long-name-b/k": "/t/long-name-b/ /t/",
+	} {
+		assert.Equal(t, of(s.Index, key), want)
+	}
+}
+
+func TestQuotaUseOfAnEmptyStore(t *testing.T) {
+	q := &Quota{Prefix: "q", Keys: 1}
+	if got := slices.Collect(NewIndex().QuotaUse(q)); !slices.Equal(got, []QuotaUse{{Range: q.Range()}}) {
+		t.Errorf("got %+v, want one unused scope", got)
+	}
+}
+
+// Overlapping deletes make room for as many keys as they delete together.
+func TestQuotaCountsEachDeletedKeyOnce(t *testing.T) {
+	s := storeAfter(t, sized("q1", 0), sized("q2", 0), sized("q3", 0), sized("q4", 0), sized("q5", 0), &Quota{Prefix: "q", Keys: 5})
+	for _, c := range []struct {
+		firstEnd, secondEnd string
+		room                int
+	}{{"q3", "q4", 3}, {"q5", "q3", 4}, {"q3", "\x00", 5}, {"\x00", "q3", 5}} {
+		txn := &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp("q1", c.firstEnd), deleteOp("q2", c.secondEnd)}}
+		for puts := 1; puts <= c.room+1; puts++ {
+			txn.Success = append(txn.Success, putOp(fmt.Sprint("q0", puts), ""))
+			if err := evaluateOne(s.Index, s.log, txn); (err == nil) != (puts <= c.room) {
+				t.Errorf("%+v: %d puts returned %v", c, puts, err)
+			}
+		}
+	}
+}
+
+// A scope may exceed a limit that was set later. A request that does not raise that use passes (Q2).
+func TestQuotaRefusesOnlyTheUseThatRises(t *testing.T) {
+	a, b := sized("qa", 10), sized("qb", 10)
+	storeAfter(t, a, b, &Quota{Prefix: "q", Keys: 1}).must(t, sized("qa", 11))
+	storeAfter(t, a, b, &Quota{Prefix: "q", Bytes: 1}).must(t, &pb.TxnRequest{Success: ops(sized("qa", 8), sized("qc", 0))})
+}
+
+// The exact check compares each put in a deleted range with all later writes. It runs only near the limit.
+func TestQuotaCheckLimitsItsEffort(t *testing.T) {
+	txn := &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp("q", "\x00")}}
+	for i := range 2100 {
+		txn.Success = append(txn.Success, putOp(fmt.Sprint("q", i), ""))
+	}
+	assertIs(t, storeAfter(t, &Quota{Prefix: "q", Keys: 10}).do(txn), ErrTooCostly)
+	assertIs(t, storeAfter(t, &Quota{Prefix: "q", Keys: 10_000}).do(txn), nil)
 }

@@ -17,6 +17,7 @@ func TestWantedSize(t *testing.T) {
 	}{
 		{&Resize{Members: 5}, WantedSize{}, 0},
 		{&WantedSize{}, WantedSize{}, 0},
+		{&WantedSize{Founding: true}, WantedSize{}, 0},
 		{&WantedSize{Members: 3, Founding: true}, WantedSize{3, true}, 1},
 		{&WantedSize{Members: 1}, WantedSize{3, true}, 0},
 		{&Resize{Members: 5}, WantedSize{5, true}, 1},

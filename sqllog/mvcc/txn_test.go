@@ -145,6 +145,8 @@ func TestRefusedRequests(t *testing.T) {
 		{[]any{at(3)}, nil},
 		{[]any{at(4)}, nil},
 		{[]any{at(5)}, ErrFutureRev},
+		{[]any{txn(putValue("d", ""), &pb.RangeRequest{Key: []byte("a"), Revision: 5})}, ErrFutureRev},
+		{[]any{&pb.CompactionRequest{Revision: 5}}, ErrFutureRev},
 		{[]any{txn(from("b"), keep)}, ErrDuplicateKey},
 		{[]any{txn(from("c"), from("a"), from("c"), keep)}, ErrDuplicateKey},
 		{[]any{txn(from("c"), keep)}, nil},
@@ -194,4 +196,11 @@ func TestAlarmAnswers(t *testing.T) {
 			t.Fatalf("%+v lists %d alarms and writes %d entries", c, listed, r.Entries)
 		}
 	}
+}
+
+func TestAlarmsSurviveARestart(t *testing.T) {
+	disarm := &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: 1}
+	ix := storeAfter(t, alarmOn(pb.AlarmType_NOSPACE, 1), alarmOn(pb.AlarmType_CORRUPT, 1), disarm).log.load(t)
+	assert.Equal(t, ix.Alarmed(int32(pb.AlarmType_NOSPACE)), true)
+	assert.Equal(t, ix.Alarmed(int32(pb.AlarmType_CORRUPT)), false)
 }
