@@ -66,3 +66,24 @@ func TestLongKeysAreNotCopied(t *testing.T) {
 		t.Error("the key was copied")
 	}
 }
+
+// A key may be part of a large request, which the list must not keep in memory.
+func TestShortKeysAreCopied(t *testing.T) {
+	request := strings.Repeat("k", 1<<20)
+	list := packKeys(splitKey{rest: request[:maxPackedKey]}, splitKey{rest: request})
+	if unsafe.StringData(keysOf(list)[0]) == unsafe.StringData(request) {
+		t.Error("the key was not copied")
+	}
+}
+
+func TestJoinedKeysShareAllocations(t *testing.T) {
+	allocations := testing.AllocsPerRun(1, func() {
+		var j joiner
+		for range 1000 {
+			j.join(splitKey{"/registry/pods/", "name"})
+		}
+	})
+	if allocations > 100 {
+		t.Errorf("1000 keys take %v allocations", allocations)
+	}
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // The tests of the model also compare a Loader with a Builder (testLog.load).
@@ -127,4 +128,20 @@ func TestSupersededEntriesMakeADigestDue(t *testing.T) {
 	if loader.Forget(); loader.Due() {
 		t.Error("a digest is still due after Forget")
 	}
+}
+
+// Each merge copies the tree, so a merge for each call would take quadratic time.
+func TestLoadLeanLetsFewChangesWait(t *testing.T) {
+	loader := NewLoader()
+	assert.OK(t, loader.LoadLean(storeAfter(t, putValue("k", "")).log.sorted()))
+	assert.Equal(t, len(loader.pending.items), 1)
+}
+
+func TestLoadedIndexDoesNotHoldOnToThePile(t *testing.T) {
+	key, loader := strings.Repeat("k", maxPackedKey+1), NewLoader()
+	assert.OK(t, loader.Load(storeAfter(t, putValue(key, "")).log.sorted()))
+	block := loader.pending.blocks[0]
+	ix := loader.Finish(drivers.End{})
+	clear(block)
+	assert.Equal(t, ix.Get(key, ix.Rev) != nil, true)
 }

@@ -246,3 +246,16 @@ func TestWeigh(t *testing.T) {
 		assert.Equal(t, strings.Join(got[:3], ", "), "k00000 1 2 20, k00001 -1 2 15, k00002 3 0 0")
 	}
 }
+
+// A list of a million keys must neither grow its slices step by step, nor reserve room for keys that it leaves out.
+func TestListReservesWhatItNeeds(t *testing.T) {
+	ix, log := filled(t, 1000, []byte("v"))
+	for _, r := range []*pb.RangeRequest{{}, {KeysOnly: true}, {Limit: 600}, {MinModRevision: ix.Rev}} {
+		r.Key, r.RangeEnd = []byte{0}, []byte{0}
+		sel, err := ix.Select(r, log.values)
+		assert.OK(t, err)
+		if _, fills := keyValues(sel.items, r); cap(sel.items) > sel.Len()+1 || cap(fills) > len(fills) {
+			t.Errorf("%v: %d keys have room for %d, and %d values for %d", r, sel.Len(), cap(sel.items), len(fills), cap(fills))
+		}
+	}
+}

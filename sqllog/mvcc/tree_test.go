@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 type heavy int
@@ -210,4 +211,23 @@ func TestOldVersionLookupIsFast(t *testing.T) {
 			t.Errorf("finding revision %d takes %d steps", rev, steps)
 		}
 	}
+}
+
+// Ascending keys fill their leaves, leaves have little spare capacity, and a tree shrinks with its keys.
+func TestTreeWastesLittleMemory(t *testing.T) {
+	var tr tree[heavy]
+	own, key := new(owner), func(i int) string { return fmt.Sprintf("%03d", i) }
+	for i := range 2 * maxItems {
+		tr = tr.set(own, key(i), 1)
+		if last := tr.leaves()[i/maxItems]; cap(last.vals) > len(last.vals)*5/4+1 {
+			t.Fatalf("a leaf of %d keys has room for %d", len(last.vals), cap(last.vals))
+		}
+	}
+	assert.Equal(t, len(tr.leaves()), 2)
+	for i := range 2 * maxItems {
+		if i%maxItems != 0 {
+			tr = tr.del(own, key(i))
+		}
+	}
+	assert.Equal(t, tr.root.leaf(), true)
 }
