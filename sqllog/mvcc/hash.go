@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"hash/crc32"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -40,6 +41,7 @@ type Compaction struct{ Before, Revision int64 }
 func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 	before := *ix
 	before.Compact = c.Before
+	before.markers = slices.Concat(ix.freedMarkers, ix.markers)
 	h := before.NewHasher(c.Revision)
 	// A compaction keeps the tombstones of its own revision. So the store does not count as empty if c.Revision deleted a key.
 	h.empty = h.empty && !before.deletedAt(c.Revision)

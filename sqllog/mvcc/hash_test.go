@@ -222,3 +222,18 @@ func TestHashOfACompaction(t *testing.T) {
 		}
 	}
 }
+
+// Members hash a compaction at different times, and must agree. A later raise frees the marker that the compaction has kept.
+func TestHashOfACompactionIgnoresALaterRaise(t *testing.T) {
+	s := storeAfter(t, putValue("a", ""), &Bump{By: 10}, putValue("b", ""), &pb.CompactionRequest{Revision: 13})
+	for raises := range 3 {
+		h := s.NewCompactionHasher(Compaction{12, 13})
+		for _, e := range s.log.sorted() {
+			assert.OK(t, h.Add(&e))
+		}
+		if h.Sum() != hashOfRevisions(t, s.log, []int64{2, 12, 13}) {
+			t.Errorf("the hash is wrong after %d more raises", raises)
+		}
+		s.must(t, &Bump{By: 10})
+	}
+}

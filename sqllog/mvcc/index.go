@@ -38,6 +38,8 @@ type Index struct {
 	quotas *quotaTable // nil if there are none
 	// markers are the entries that only raise the revision (marker.go), in ascending order.
 	markers []marker
+	// freedMarkers are the older markers in garbage. The hash of an earlier compaction may still need them.
+	freedMarkers []marker
 
 	// These two lists hold the current and the removed members (invariant I12), sorted by id.
 	members []*Member

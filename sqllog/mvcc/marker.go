@@ -57,6 +57,7 @@ func (b *Builder) compactMarkers(rev int64) {
 		for _, m := range b.ix.markers[:last] {
 			b.discard(m.pos)
 		}
+		b.ix.freedMarkers = slices.Concat(b.ix.freedMarkers, b.ix.markers[:last])
 		b.ix.markers = slices.Clone(b.ix.markers[last:])
 	}
 }

@@ -131,6 +131,7 @@ func (b *Builder) TakeGarbage() []Freed {
 		g = append(g, h.freed...)
 	}
 	b.ix.garbage, b.garbage = nil, nil
+	b.ix.freedMarkers = nil
 	n := 0
 	for n+1 < len(b.ix.marks) && b.ix.marks[n+1].rev <= b.ix.Compact {
 		n++
