@@ -24,8 +24,9 @@ import (
 // code until the day of a restore. So this check calls that code directly, on a share of its own, and compares each result with a model.
 
 const (
-	promiseDirectory  = "a directory on a share keeps what it confirms, shows only whole files, and calls no file missing that it has"
-	callsPerDirectory = 120
+	promiseDirectory = "a directory on a share keeps what it confirms, shows only whole files, and calls no file missing that it has"
+	// Much can go wrong only with the first file of a folder, or the one creation of a record. So there are many short lives.
+	directoriesPerKind, callsPerDirectory = 8, 16
 )
 
 // missing is the content of a file that does not exist.
@@ -62,7 +63,7 @@ type directoryCall struct {
 
 func (w *world) checkDirectories() {
 	d := newDice(w.seed, 77)
-	for _, kind := range slices.Sorted(maps.Keys(directoryKinds)) {
+	for _, kind := range slices.Repeat(slices.Sorted(maps.Keys(directoryKinds)), directoriesPerKind) {
 		share, err := simshare.New(w.newDir(), w.newDir(), d.seed())
 		w.must(err)
 		c := &directoryCheck{w: w, dice: d, kind: kind, share: share, noLinks: d.chance(40)}
@@ -76,6 +77,7 @@ func (w *world) checkDirectories() {
 			c.step(d.intN(filesPerDirectory))
 		}
 		c.checkSwept()
+		c.cutPower()
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
@@ -35,11 +36,11 @@ const (
 )
 
 func (w *world) checkEquals() {
-	w.awaitWhole()
-	time.Sleep(lostBound) // late requests land, and each server has heard from the database
 	for _, check := range shuffled(w.dice, []func(*node){
 		w.checkLostLink, w.checkLockedTable, w.checkStalledHolder, w.checkFollows, w.checkLeaving, w.checkTwin, w.checkOldEqual, w.checkPeerURLs,
 	})[:2] {
+		w.awaitWhole()
+		time.Sleep(lostBound) // late requests land, and each server has heard from the database
 		check(w.oftenLeader(w.members()))
 	}
 	w.checkRoster(w.members())
@@ -102,17 +103,18 @@ func (watch leaderWatch) losesLeader(within time.Duration) bool {
 	}
 }
 
-// checkLostLink demands that clients leave a server whose watches have fallen silent, and can come back.
+// checkLostLink demands that clients leave a server whose watches have fallen silent, and can come back. Its calls hang, or fail at once.
 func (w *world) checkLostLink(n *node) {
 	watch := w.watchWithLeader(n)
-	w.inject(outages[0], n, func() {
+	outage := pick(w.dice, cutFromDatabase, heldResponses, crashedDatabase)
+	w.inject(outage, n, func() {
 		if !watch.losesLeader(lostBound) {
 			w.failAndAudit(promiseLink, "%s is cut from the database, and keeps a watch that requires a leader", n)
 		}
 		if status, err := call(pb.NewMaintenanceClient(n.conn).Status, new(pb.StatusRequest)); err == nil && status.Leader != 0 {
 			w.failAndAudit(promiseLink, "%s is cut from the database, and names the leader %x", n, status.Leader)
 		}
-		if others := without(w.members(), n); len(others) > 0 {
+		if others := without(w.members(), n); len(others) > 0 && outage.name != crashedDatabase.name {
 			w.demandSoon(promiseMajority, func() error { return w.probeAny(others) })
 		}
 	})
@@ -214,6 +216,9 @@ func (w *world) compareRoster(running []*node) error {
 		}
 		if id := s.MemberID(); !n.memberID.CompareAndSwap(0, id) && n.memberID.Load() != id {
 			return fmt.Errorf("%s had the ID %x, and has %x", n, n.memberID.Load(), id)
+		}
+		if scrubs := s.Group.(*equals.Group).Peers().Keeper(); scrubs != s.Group.InCharge() && len(s.Alarms()) == 0 {
+			return fmt.Errorf("%s scrubs (%t), although only the leader knows what must stay", n, scrubs)
 		}
 		if ids = append(ids, s.MemberID()); s.Group.InCharge() {
 			inCharge = append(inCharge, s.MemberID())

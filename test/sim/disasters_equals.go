@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -20,8 +21,13 @@ var databaseDisasters = []event{
 	{kind{"a failover loses writes that one server knows", func(p *plan) bool { return p.shared && p.size > 1 }}, (*world).loseCommitsOfOne},
 	{kind{"the only server that knows of a loss stops", onSharedLog}, (*world).stopAfterLoss},
 	{kind{"any server compacts while the backup is away", func(p *plan) bool { return p.shared && backedUp(p) }}, (*world).compactUnshipped},
-	{kind{"the database fills up", func(p *plan) bool { return p.shared && p.smallQuota }}, (*world).fillDatabase},
+	{kind{"the database fills up", crampedDatabase}, (*world).fillDatabase},
+	{kind{"compacted writes exceed the quota", crampedDatabase}, (*world).churnDatabase},
 }
+
+const promiseRoom = "what is compacted makes room before the quota stops writes"
+
+func crampedDatabase(p *plan) bool { return p.shared && p.smallQuota }
 
 // forkDatabase makes a standby that receives nothing more. It returns a mark that the standby has.
 func (w *world) forkDatabase() (kept mark, standby simdb.State) {
@@ -180,9 +186,47 @@ func (w *world) fillDatabase() {
 		}
 		return unless(err, rpctypes.ErrGRPCNoSpace.Error())
 	})
+	for _, n := range w.members() {
+		if w.dice.chance(50) {
+			w.abandonCompaction(n)
+		}
+	}
 	n = pick(w.dice, w.members()...)
 	w.insist("reclaim --endpoints=" + n.clientURL())
 	w.mark(n)
+	w.checkRoster(w.members())
+}
+
+// abandonCompaction gives up a physical compaction at any of its steps, as a client with a short timeout does.
+func (w *world) abandonCompaction(n *node) {
+	revision := w.contents(n).Header.Revision - int64(w.dice.intN(10))
+	ctx, cancel := context.WithTimeout(context.Background(), w.dice.upTo(pick(w.dice, 30*time.Millisecond, time.Second)))
+	defer cancel()
+	_, err := pb.NewKVClient(n.conn).Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
+	w.tell("%s compacts at %d: %v", n, revision, err)
+}
+
+// churnDatabase writes twice the quota through one server, and compacts as it goes. The live data stay small.
+func (w *world) churnDatabase() {
+	n := pick(w.dice, w.members()...)
+	w.insist("reclaim --endpoints=" + n.clientURL())
+	w.checkRoster(w.members())
+	w.tell("a client of %s writes and compacts", n)
+	kv := pb.NewKVClient(n.conn)
+	for range 80 {
+		w.await("a write by "+n.name, func() error {
+			w.logInAgain(n)
+			put, err := call(kv.Put, &pb.PutRequest{Key: []byte(markPrefix + "filler"), Value: make([]byte, w.plan.quota()/40)})
+			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+				w.fail(promiseRoom, "%s refuses a write: %v", n, err)
+			}
+			if err == nil {
+				_, err = call(kv.Compact, &pb.CompactionRequest{Revision: put.Header.Revision})
+			}
+			return err
+		})
+		time.Sleep(time.Second)
+	}
 }
 
 // compactUnshipped asks each server for a physical compaction of writes that the backup lacks. Only the leader knows that it lacks them.

@@ -42,20 +42,23 @@ func init() { // the tables' functions lead back to this variable
 }
 
 var databaseFaults = []fault{
-	{kind{"cut from the database", onSharedLog}, (*world).isolate},
-	{kind{"responses of the database are held", onSharedLog}, func(w *world, n *node) func() { return w.net.Cut(w.net.Host(databaseHost), n.host) }},
+	cutFromDatabase,
+	heldResponses,
 	{kind{"uncertain commits", onSharedLog}, (*world).breakCommits},
 	{kind{"stalled commits", onSharedLog}, func(w *world, _ *node) func() { return w.db.stall.shut() }},
 	{kind{"lost notifications", onSharedLog}, func(w *world, _ *node) func() { return w.db.LoseNotifications() }},
-	{kind{"the database crashes", onSharedLog}, func(w *world, _ *node) func() { return w.db.Crash() }},
+	crashedDatabase,
 	{kind{"failover without a lost write", onSharedLog}, (*world).failOverWhole},
 	stalledHolder,
 	lockedTable,
 }
 
 var (
-	stalledHolder = fault{kind{"stalled lock holder", onSharedLog}, (*world).stallInTurn}
-	lockedTable   = fault{kind{"locked table", onSharedLog}, func(w *world, _ *node) func() { return w.db.LockTable() }}
+	cutFromDatabase = fault{kind{"cut from the database", onSharedLog}, (*world).isolate}
+	heldResponses   = fault{kind{"responses of the database are held", onSharedLog}, func(w *world, n *node) func() { return w.net.Cut(w.net.Host(databaseHost), n.host) }}
+	crashedDatabase = fault{kind{"the database crashes", onSharedLog}, func(w *world, _ *node) func() { return w.db.Crash() }}
+	stalledHolder   = fault{kind{"stalled lock holder", onSharedLog}, (*world).stallInTurn}
+	lockedTable     = fault{kind{"locked table", onSharedLog}, func(w *world, _ *node) func() { return w.db.LockTable() }}
 )
 
 // database is the one that the servers share, with its faults.
