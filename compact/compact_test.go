@@ -16,7 +16,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // fakeStore compacts an index without a log, and simulates Prune.
@@ -448,5 +450,82 @@ func TestNoCompactionDuringAMove(t *testing.T) {
 				t.Errorf("compacted %v", got)
 			}
 		})
+	}
+}
+
+// A compaction at the start needs both RevisionAt and a retention in the field that the mode uses.
+func TestNoCompactionAtStart(t *testing.T) {
+	revisionAt := func(context.Context, time.Time) (int64, error) { return 4, nil }
+	for name, opts := range map[string]Options{
+		"no RevisionAt":                {Mode: Revision, Revisions: 3},
+		"no period":                    {Mode: Periodic, Revisions: 3, RevisionAt: revisionAt},
+		"a period, but the other mode": {Mode: Revision, Period: time.Hour, RevisionAt: revisionAt},
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			s := newStore()
+			for range 10 {
+				s.put(t)
+			}
+			opts.Store, opts.Logger = s, slog.New(slog.DiscardHandler)
+			go New(opts).Run(t.Context())
+			synctest.Wait()
+			if got := s.seen(); len(got) > 0 {
+				t.Errorf("%s: compacted %v", name, got)
+			}
+		})
+	}
+}
+
+// The operator is warned of a failed compaction. A shutdown is no failure, and neither is a client that has compacted first.
+func TestWarnsOfFailedCompaction(t *testing.T) {
+	broken := errors.New("storage fails")
+	for name, c := range map[string]struct {
+		lookup, compaction error
+		stopping, warns    bool
+	}{
+		"RevisionAt fails":               {lookup: broken, warns: true},
+		"the compaction fails":           {compaction: broken, warns: true},
+		"a client was first":             {compaction: mvcc.ErrCompacted},
+		"shutdown during RevisionAt":     {lookup: context.Canceled, stopping: true},
+		"shutdown during the compaction": {compaction: context.Canceled, stopping: true},
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			s, log := newStore(), new(testlog.Log)
+			s.put(t)
+			s.refuseWith(c.compaction)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			revisionAt := func(context.Context, time.Time) (int64, error) {
+				if c.stopping {
+					cancel()
+				}
+				return 2, c.lookup
+			}
+			assert.OK(t, New(Options{Store: s, Logger: log.Logger(), Mode: Periodic, Period: time.Hour, RevisionAt: revisionAt}).Run(ctx))
+			if warned := log.Has("automatic compaction failed") == nil; warned != c.warns {
+				t.Errorf("%s: the log is %q", name, log)
+			}
+		})
+	}
+}
+
+// A shutdown waits only for the current step of a scrub.
+func TestScrubEndsWithContext(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := newStore()
+		s.slices, s.work = 10, time.Minute
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		assert.OK(t, New(Options{Store: s, Logger: slog.New(slog.DiscardHandler)}).Run(ctx))
+		assert.Equal(t, time.Since(s.start), s.work)
+	})
+}
+
+func TestScrubIsLoggedOnlyIfItRemovesEntries(t *testing.T) {
+	for removed, logged := range map[int]bool{0: false, 1: true} {
+		s, log := newStore(), new(testlog.Log)
+		s.slices = removed
+		simtime.Test(t, func(t *testing.T) { New(Options{Store: s, Logger: log.Logger()}).scrub(t.Context()) })
+		assert.Equal(t, log.Has(fmt.Sprintf(`"scrubbed the log" entries=%d`, removed)) == nil, logged)
 	}
 }
