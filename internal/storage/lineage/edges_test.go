@@ -2,6 +2,8 @@ package lineage
 
 import (
 	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -95,4 +97,69 @@ func TestWrote(t *testing.T) {
 	assert.Equal(t, restored.At(Tally{Revision: 100}).Wrote(batch(StampWrite, 3)), false)
 	assert.Equal(t, restored.At(Tally{Revision: 101}).Wrote(batch(StampWrite, 3)), true)
 	assert.Equal(t, l.Restore(7).Wrote(batch(StampWrite, 2)), false)
+}
+
+// Revisions that a restore has skipped are no loss.
+func TestLossBeginsAfterARaise(t *testing.T) {
+	before := history(1, 10)
+	restored := before.Restore(100).Begin(2, 100).At(Tally{Revision: 105})
+	assert.Equal(t, before.LossTo(restored), Loss{First: 101, Last: 105})
+}
+
+func TestUnknownLineageJudgesNothing(t *testing.T) {
+	assert.Equal(t, (*Lineage)(nil).Judge(history(1, 5).Point()), Unknown)
+}
+
+func TestOnlyLackedWritesAreWaived(t *testing.T) {
+	l := history(1, 10, 2, 20).waiveUpTo(15)
+	for name, p := range map[string]Point{"unknown": {}, "its own": l.Point(), "waived before": history(1, 10, 3, 12).Point()} {
+		if got := l.Waive(p); !reflect.DeepEqual(got, l) {
+			t.Errorf("a point that is %s adds a waiver: %+v", name, got.Waived)
+		}
+	}
+}
+
+// At and Back leave out a generation without writes. An adopted one stays, because it stands for the past (LI5).
+func TestEarlierStates(t *testing.T) {
+	whole := history(1, 10, 2, 20, 3, 30)
+	for name, c := range map[string]struct{ got, want *Lineage }{
+		"before the first write":            {history(1, 10).At(Tally{}), new(Lineage)},
+		"before the last generation":        {whole.At(Tally{Revision: 20}), history(1, 10, 2, 20)},
+		"adopted at revision 0":             {Adopt(1, 0).At(Tally{}), Adopt(1, 0)},
+		"back into a generation":            {whole.Back(15), history(1, 10, 2, 15)},
+		"back to the start of a generation": {whole.Back(10), history(1, 10)},
+		"back, without any writes":          {new(Lineage).Back(5), new(Lineage)},
+	} {
+		if !reflect.DeepEqual(c.got, c.want) {
+			t.Errorf("%s: got %+v, want %+v", name, c.got, c.want)
+		}
+	}
+}
+
+func TestMalformedLineageIsUnknown(t *testing.T) {
+	whole := history(1, 10, 2, 300).waiveUpTo(5).Encode()
+	list := func(generations ...Generation) []byte { return (&Lineage{Generations: generations}).Encode() }
+	malformed := map[string][]byte{
+		"a later version":              append([]byte{version + 1}, whole[1:]...),
+		"a byte too many":              append(slices.Clone(whole), 0),
+		"a number without room":        history(1, maxNumber+1).Encode(),
+		"a generation without an ID":   list(Generation{Number: 1}),
+		"no first generation":          list(Generation{ID: 1, Number: 2}),
+		"a repeated number":            list(Generation{ID: 1, Number: 1}, Generation{ID: 2, Number: 1}),
+		"adopted without a generation": (&Lineage{Adopted: true}).Encode(),
+		"writes without a generation":  (&Lineage{Tally: Tally{Settings: 1}}).Encode(),
+	}
+	for n := range whole {
+		malformed[fmt.Sprint("only ", n, " bytes")] = whole[:n]
+	}
+	for name, data := range malformed {
+		if l := Decode(data); l != nil {
+			t.Errorf("%s: got %+v", name, l)
+		}
+	}
+}
+
+func TestPendingWithUnknownLineageKeepsItsBatch(t *testing.T) {
+	p := Pending{Batch: [16]byte{1, 2}}
+	assert.Equal(t, DecodePending(p.Encode()), p)
 }
