@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -210,4 +211,46 @@ func TestDeposedDuringCheckpoint(t *testing.T) {
 			t.Errorf("the deposed leader sent %d checkpoints, want 1", n)
 		}
 	})
+}
+
+// A repeated Promote extends no lease. After Demote, Promote restarts the countdown even in the same term.
+func TestPromoteInTheSameTerm(t *testing.T) {
+	for demoted, want := range map[bool]time.Duration{false: 6 * time.Second, true: 10 * time.Second} {
+		simtime.Test(t, func(t *testing.T) {
+			s := startMember(t)
+			s.becomeLeader(5)
+			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
+			time.Sleep(4 * time.Second) // no checkpoint yet
+			if demoted {
+				s.lessor.Demote()
+			}
+			s.lessor.Promote(5)
+			left, _ := s.lessor.Remaining(1)
+			assert.Equal(t, left, want)
+			assert.Equal(t, s.lessor.Counting(), true)
+		})
+	}
+}
+
+// A leader answers a renewal only after it has confirmed that it still leads. That holds for an unknown lease too.
+func TestRenewalNeedsAQuorum(t *testing.T) {
+	for _, c := range []struct {
+		id           int64
+		quorum, want error
+	}{
+		{1, nil, nil},
+		{2, nil, mvcc.ErrLeaseNotFound},
+		{1, drivers.ErrNoLeader, drivers.ErrNoLeader},
+		{2, drivers.ErrNoLeader, drivers.ErrNoLeader},
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			s := startMember(t)
+			s.becomeLeader(5)
+			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
+			s.intercept(func(any) error { return c.quorum })
+			if _, err := s.lessor.Renew(t.Context(), c.id); !errors.Is(err, c.want) {
+				t.Errorf("lease %d: got %v, want %v", c.id, err, c.want)
+			}
+		})
+	}
 }

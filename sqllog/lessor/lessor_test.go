@@ -3,8 +3,10 @@ package lessor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,7 +16,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
+	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
 // fakeStore evaluates each request immediately. It has an index, but no log.
@@ -207,4 +211,131 @@ func TestFrozen(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A reload may include grants and revocations that Changed has never reported.
+func TestReloadedMatchesTheIndex(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10}, &pb.LeaseGrantRequest{ID: 2, TTL: 30})
+		time.Sleep(5 * time.Second)
+		other := begin(s.ix)
+		other.batch(&pb.LeaseRevokeRequest{ID: 1}, &pb.LeaseGrantRequest{ID: 3, TTL: 20})
+		s.lessor.Reloaded(other.ix)
+		for id, want := range map[int64]time.Duration{1: 0, 2: 25 * time.Second, 3: 20 * time.Second} {
+			if left, ok := s.lessor.Remaining(id); left != want || ok != (want > 0) {
+				t.Errorf("lease %d has %v left (exists: %t), want %v", id, left, ok, want)
+			}
+		}
+	})
+}
+
+func TestByDeadline(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 30}, &pb.LeaseGrantRequest{ID: 2, TTL: 10}, &pb.LeaseGrantRequest{ID: 3, TTL: 20})
+		assert.Equal(t, fmt.Sprint(s.lessor.ByDeadline([]int64{1, 2, 3, 4})), "[2 3 1]")
+	})
+}
+
+// grantMany grants the leases 1 to n.
+func (s *fakeStore) grantMany(n int, ttl int64) {
+	requests := make([]any, n)
+	for i := range requests {
+		requests[i] = &pb.LeaseGrantRequest{ID: int64(i + 1), TTL: ttl}
+	}
+	s.batch(requests...)
+}
+
+// One round revokes all overdue leases, up to a limit. Here the store fails, so the next round comes only after retryAfter.
+func TestOverdueLeasesAreRevokedTogether(t *testing.T) {
+	for overdue, want := range map[int]int64{10: 10, maxPerRound + 10: maxPerRound} {
+		simtime.Test(t, func(t *testing.T) {
+			s := begin(mvcc.NewIndex())
+			s.grantMany(overdue, 2)
+			var sent atomic.Int64
+			s.before = func(any) error { sent.Add(1); return errors.New("storage fails") }
+			s.run(2*time.Second + retryAfter/2)
+			assert.Equal(t, sent.Load(), want)
+		})
+	}
+}
+
+func TestLeasesAreCheckpointedTogether(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.grantMany(maxPerRound+2, 100)
+		time.Sleep(10 * time.Second)
+		var sizes []int
+		s.before = func(request any) error {
+			sizes = append(sizes, len(request.(*mvcc.Checkpoint).Leases))
+			return nil
+		}
+		s.lessor.Stop(t.Context())
+		assert.Equal(t, fmt.Sprint(sizes), fmt.Sprint([]int{maxPerRound, 2}))
+	})
+}
+
+// A lease that a client keeps alive gets no periodic checkpoint until half of its TTL is over. Stop skips a lease only if it has
+// less than a second left.
+func TestWhichLeasesAreCheckpointed(t *testing.T) {
+	for name, c := range map[string]struct {
+		renewed, stopped bool
+		after            time.Duration
+		want             int64 // what the log has left of 100 s; 0: no checkpoint
+	}{
+		"never renewed":        {after: 6 * time.Second, want: 95},
+		"kept alive":           {renewed: true, after: 49 * time.Second},
+		"no longer kept alive": {renewed: true, after: 51 * time.Second, want: 50},
+		"a second left":        {stopped: true, after: 99 * time.Second, want: 1},
+		"about to expire":      {stopped: true, after: 99*time.Second + 1},
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			s := begin(mvcc.NewIndex())
+			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
+			if c.renewed {
+				_, err := s.lessor.Renew(t.Context(), 1)
+				assert.OK(t, err)
+			}
+			if c.stopped {
+				time.Sleep(c.after)
+				s.lessor.Stop(t.Context())
+			} else {
+				s.run(c.after)
+			}
+			if got := s.ix.Lease(1).Remaining; got != c.want {
+				t.Errorf("%s: the log has %d s, want %d", name, got, c.want)
+			}
+		})
+	}
+}
+
+// The operator is warned of each write that fails. A fenced store is expected to refuse revocations.
+func TestWarnings(t *testing.T) {
+	const revocation, checkpoint, rest = "could not be revoked", "could not be saved", "may run on"
+	broken := errors.New("storage fails")
+	fence := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: mvcc.Standby{}.Fence()}
+	for name, c := range map[string]struct {
+		state any
+		err   error
+		want  []string
+	}{
+		"healthy":            {&mvcc.Rest{Since: 1}, nil, nil},
+		"broken":             {&mvcc.Barrier{}, broken, []string{revocation, checkpoint}},
+		"broken with a Rest": {&mvcc.Rest{Since: 1}, broken, []string{revocation, checkpoint, rest}},
+		"fenced":             {fence, broken, []string{checkpoint}},
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			s, log := begin(mvcc.NewIndex()), new(testlog.Log)
+			s.lessor.opts.Logger = log.Logger()
+			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 2}, &pb.LeaseGrantRequest{ID: 2, TTL: 100}, c.state)
+			s.before = func(any) error { return c.err }
+			s.run(3 * time.Second)
+			s.lessor.Stop(t.Context())
+			got := slices.DeleteFunc([]string{revocation, checkpoint, rest}, func(text string) bool { return log.Has(text) != nil })
+			if !slices.Equal(got, c.want) {
+				t.Errorf("%s: got the warnings %q, want %q", name, got, c.want)
+			}
+		})
+	}
 }

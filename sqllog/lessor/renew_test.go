@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -346,5 +347,53 @@ func TestRenewalAtDeadline(t *testing.T) {
 		if err := <-renewed; !errors.Is(err, mvcc.ErrLeaseNotFound) {
 			t.Errorf("after the revocation: %v", err)
 		}
+	})
+}
+
+func TestRenewalDelaysNoOtherExpiry(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 12}, &pb.LeaseGrantRequest{ID: 2, TTL: 10})
+		time.Sleep(9 * time.Second)
+		_, err := s.lessor.Renew(t.Context(), 2)
+		assert.OK(t, err)
+		if s.run(3*time.Second + 1) {
+			t.Error("lease 1 has outlasted its deadline")
+		}
+	})
+}
+
+// A renewal that stops waiting for a checkpoint fails, and leaves the deadline as it was.
+func TestRenewalGivenUpDuringCheckpoint(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
+		time.Sleep(50 * time.Second)
+		s.before = func(any) error { <-t.Context().Done(); return nil }
+		go s.lessor.Stop(t.Context())
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := s.lessor.Renew(ctx, 1)
+		assert.Equal(t, err, context.DeadlineExceeded)
+		left, _ := s.lessor.Remaining(1)
+		assert.Equal(t, left, 49*time.Second)
+	})
+}
+
+// A failed checkpoint cannot affect a new lease with the same ID. So a renewal of the new lease has nothing to override.
+func TestRenewalAfterFailedCheckpointOfEarlierLease(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := begin(mvcc.NewIndex())
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
+		time.Sleep(50 * time.Second)
+		s.before = func(any) error {
+			s.batch(&pb.LeaseRevokeRequest{ID: 1}, &pb.LeaseGrantRequest{ID: 1, TTL: 100})
+			return errors.New("storage fails")
+		}
+		s.lessor.Stop(t.Context())
+		s.before = func(any) error { return errors.New("the renewal writes to the log") }
+		_, err := s.lessor.Renew(t.Context(), 1)
+		assert.OK(t, err)
 	})
 }

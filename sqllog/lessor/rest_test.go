@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -172,5 +173,52 @@ func TestClockIsSetDuringRest(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.log.join(t, true).woken().has(2, 1000*time.Second, time.Second)
+	})
+}
+
+// A running server keeps trying to remove a Rest (LR2).
+func TestRemovalOfRestIsTriedAgain(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		a := granted(t)
+		a.silent(retryAfter / 2)
+		a.log.join(t, false).start().rest()
+		synctest.Wait()
+		assert.Equal(t, a.Index().Rest() != nil, true)
+		time.Sleep(retryAfter + 1)
+		assert.Equal(t, a.Index().Rest(), nil)
+	})
+}
+
+// unreported commits a request that the index shows, but that Changed has not reported yet. The server must not be running.
+func (s *sharedServer) unreported(request any) {
+	s.t.Helper()
+	lessor := s.Lessor
+	s.Lessor = New(Options{}) // takes the call of Changed
+	s.must(request)
+	s.Lessor = lessor
+}
+
+// The index is ahead of the lessor for a moment. A renewal from that moment counts in full (LR1).
+func TestUnreportedRenewalBeforeRest(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := granted(t)
+		time.Sleep(500 * time.Millisecond)
+		s.kill()
+		s.unreported(&mvcc.Renew{ID: 1})
+		s.unreported(&pb.LeaseRevokeRequest{ID: 2})
+		s.rest()
+		time.Sleep(4 * time.Second)
+		s.log.join(t, true).woken().has(1, 6*time.Second, 5*time.Millisecond)
+	})
+}
+
+func TestUnreportedRenewalBeforeWake(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := granted(t)
+		s.rest()
+		time.Sleep(500 * time.Millisecond)
+		s = s.log.join(t, true)
+		s.unreported(&mvcc.Renew{ID: 1})
+		s.woken().has(1, 10*time.Second, 0)
 	})
 }

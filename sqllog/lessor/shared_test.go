@@ -524,3 +524,31 @@ func trySharing(t *testing.T, r *rand.Rand) {
 		t.Errorf("only %d grants and %d renewals", grants, renewals)
 	}
 }
+
+// One lost ping leaves a gap of exactly minOutage, which is not yet an outage.
+func TestOneLostPingExtendsNoLease(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		a := new(sharedLog).join(t, true).start()
+		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
+		time.Sleep(2500 * time.Millisecond)
+		a.silent(pingEvery)
+		a.lasts(7500*time.Millisecond, 7600*time.Millisecond)
+	})
+}
+
+// No lease is revoked while pings fail, even if the log would take the revocation. The outage must first be added to the deadlines.
+func TestNoExpiryWhilePingsFail(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		a := new(sharedLog).join(t, true).start()
+		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
+		a.intercept(func(request any) error {
+			if request == nil {
+				return errors.New("no answer")
+			}
+			return nil
+		})
+		if time.Sleep(time.Minute); !a.alive() {
+			t.Error("the lease was revoked during the outage")
+		}
+	})
+}
