@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var errGuard = errors.New("no role any more")
@@ -86,5 +87,30 @@ func TestGuard(t *testing.T) {
 		if r.ID == 0 && len(r.Events) > 1 {
 			t.Errorf("the guarded watcher has %d events", len(r.Events))
 		}
+	}
+}
+
+// A commit may have events on both sides of the loss of a permission. The watcher gets the earlier ones, and exactly one cancellation.
+func TestPermissionEndsWithinACommit(t *testing.T) {
+	for _, c := range []struct {
+		before func(*Stream, *mvcc.Index) // runs between Restrict and Publish
+		want   string
+	}{
+		{func(*Stream, *mvcc.Index) {}, "1: events 2 3, 1: cancelled"},
+		{func(s *Stream, ix *mvcc.Index) { s.hub.Restrict(ix, 3) }, "1: events 2 3, 1: cancelled"},
+		{func(s *Stream, _ *mvcc.Index) { assert.OK(t, s.Cancel(1)) }, "1: cancelled"},
+	} {
+		store, h := newScriptedHub(Options{})
+		store.do(t, h, &pb.AuthUserAddRequest{Name: "u"}, &pb.AuthRoleAddRequest{Name: "r"}, &pb.AuthUserGrantRoleRequest{User: "u", Role: "r"})
+		s := h.NewStream()
+		defer s.Close()
+		s.Watch(Request{ID: 1, Range: mvcc.Everything, Guard: hasRole{}})
+		next(t, s)
+		b, _ := mvcc.Evaluate(store.ix, mvcc.Env{}, []any{put("a"), put("a"), &pb.AuthRoleDeleteRequest{Role: "r"}, put("a")})
+		store.ix = b.Index(store.ix.End)
+		h.Restrict(store.ix, 3)
+		c.before(s, store.ix)
+		h.Publish(store.ix, b.Events())
+		assert.Equal(t, summary(next(t, s)), c.want)
 	}
 }

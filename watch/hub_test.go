@@ -2,8 +2,13 @@ package watch
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -11,6 +16,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // scriptedStore is a fake Store. If the field "during" is set, History calls that function and returns no events, as if the events had
@@ -20,6 +27,8 @@ type scriptedStore struct {
 	log      []*mvcc.Event
 	during   func()
 	scrubbed bool
+	err      error // fails the next call of History or Values
+	reads    []int // the number of positions in each call of Values
 }
 
 func newScriptedHub(opts Options) (*scriptedStore, *Hub) {
@@ -32,6 +41,9 @@ func newScriptedHub(opts Options) (*scriptedStore, *Hub) {
 func (s *scriptedStore) Index() *mvcc.Index { return s.ix }
 
 func (s *scriptedStore) History(_ context.Context, _ *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) error {
+	if err := s.takeError(); err != nil {
+		return err
+	}
 	if s.during != nil {
 		s.during()
 		return nil
@@ -41,10 +53,20 @@ func (s *scriptedStore) History(_ context.Context, _ *mvcc.Index, from int64, fn
 }
 
 func (s *scriptedStore) Values(_ context.Context, positions []int64) ([][]byte, error) {
+	s.reads = append(s.reads, len(positions))
+	if err := s.takeError(); err != nil {
+		return nil, err
+	}
 	if s.scrubbed {
 		return nil, drivers.ErrScrubbed
 	}
 	return slices.Repeat([][]byte{[]byte("v")}, len(positions)), nil
+}
+
+func (s *scriptedStore) takeError() error {
+	err := s.err
+	s.err = nil
+	return err
 }
 
 // The method do applies requests to the store's index, and publishes their events.
@@ -67,6 +89,9 @@ func (s *scriptedStore) do(t *testing.T, h *Hub, requests ...any) {
 
 func put(k string) any { return &pb.PutRequest{Key: []byte(k), Value: []byte("v")} }
 
+// putCost is the size of the event of a put with a key of one byte.
+var putCost = (&Event{Event: &mvcc.Event{Key: "a", Value: []byte("v")}}).cost()
+
 func next(t *testing.T, s *Stream) []Response {
 	t.Helper()
 	got, err := s.Next(t.Context())
@@ -74,6 +99,29 @@ func next(t *testing.T, s *Stream) []Response {
 		t.Fatal(err)
 	}
 	return got
+}
+
+// summary describes responses in short: the watcher's id, and then what it is told.
+func summary(responses []Response) string {
+	var all []string
+	for _, r := range responses {
+		what := fmt.Sprint("progress ", r.Revision)
+		switch {
+		case r.Compact > 0:
+			what = fmt.Sprint("compacted ", r.Compact)
+		case r.Canceled:
+			what = "cancelled"
+		case r.Created:
+			what = "created"
+		case len(r.Events) > 0:
+			what = "events"
+			for _, e := range r.Events {
+				what += fmt.Sprint(" ", e.Main)
+			}
+		}
+		all = append(all, fmt.Sprint(r.ID, ": ", what))
+	}
+	return strings.Join(all, ", ")
 }
 
 // A watch that starts below the compact revision is cancelled, even if the hub still has the requested events in memory.
@@ -321,7 +369,7 @@ func TestCatchUpYieldsToCommits(t *testing.T) {
 			if got, want := h.Stats().Lagging, 0; got != want {
 				t.Errorf("%d watchers lag behind, want %d", got, want)
 			}
-			if want := events * watchers / scanBudget; h.pauses < want-1 {
+			if want := events * watchers / scanBudget; h.pauses < want-1 || h.pauses > want+1 {
 				t.Errorf("commits had a turn %d times, want %d", h.pauses, want)
 			}
 		})
@@ -373,6 +421,111 @@ func TestNoEventsAfterGap(t *testing.T) {
 	for _, r := range s.Compacted(&got[0], got[1:]) {
 		if _, err := s.Encode(t.Context(), &r); err == nil && len(r.Events) > 0 {
 			t.Errorf("revision %d is sent, although 2 and 3 were skipped", r.Events[0].Main)
+		}
+	}
+}
+
+// A watcher catches up without the log if its events fit into Options.RecentBytes.
+func TestRecentEventsSpareTheLog(t *testing.T) {
+	for limit, scans := range map[int]int{2 * putCost: 0, 2*putCost - 1: 1, -1: 1} {
+		store, h := newScriptedHub(Options{RecentBytes: limit})
+		store.do(t, h, put("a"), put("b"), put("c"))
+		s := h.NewStream()
+		defer s.Close()
+		s.Watch(Request{Range: mvcc.Everything, Start: 3})
+		if got := len(h.pick()); got != scans {
+			t.Errorf("with %d bytes of recent events, %d watchers need the log, want %d", limit, got, scans)
+		}
+	}
+}
+
+// If the log cannot be read, a catch-up fails its streams, so that the clients can resume elsewhere. Other streams go on.
+func TestUnreadableLogFailsLaggingStreams(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		store, h := newScriptedHub(Options{RecentBytes: 1, Logger: slog.New(slog.DiscardHandler)})
+		store.do(t, h, put("a"))
+		store.err = drivers.ErrCorrupt
+		lagging, synced := h.NewStream(), h.NewStream()
+		lagging.Watch(Request{Range: mvcc.Everything, Start: 2})
+		synced.Watch(Request{Range: mvcc.Everything})
+		go h.Run(t.Context())
+		synctest.Wait()
+		if got, err := lagging.Next(t.Context()); !errors.Is(err, drivers.ErrCorrupt) {
+			t.Errorf("got %q and the error %v, want ErrCorrupt", summary(got), err)
+		}
+		store.do(t, h, put("a"))
+		assert.Equal(t, summary(next(t, synced)), "0: created, 0: events 3")
+	})
+}
+
+// A raise of the revision cancels even a synced watcher (WA7). A later watcher gets its events straight from Publish.
+func TestRaiseCancelsOnlyEarlierWatchers(t *testing.T) {
+	store, h := newScriptedHub(Options{})
+	s := h.NewStream()
+	defer s.Close()
+	s.Watch(Request{ID: 1, Range: mvcc.Everything})
+	store.do(t, h, &mvcc.Bump{By: 99})
+	h.Publish(store.ix, nil)
+	h.pick()
+	s.Watch(Request{ID: 2, Range: mvcc.Everything})
+	store.do(t, h, put("a"))
+	assert.Equal(t, summary(next(t, s)), "1: created, 1: compacted 100, 2: created, 2: events 101")
+}
+
+// A progress notification that was taken back is sent again only if its watcher still exists. It does not pass to a new one with that id.
+func TestNoProgressForCancelledWatcher(t *testing.T) {
+	for reused, want := range map[bool]string{
+		false: "2: cancelled, 1: compacted 4",
+		true:  "2: cancelled, 2: created, 1: compacted 4, -1: progress 4",
+	} {
+		store, h := newScriptedHub(Options{})
+		s, got := scrubbedPrevKV(t, store, h)
+		assert.OK(t, s.Cancel(2))
+		if reused {
+			s.Watch(Request{ID: 2, Range: mvcc.Everything})
+		}
+		s.Compacted(&got[0], got[1:])
+		assert.Equal(t, summary(next(t, s)), want)
+	}
+}
+
+func TestClosedStreamTakesNoWatcher(t *testing.T) {
+	_, h := newScriptedHub(Options{})
+	s := h.NewStream()
+	s.Close()
+	s.Watch(Request{Range: mvcc.Everything})
+	assert.Equal(t, h.Stats(), Stats{})
+}
+
+// Previous values are prefetched in batches, unless they are empty, large or alone. An event that is already encoded needs no read.
+func TestPreviousValuesArePrefetched(t *testing.T) {
+	for _, c := range []struct {
+		values, size int
+		batches      []int
+	}{
+		{1, 1, nil},
+		{2, 0, nil},
+		{2, 1, []int{2}},
+		{2, prefetchSize, []int{2}},
+		{2, prefetchSize + 1, nil},
+		{prefetchBatch + 2, 1, []int{prefetchBatch, 2}},
+	} {
+		store, h := newScriptedHub(Options{})
+		write := &pb.PutRequest{Key: []byte("a"), Value: make([]byte, c.size)}
+		store.do(t, h, write)
+		s := h.NewStream()
+		defer s.Close()
+		s.Watch(Request{Range: mvcc.Everything, PrevKV: true})
+		store.do(t, h, slices.Repeat([]any{write}, c.values)...)
+		r := next(t, s)[1]
+		for range 2 {
+			_, err := s.Encode(t.Context(), &r)
+			assert.OK(t, err)
+		}
+		// PrevValue reads each value that is not empty once more, from the store's cache.
+		batches := slices.DeleteFunc(slices.Clone(store.reads), func(n int) bool { return n == 1 })
+		if single := len(store.reads) - len(batches); !slices.Equal(batches, c.batches) || single != c.values*min(c.size, 1) {
+			t.Errorf("%d values of %d bytes: read the batches %v and %d single values, want %v", c.values, c.size, batches, single, c.batches)
 		}
 	}
 }

@@ -317,3 +317,26 @@ func TestRestrictDuringLookup(t *testing.T) {
 		t.Errorf("got %+v, want the creation and the refusal", got)
 	}
 }
+
+// A lookup reads no more than one part for a stream that this part fills.
+func TestPartEndsAtItsLimit(t *testing.T) {
+	const eventBytes = len("0000") + len("2")
+	for _, limits := range []lookupLimits{{keys: 1, events: 3, bytes: 1000}, {keys: 1, events: 1000, bytes: 3 * eventBytes}} {
+		lt := newLookupTest(t, 8, inTurn(1))
+		lt.hub.limits, lt.hub.opts.StreamBytes, lt.log.work = limits, 1, work{}
+		lt.stream.Watch(oneKey(0, 2))
+		if lt.catchUp(); lt.log.work != (work{values: 3}) {
+			t.Errorf("with the limits %+v: read %+v, want 3 values", limits, lt.log.work)
+		}
+	}
+}
+
+func TestScanEndsWhenAllStreamsAreFull(t *testing.T) {
+	const puts = 4000
+	lt := newLookupTest(t, puts, inTurn(1))
+	lt.hub.opts.StreamBytes, lt.log.work = 1, work{}
+	lt.stream.Watch(oneKey(0, 2))
+	if lt.catchUp(); lt.log.entries == 0 || lt.log.entries >= puts {
+		t.Errorf("scanned %d of %d entries, want only the first ones", lt.log.entries, puts)
+	}
+}

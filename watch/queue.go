@@ -178,7 +178,7 @@ const responseBytes = 1 << 20
 func responseEvents(events []*Event) int {
 	size := 0
 	for i, e := range events {
-		if i > 0 && size > responseBytes && e.Main != events[i-1].Main {
+		if size > responseBytes && e.Main != events[i-1].Main {
 			return i
 		}
 		size += len(e.Key) + len(e.Value)

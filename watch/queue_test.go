@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -77,4 +78,40 @@ func TestSoundPartEndsBeforeTheDamagedRevision(t *testing.T) {
 		assert.Equal(t, len(sound), c.sound)
 		assert.Equal(t, bad, c.bad)
 	}
+}
+
+// A stream is full once it holds Options.StreamBytes. Its next events, new or past, are queued when the client has read.
+func TestFullStreamWaitsForItsClient(t *testing.T) {
+	for want, more := range map[string]func(*scriptedStore, *Stream){
+		"1: events 3": func(store *scriptedStore, s *Stream) { store.do(t, s.hub, put("a")) },
+		"2: events 2": func(_ *scriptedStore, s *Stream) { s.Watch(Request{ID: 2, Range: mvcc.Everything, Start: 2}) },
+	} {
+		simtime.Test(t, func(t *testing.T) {
+			store, h := newScriptedHub(Options{RecentBytes: 1, StreamBytes: putCost})
+			s := h.NewStream()
+			s.Watch(Request{ID: 1, Range: mvcc.Everything})
+			store.do(t, h, put("a"))
+			more(store, s)
+			if group := h.pick(); len(group) > 0 {
+				t.Fatal("the log is read for a full stream")
+			}
+			go h.Run(t.Context())
+			synctest.Wait()
+			assert.Equal(t, h.Pending(), 1)
+			next(t, s)
+			assert.Equal(t, summary(next(t, s)), want)
+		})
+	}
+}
+
+func TestNextWaitsForAResponse(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		_, h := newScriptedHub(Options{})
+		s := h.NewStream()
+		s.Notify() // wakes Next, although no watcher needs a notification
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := s.Next(ctx)
+		assert.Equal(t, err, context.DeadlineExceeded)
+	})
 }
