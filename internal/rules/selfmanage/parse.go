@@ -83,6 +83,8 @@ func parsePeer(item string) (p Peer, address string, err error) {
 	}
 	u, err := url.Parse(text)
 	switch {
+	case !socket && lacksBrackets(text): // url.Parse would blame the port
+		return p, "", errors.New("an IPv6 address needs brackets, as in https://[fd00::1]:2380")
 	case err != nil:
 		return p, "", fmt.Errorf("expected a URL such as https://a.example:2380: %w", errors.Unwrap(err))
 	case strings.ContainsAny(text, "?#"), !socket && (u.Path != "" || u.User != nil):
@@ -108,6 +110,13 @@ func parsePeer(item string) (p Peer, address string, err error) {
 	return Peer{Name: name, URL: u.String()}, address, nil
 }
 
+// lacksBrackets reports whether a URL has a bare IPv6 address before its port.
+func lacksBrackets(text string) bool {
+	_, rest, _ := strings.Cut(text, "://")
+	ip, _ := netip.ParseAddr(rest[:max(strings.LastIndex(rest, ":"), 0)])
+	return ip.Is6()
+}
+
 func tcpAddress(u *url.URL) (string, error) {
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
 	if err != nil || port == 0 {
@@ -117,8 +126,6 @@ func tcpAddress(u *url.URL) (string, error) {
 	switch ip, err := netip.ParseAddr(host); {
 	case err == nil && ip.Unmap().IsUnspecified():
 		return "", errors.New("the others cannot call this address: give the server's own. --listen-peer-urls says where it listens")
-	case err == nil && ip.Is6() && !strings.HasPrefix(u.Host, "["):
-		return "", errors.New("an IPv6 address needs brackets, as in https://[fd00::1]:2380")
 	case err == nil:
 		host = ip.Unmap().String()
 	case !hostName.MatchString(host):

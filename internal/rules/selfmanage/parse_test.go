@@ -7,7 +7,10 @@ import (
 	"testing"
 )
 
+var longestItem = strings.Repeat("a", maxItem-len("=http://a:1")) + "=http://a:1"
+
 var goodPeers = map[string]string{
+	"a=unix://@abstract":                                          "a=unix://@abstract",
 	"b=https://b.example:2380,a=http://10.0.0.1:2380":             "b=https://b.example:2380,a=http://10.0.0.1:2380",
 	"https://k-0.k.ns.svc:2380,HTTP://k-1:2380":                   "k-0=https://k-0.k.ns.svc:2380,k-1=http://k-1:2380",
 	"\ufeff a = http://a:1 ,,\r\n\tb=http://b:1\nc=http://c:1,\n": "a=http://a:1,b=http://b:1,c=http://c:1",
@@ -33,6 +36,8 @@ var badPeers = map[string]string{
 	"a=http://:1":                   "the host must be",
 	"a=http://$(POD).k:1":           "the host must be",
 	"a=http://0.0.0.0:1":            "cannot call this address",
+	"a=http://fd00::1:2380":         "needs brackets",
+	"https://::1:2380":              "needs brackets",
 	"a=http://[::]:1":               "cannot call this address",
 	"a\u200b=http://a:1":            "invisible",
 	"a=http://root:secret@a:1":      "item 1 has a user",
@@ -42,7 +47,7 @@ var badPeers = map[string]string{
 	"a=http://localhost:1,b=http://127.0.0.1:1":   "same address",
 	"a=http://[fd00::1]:1,b=http://[FD00:0::1]:1": "same address",
 	"a=unix:///run/a,b=unixs:/run//a":             "same address",
-	strings.Repeat("a", maxItem) + "=http://a:1":  "longer than",
+	"a" + longestItem:                             "longer than",
 }
 
 func TestParsePeers(t *testing.T) {
@@ -55,6 +60,9 @@ func TestParsePeers(t *testing.T) {
 		if got, err := ParsePeers(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: got %s, %v; want an error with %q", text, got, err, want)
 		}
+	}
+	if _, err := ParsePeers(longestItem); err != nil {
+		t.Errorf("an item of %d bytes: %v", maxItem, err)
 	}
 	text := ""
 	for n := 1; n <= MaxSize+1; n++ {
