@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func peerOf(name rune) Peer { return Peer{Name: string(name), URL: fmt.Sprintf("http://%c:1", name)} }
@@ -18,11 +20,17 @@ func peersOf(names string) (all Peers) {
 }
 
 // viewOf builds a view from words such as "b", "c-" (not connected), "d?" (learner), "d?+" (caught up) and "d?-!" (away).
-// The first member leads.
+// "b~" has another URL than in the list, and "b*" has another name. The first member leads.
 func viewOf(peers string, wanted int, members string) *View {
 	v := &View{Peers: peersOf(peers), Wanted: wanted, Self: uint64(members[0])}
 	for word := range strings.FieldsSeq(members) {
 		p, has := peerOf(rune(word[0])), func(mark string) bool { return strings.Contains(word, mark) }
+		if has("~") {
+			p.URL += "0"
+		}
+		if has("*") {
+			p.Name = "old-" + p.Name
+		}
 		v.Members = append(v.Members, Member{
 			ID: uint64(word[0]), Name: p.Name, URLs: []string{p.URL}, Learner: has("?"), Connected: !has("-"), Away: has("!"), CaughtUp: has("+") || !has("?"),
 		})
@@ -46,6 +54,8 @@ func TestAdmit(t *testing.T) {
 		{"abc", 3, "a b", "same --peers", 'd', 2},
 		{"abc", 3, "a b c-", "remove c", 'c', 2},
 		{"abc", 3, "a b c", "still runs", 'c', 2},
+		{"abc", 3, "a b c-~", "remove c", 'c', 2},
+		{"abc", 3, "a b c-*", "remove old-c", 'c', 2},
 		{"abc", 3, "a b- c-", "would lose quorum", 'c', 2},
 		{"ab", 2, "a b-", "would lose quorum", 'b', 1},
 		{"abcde", 5, "a b c d- e-", "remove d", 'd', 3},
@@ -69,6 +79,13 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
+func TestRefusalOfAnInvitedMachineNamesNoFlag(t *testing.T) {
+	v := viewOf("abcd", 3, "a b c")
+	v.ByInvitation = true
+	_, err := v.Admit(peerOf('d'), 3)
+	assert.Fails(t, err, "d gets no vote yet: if this persists, check the machines")
+}
+
 func TestNext(t *testing.T) {
 	for _, c := range []struct {
 		peers    string
@@ -81,11 +98,13 @@ func TestNext(t *testing.T) {
 		{"abc", 3, "a b c", 0, "", ""},
 		{"abc", 3, "a b c-!", 0, "", ""}, // silence is no leaving
 		{"a", 3, "a b c", 0, "", ""},     // nor is a shorter list
+		{"abc", 3, "a~ b* c", 0, "", ""}, // nor is a new URL or a new name
 		{"abc", 3, "a b?", 0, "", ""},
 		{"abc", 3, "a b?+-", 0, "", ""},
 		{"abc", 3, "a b?+", Promote, "b", ""},
 		{"abc", 1, "a b c?+", Remove, "c", ""},
 		{"abcde", 3, "a b c d e", Remove, "e", ""},
+		{"abced", 3, "a b c d e", Remove, "d", ""},
 		{"abcde", 3, "a b c d- e", Remove, "d", ""},
 		{"abcde", 3, "e a- b c d", HandOver, "b", ""},
 		{"abc", 1, "a b-", 0, "", "Start these members: b"},

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -112,6 +113,8 @@ func TestJudgeByLineage(t *testing.T) {
 		"H9: a leader that it has removed":  {states{at(forked, alone("ab")), at(original, leaderless(led("cb", 2))), nil}, removedA, "reports"},
 		"H9: a leader that lacks it":        {states{at(forked, led("ac", 3)), at(original, leaderless(led("abd", 3))), nil}, nil, "yields"},
 		"H8: removed, while it is alone":    {states{accuses(at(original, leaderless(led("ac", 2)))), at(forked, alone("ba"))}, nil, "stops"},
+		"H9: the partner leads alone":       {states{at(forked, alone("ab")), waiting(original)}, nil, "stops"},
+		"H9: both are alone":                {states{at(forked, alone("ab")), at(original, leaderless(alone("ba")))}, nil, "reports"},
 		"H9: as that leader":                {states{at(original, led("bac", 3)), at(forked, led("bac", 3)), nil}, nil, "stays"},
 		"H9: beside a forked follower":      {states{at(original, led("cab", 3)), at(forked, led("cab", 3)), at(forked, led("cab", 3))}, nil, "stays"},
 		"H9: behind the leader":             {states{at(original, led("abc", 3)), at(copied, led("abc", 3)), nil}, nil, "stays"},
@@ -121,6 +124,38 @@ func TestJudgeByLineage(t *testing.T) {
 	} {
 		if got := outcome(c.states, 1, c.change); got != c.want {
 			t.Errorf("%s: the member %s, want that it %s", name, got, c.want)
+		}
+	}
+}
+
+// Only a starting member of a pair does not wait for H4, and only beside another restore of its own store (H7).
+func TestStartingPairYieldsAtOnceToAnotherRestore(t *testing.T) {
+	for name, c := range map[string]struct {
+		rival          *lineage.Lineage
+		starting, want bool
+	}{
+		"at its start":    {copied.Restore(2e9), true, true},
+		"while it serves": {copied.Restore(2e9), false, false},
+		"another store":   {unrelated, true, false},
+	} {
+		s := surveyOf(at(c.rival, foreign(led("a", 2))), at(wentOn, led("b", 2)))
+		h := historyOf(s[1].State)
+		h.StartingPair = c.starting
+		if v := h.Judge(s, peersOf("ab")); v.Yield == nil || v.Ranked || v.BeforeServing != c.want {
+			t.Errorf("%s: got %+v, want an unranked yield with BeforeServing=%t", name, v, c.want)
+		}
+	}
+}
+
+// The lineage forks in a recovery too. The operator must not be told of a rollback then (H3, H9).
+func TestYieldTellsARecoveryFromARollback(t *testing.T) {
+	for want, a := range map[string]*peerspb.State{
+		"recovered without this member": with(accuses(at(forked, led("a", 3))), func(s *peerspb.State) { s.Revision += headroom.Revisions }),
+		"were rolled back":              at(forked, led("abc", 3)),
+	} {
+		s := surveyOf(a, at(original, led("abc", 3)), nil)
+		if why := historyOf(s[1].State).Judge(s, peersOf("abc")).Yield.GetWhy(); !strings.Contains(why, want) {
+			t.Errorf("got the reason %q, want one with %q", why, want)
 		}
 	}
 }

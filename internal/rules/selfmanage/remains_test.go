@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestCoveredBy(t *testing.T) {
@@ -33,4 +34,11 @@ func TestCoveredBy(t *testing.T) {
 			t.Errorf("%s: got the error %v, want covered=%t", name, err, c.covered)
 		}
 	}
+}
+
+func TestLeaderIsFoundByClusterAndID(t *testing.T) {
+	namesake := with(foreign(led("c", 1)), func(s *peerspb.State) { s.Member = 'c' })
+	s := surveyOf(namesake, led("cb", 2), led("cb", 2))
+	assert.Equal(t, s.Leader(s[1].State), s[2].State)
+	assert.Equal(t, s[:2].Leader(s[1].State), nil)
 }

@@ -3,10 +3,12 @@ package selfmanage
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // surveyOf gives the states to the peers a, b, c and so on. nil is a silent peer.
@@ -78,6 +80,9 @@ func TestLed(t *testing.T) {
 
 func TestOutage(t *testing.T) {
 	foreign := func(s *peerspb.State) { s.Cluster = 2 }
+	misplaced := func(cluster uint64) *peerspb.State {
+		return &peerspb.State{Phase: peerspb.State_MISPLACED, Cluster: cluster, VolumeOf: "c"}
+	}
 	for _, c := range []struct {
 		survey Survey
 		newest uint64
@@ -96,12 +101,53 @@ func TestOutage(t *testing.T) {
 		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "check the network"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, according to b"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "joins the other cluster"},
+		{surveyOf(memberOf("ab", 2, 9), nil), 'a', "Start the other member on its newest data"},
+		{surveyOf(memberOf("ab", 2, 9), empty(1)), 'a', "b has no data. a has the newest data"},
+		{surveyOf(memberOf("abc", 2, 9), misplaced(1), nil), 0, "volumes are mixed up: b has the volume of c"},
+		{surveyOf(memberOf("abc", 2, 9), misplaced(2), nil), 'a', "a has the newest data"},
 		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not received its data"},
 	} {
 		if got := c.survey.Outage(1); got.Newest != c.newest || !strings.Contains(got.Advice, c.want) || strings.Contains(got.Advice, "recover") != (c.newest != 0) {
 			t.Errorf("%v:\ngot %+v\nwant member %d and %q", c.survey, got, c.newest, c.want)
 		}
 	}
+}
+
+// A recovery needs --accept-loss if a backup is newer or cannot be read, or if a superseded or damaged server answers.
+func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
+	const (
+		newer    = "The backup is newer than every running member: timeline 2"
+		unknown  = "The backup may be newer, but it is unreachable"
+		among    = "Of the members that are not superseded"
+		diverged = "on the server whose data you keep"
+		repair   = "try keelson repair there first"
+	)
+	ahead := &peerspb.Backup{Newer: "timeline 2"}
+	superseded := &peerspb.State{Phase: peerspb.State_SUPERSEDED}
+	for name, c := range map[string]struct {
+		backup *peerspb.Backup
+		b      *peerspb.State
+		want   []string
+	}{
+		"no backup":                      {nil, empty(1), nil},
+		"an older backup":                {&peerspb.Backup{}, empty(1), nil},
+		"a newer backup":                 {ahead, empty(1), []string{newer}},
+		"a newer one, and a silent peer": {ahead, nil, []string{newer, RestoreAlone}},
+		"an unreadable backup":           {&peerspb.Backup{Unknown: "it is unreachable"}, empty(1), []string{unknown}},
+		"a superseded server":            {nil, superseded, []string{among, diverged}},
+		"that, and a newer backup":       {ahead, superseded, []string{newer, diverged}},
+		"a damaged server":               {nil, &peerspb.State{Phase: peerspb.State_DAMAGED}, []string{repair}},
+	} {
+		o := surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = c.backup }), c.b, empty(1)).Outage(1)
+		got := filter([]string{newer, unknown, RestoreAlone, among, diverged, repair}, func(part string) bool { return strings.Contains(o.Advice, part) })
+		if !slices.Equal(got, c.want) || o.Lossy != (c.want != nil) {
+			t.Errorf("%s: got %+v, want advice with %q", name, o, c.want)
+		}
+	}
+}
+
+func TestUnlistedServerIsToldToCheckItsName(t *testing.T) {
+	assert.Fails(t, NotListed("d"), `"d", so it neither bootstraps nor joins a cluster. Check --name`)
 }
 
 func TestOnlyPodsGetAdviceForKubectl(t *testing.T) {
