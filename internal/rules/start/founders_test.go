@@ -27,6 +27,7 @@ func TestFounderDetectsLostData(t *testing.T) {
 	}{
 		"nobody has begun":            {cluster: 5},
 		"the founder has not begun":   {cluster: 5, members: []*pb.Member{other, {ID: 2, PeerURLs: []string{url}}}},
+		"the founder is listed first": {cluster: 5, members: []*pb.Member{{ID: 2, PeerURLs: []string{url}}, other}},
 		"removed":                     {cluster: 5, members: []*pb.Member{other}, want: ErrRemovedFounder},
 		"added again":                 {cluster: 5, members: []*pb.Member{other, added}, want: ErrAdded},
 		"replaced":                    {cluster: 5, members: []*pb.Member{other, serves}, want: ErrBootstrapped},

@@ -141,6 +141,10 @@ func (s *script) add(key, value string, list []string) {
 		s.Ended = Transition{To: State(value)}
 	case "diverged":
 		s.Ended = *s.After(drivers.ErrDiverged)
+	case "unsaved":
+		s.Ended = *s.After(errUnsaved)
+	case "advertises":
+		s.AdvertisedURLs = []string{url(value)}
 	case "loaded": // the members in the database, and perhaps the owner of the Raft log
 		s.Store = s.store(list)
 	case "unloaded":
@@ -174,22 +178,30 @@ func (s *script) add(key, value string, list []string) {
 
 func (s *script) store(list []string) *Store {
 	store, founders := &Store{Cluster: ownCluster}, &mvcc.Bootstrap{ClusterID: ownCluster}
+	var requests []any
 	for _, word := range list {
 		switch owner, owns := strings.CutPrefix(word, "raft-of-"); {
 		case owns:
 			store.HasRaftLog, store.Member = true, id(owner)
 		case word == "had-raft":
 			store.HadRaftLog = true
+		case word == "with-keys":
+			requests = append(requests, &pb.PutRequest{Key: []byte("key")})
 		default:
 			founders.Members = append(founders.Members, listed(word))
 		}
 	}
-	if store.Index = mvcc.NewIndex(); founders.Members == nil {
+	if founders.Members != nil {
+		requests = append(requests, founders)
+	}
+	if store.Index = mvcc.NewIndex(); requests == nil {
 		return store
 	}
-	b, results := mvcc.Evaluate(store.Index, mvcc.Env{}, []any{founders})
-	assert.OK(s.t, results[0].Err)
-	store.Index = b.Index(drivers.End{})
+	b, results := mvcc.Evaluate(store.Index, mvcc.Env{}, requests)
+	for _, result := range results {
+		assert.OK(s.t, result.Err)
+	}
+	store.Index = b.Index(drivers.End{Position: 1})
 	return store
 }
 
@@ -217,8 +229,8 @@ func (s *script) survey(words []string) (survey selfmanage.Survey) {
 		case "other-flags":
 			state = &peerspb.State{Phase: peerspb.State_EMPTY, Terms: "other"}
 		case "leaderless":
-		case "follows-c":
-			state.Leader = id("c")
+		case "follows-b", "follows-c", "follows-x":
+			state.Leader = id(strings.TrimPrefix(word, "follows-"))
 		case "leads-raised":
 			state.Leader, state.Revision = state.Member, 1_000_000_000
 		case "leads", "leads-one", "leads-behind":
