@@ -77,6 +77,17 @@ func TestAdmitClient(t *testing.T) {
 	assert.Fails(t, err, "only a retired CA")
 }
 
+// An excerpt has no client's name, so a record that has heeded one knows less than the original.
+func TestMergeKeepsTheNameOfARevokedClient(t *testing.T) {
+	c := newCluster(t, "a")
+	old := c.copy()
+	serial := c.revokeNew("alice")
+	old.Heed(c.published())
+	for _, merged := range []*Record{must(c.Merge(old.Record)), must(old.Merge(c.Record))} {
+		assert.Equal(t, merged.Clients[serial], c.Clients[serial])
+	}
+}
+
 func TestIssueLimits(t *testing.T) {
 	c := newCluster(t, "a")
 	for i := range maxClients - 1 {

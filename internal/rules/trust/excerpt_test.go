@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/rsa"
+	"slices"
 	"testing"
 
 	"filippo.io/age"
@@ -79,6 +80,69 @@ func TestClientIsNoSuccessor(t *testing.T) {
 	}
 }
 
+// The links of a rotation are public, and lead from a client's certificate to the old CA too (EX2).
+func TestClientCannotSignAnExcerpt(t *testing.T) {
+	c, key := newCluster(t, "a"), must(NewKey())
+	assert.OK(t, c.Rotate(c.signer()))
+	client := must(c.Issue(c.signer(), Leaf{Name: "alice", Key: key.Public(), Expires: never}, today))
+	e := &Excerpt{facts: facts{Version: excerptVersion, CA: client.Raw, Links: c.Excerpt().Links}}
+	c.Heed([]*Excerpt{must(DecodeExcerpt(must(e.Sign(&Signer{Cert: client, Key: key}))))})
+	assert.Equal(t, len(c.TrustedCAs()), 2)
+}
+
+func TestRecordThatRefusesNothingHasNoExcerpt(t *testing.T) {
+	for _, c := range []cluster{newCluster(t, "a", "b"), clusterWith(operatorCA(operatorCA(nil)))} {
+		c.issue("alice", day)
+		assert.Equal(t, c.Excerpt(), nil)
+	}
+}
+
+// A copy that has missed rotations keeps its CA until that is retired. It is stranded then (EX3).
+func TestOldCopyLearnsOfRotations(t *testing.T) {
+	c := newCluster(t, "a")
+	c.revokeNew("alice")
+	old := c.copy()
+	assert.OK(t, c.Rotate(c.signer()))
+	first := c.published()[0]
+	assert.OK(t, c.Rotate(c.signer()))
+	second := c.published()[0]
+	for _, excerpts := range [][]*Excerpt{{first, second}, {second, first}} {
+		assert.Equal(t, old.MissingCA(excerpts).Equal(c.signer().Cert), true)
+	}
+	c.Retire()
+	retired := c.published()[0]
+	all := []*Excerpt{first, second, retired}
+	assert.Equal(t, slices.Equal(old.Lacks(all), all[2:]), true)
+	old.Heed(all[:2])
+	assert.Equal(t, old.Stranded(), false)
+	old.Heed(all)
+	assert.Equal(t, old.Stranded(), true)
+	assert.Equal(t, len(old.Lacks(all)), 0)
+}
+
+func TestExcerptOfAnotherClusterIsNotRedundant(t *testing.T) {
+	c, other := newCluster(t, "a"), newCluster(t, "a")
+	c.revokeNew("alice")
+	other.revokeNew("bob")
+	assert.Equal(t, c.Excerpt().Covers(other.Excerpt()), false)
+}
+
+func TestDecodeExcerptRefuses(t *testing.T) {
+	ca := must(NewSigner())
+	signed := func(f facts) []byte { return must((&Excerpt{facts: f}).Sign(ca)) }
+	for _, c := range []struct {
+		text []byte
+		want string
+	}{
+		{[]byte("damaged"), "not JSON"},
+		{signed(facts{Version: excerptVersion + 1, CA: ca.Cert.Raw}), "known version"},
+		{signed(facts{Version: excerptVersion, CA: []byte("damaged")}), "malformed certificate"},
+	} {
+		_, err := DecodeExcerpt(c.text)
+		assert.Fails(t, err, c.want)
+	}
+}
+
 func TestExcerptKeepsTheList(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	old := c.copy()
@@ -144,10 +208,14 @@ func TestLacksOlderCA(t *testing.T) {
 
 // A CA whose key a machine cannot receive would leave that machine unable to sign.
 func TestUnsealableKeyIsAnError(t *testing.T) {
-	c := newCluster(t, "a", "b")
-	ca, id := c.signer(), c.id("b")
-	deaf := c.Machines[id]
-	deaf.Recipient = "no recipient"
-	c.Machines[id] = deaf
-	assert.Fails(t, c.Rotate(ca), "seal the CA's key for b")
+	const zeroKey = "age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq5cu47z"
+	must(age.ParseX25519Recipient(zeroKey)) // only the encryption fails
+	for _, recipient := range []string{"no recipient", zeroKey} {
+		c := newCluster(t, "a", "b")
+		ca, id := c.signer(), c.id("b")
+		deaf := c.Machines[id]
+		deaf.Recipient = recipient
+		c.Machines[id] = deaf
+		assert.Fails(t, c.Rotate(ca), "seal the CA's key for b")
+	}
 }

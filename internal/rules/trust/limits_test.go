@@ -1,16 +1,22 @@
 package trust
 
 import (
+	"bytes"
+	"crypto"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
@@ -65,6 +71,22 @@ func TestChainOfAnIssuingCA(t *testing.T) {
 	next := c.signer()
 	assert.Equal(t, fmt.Sprint(names(next.Intermediates())), fmt.Sprint(names([][]byte{next.Cert.Raw, want[0], want[1]})))
 	assert.Equal(t, len(next.Issuers()), 1)
+}
+
+func TestRootHasNoChain(t *testing.T) {
+	root := operatorCA(nil)
+	found := must(SignerOf(operatorCA(root).Issuers(), root.Key)) // the file also has a CA below the root
+	assert.Equal(t, len(found.Chain), 0)
+}
+
+func TestChainFromVersion05GetsTheOperatorsCA(t *testing.T) {
+	corp := operatorCA(nil)
+	c := clusterWith(corp)
+	assert.OK(t, c.Rotate(corp))
+	old := c.CAs[c.NewestCA()]
+	old.Chain = old.Chain[:1]
+	c.CAs[c.NewestCA()] = old
+	assert.Equal(t, fmt.Sprint(names(c.signer().Chain)), fmt.Sprint(names([][]byte{old.Cert, corp.Cert.Raw})))
 }
 
 func TestSignerOfRefuses(t *testing.T) {
@@ -126,6 +148,43 @@ func TestWhatACAMaySign(t *testing.T) {
 	assert.OK(t, operatorCA(nil, from(0)).Check(always)) // a clock that was never set judges no date
 }
 
+func TestRefusedRotationNamesTheCAWithTheLimit(t *testing.T) {
+	for _, root := range []*Signer{operatorCA(nil), operatorCA(nil, pathLength(2))} {
+		ca := operatorCA(root, pathLength(0))
+		assert.Fails(t, ca.CheckRotation(), "(pathlen) of "+DescribeCA(ca.Cert))
+	}
+}
+
+// failingKey makes some signatures, and then fails. It cannot be exported.
+type failingKey struct {
+	crypto.Signer
+	left int
+}
+
+func (k *failingKey) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
+	if k.left--; k.left < 0 {
+		return nil, errors.New("the key has failed")
+	}
+	return k.Signer.Sign(random, digest, o)
+}
+
+func TestFailureOfAKeyIsReported(t *testing.T) {
+	c := newCluster(t, "a")
+	c.revokeNew("alice")
+	ca, before := c.signer(), c.Encode()
+	failsAfter := func(n int) *Signer { return &Signer{Cert: ca.Cert, Key: &failingKey{ca.Key, n}} }
+	assert.Fails(t, failsAfter(0).CheckServing(), "the key has failed")
+	assert.Fails(t, failsAfter(0).CheckRotation(), "the key has failed")
+	assert.Fails(t, c.Rotate(failsAfter(1)), "the key has failed") // the trial succeeds
+	assert.Equal(t, c.Encode(), before)
+	_, err := c.Excerpt().Sign(failsAfter(0))
+	assert.Fails(t, err, "the key has failed")
+	m, _ := newMachine("b", "b")
+	assert.Fails(t, m.VouchedBy(c.id("a"), failsAfter(0).Key), "the key has failed")
+	_, err = New(m, failsAfter(0))
+	assert.Fails(t, err, "seal the CA's key for b")
+}
+
 func withoutChain(ca *Signer) *Signer { return &Signer{Cert: ca.Cert, Key: ca.Key} }
 
 func permitSubjects(c *x509.Certificate) {
@@ -165,6 +224,11 @@ func TestServerNames(t *testing.T) {
 	assert.Equal(t, got("other"), "a.b[127.0.0.1 ::1 localhost other] [] 0")
 }
 
+func TestOnlyNameConstraintsForbidAnAddress(t *testing.T) {
+	ca := operatorCA(nil, only(x509.ExtKeyUsageClientAuth), func(c *x509.Certificate) { c.PermittedDNSDomains = []string{"corp.example"} })
+	assert.OK(t, clusterWith(ca).CheckAddress(ca, at("a.corp.example")))
+}
+
 func TestUnsealRefuses(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	_, err := c.Unseal("unknown", c.seals[c.id("a")])
@@ -173,6 +237,12 @@ func TestUnsealRefuses(t *testing.T) {
 	assert.Fails(t, err, "unseal the CA's key")
 	box := c.CAs[c.NewestCA()].Sealed[c.id("a")]
 	box[len(box)-1]++
+	_, err = c.Unseal(c.id("a"), c.seals[c.id("a")])
+	assert.Fails(t, err, "unseal the CA's key")
+
+	var withoutKey bytes.Buffer
+	assert.OK(t, must(age.Encrypt(&withoutKey, c.seals[c.id("a")].Recipient())).Close())
+	c.CAs[c.NewestCA()].Sealed[c.id("a")] = withoutKey.Bytes()
 	_, err = c.Unseal(c.id("a"), c.seals[c.id("a")])
 	assert.Fails(t, err, "unseal the CA's key")
 }

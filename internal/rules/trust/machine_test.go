@@ -36,6 +36,14 @@ func TestMove(t *testing.T) {
 	assert.OK(t, c.Move(a().ID(), withoutPeers), c.Move(a().ID(), at("a")))
 }
 
+// A machine may move, lose that change with an old copy of its directory, and move elsewhere.
+func TestCopiesAgreeAfterTwoMoves(t *testing.T) {
+	c := newCluster(t, "a")
+	old := c.copy()
+	assert.OK(t, c.Move(c.id("a"), at("x")), old.Move(c.id("a"), at("y")))
+	assert.Equal(t, must(c.Merge(old.Record)).Encode(), must(old.Merge(c.Record)).Encode())
+}
+
 func TestAddresses(t *testing.T) {
 	for address, valid := range map[Address]bool{
 		at("a"): true, at("[::1]"): true, {ClientURL: "https://a:2379"}: true,
@@ -55,6 +63,8 @@ func TestAddRefuses(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	assert.Fails(t, c.Add(c.Machines[c.id("a")]), "in the cluster's record already")
 	assert.Fails(t, c.add("-c", "c"), "cannot be the name")
+	assert.Fails(t, c.MayAdd("-c", at("c")), "cannot be the name")
+	assert.Fails(t, c.MayAdd("c", at("0.0.0.0")), "is no address")
 	assert.Fails(t, c.add("B", "c"), "only in its case")
 	assert.Fails(t, c.add("c", "b"), "the machine b has the address")
 	stolen, _ := newMachine("c", "c")

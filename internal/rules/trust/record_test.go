@@ -237,6 +237,30 @@ func TestInvitations(t *testing.T) {
 	}
 }
 
+func TestInviteLimits(t *testing.T) {
+	c := newCluster(t, "a")
+	for holds, valid := range map[time.Duration]bool{time.Second - 1: false, time.Second: true, time.Hour: true, time.Hour + 1: false} {
+		if _, err := c.Invite(c.id("a"), today, holds); (err == nil) != valid {
+			t.Errorf("an invitation for %v: %v", holds, err)
+		}
+	}
+	assert.OK(t, c.Move(c.id("a"), Address{ClientURL: "https://a:2379"}))
+	_, err := c.Invite(c.id("a"), today, time.Hour)
+	fails(t, err, "cannot have other members")
+}
+
+func TestRecordKeepsTheNewestInvitations(t *testing.T) {
+	c := newCluster(t, "a")
+	var tokens []Token
+	for range maxInvitations + 1 {
+		tokens = append(tokens, must(c.Invite(c.id("a"), today, time.Hour)))
+	}
+	assert.Equal(t, c.Claim(tokens[0].Secret[:], "me", today), ErrWrongToken)
+	for _, token := range tokens[1:] {
+		assert.OK(t, c.Claim(token.Secret[:], "me", today))
+	}
+}
+
 func TestMergePassesNoInvitationOn(t *testing.T) {
 	c := newCluster(t, "a")
 	file := c.Clone()
@@ -295,6 +319,49 @@ func TestRenewal(t *testing.T) {
 	}
 }
 
+func TestCertificateForSomethingElseIsOutdated(t *testing.T) {
+	ca := must(NewSigner())
+	leaf := Leaf{Name: "a", Key: must(NewKey()).Public(), Hosts: []string{"a"}, Expires: OwnExpiry(today)}
+	has := must(ca.Sign(leaf))
+	for name, change := range map[string]func(*Leaf){
+		"key":  func(l *Leaf) { l.Key = must(NewKey()).Public() },
+		"name": func(l *Leaf) { l.Name = "b" },
+		"host": func(l *Leaf) { l.Hosts = []string{"b"} },
+	} {
+		wanted := leaf
+		if change(&wanted); !ca.Outdated(has, wanted) {
+			t.Errorf("a certificate with another %s counts as current", name)
+		}
+	}
+}
+
+func TestDecodeRefuses(t *testing.T) {
+	c := newCluster(t, "a")
+	id, ca := c.id("a"), c.CAs[c.NewestCA()]
+	renamed, moved := c.Machines[id], c.Machines[id]
+	renamed.Name, moved.Address = "x=y", at("0.0.0.0")
+	for name, test := range map[string]struct {
+		change func(*Record)
+		want   string
+	}{
+		"a later version":    {func(r *Record) { r.Version++ }, "upgrade Keelson"},
+		"no version":         {func(r *Record) { r.Version = 0 }, "it lacks"},
+		"no machines":        {func(r *Record) { r.Machines = nil }, "it lacks"},
+		"no CA":              {func(r *Record) { r.CAs = nil }, "it lacks"},
+		"a damaged CA":       {func(r *Record) { r.CAs[Fingerprint(nil)] = Authority{} }, "wrong certificate"},
+		"a wrong ID of a CA": {func(r *Record) { r.CAs["other"] = ca }, "wrong certificate"},
+		"a bad name":         {func(r *Record) { r.Machines[id] = renamed }, "cannot be the name"},
+		"a bad address":      {func(r *Record) { r.Machines[id] = moved }, "is no address"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := c.Clone()
+			test.change(r)
+			_, err := Decode(r.Encode())
+			fails(t, err, test.want)
+		})
+	}
+}
+
 func FuzzDecode(f *testing.F) {
 	first, _ := newMachine("a", "a")
 	f.Add(must(New(first, must(NewSigner()))).Encode())
@@ -338,6 +405,7 @@ func TestIntroductions(t *testing.T) {
 	}
 	last := all[2].ID()
 	chain := r.Introduce(last)
+	assert.Equal(t, len(chain), 2)
 	stranger, _ := newMachine("x", "x")
 	if !stale.Accepts(last, chain) || stale.Accepts(last, chain[:1]) || stale.Accepts(stranger.ID(), chain) {
 		t.Fatal("only the whole chain must introduce its own machine")
@@ -346,4 +414,9 @@ func TestIntroductions(t *testing.T) {
 	if stale.Advance(all[1].ID(), Evicted); stale.Accepts(last, chain) {
 		t.Fatal("an evicted machine has introduced another")
 	}
+}
+
+func TestIntroductionEndsInACircleOfSponsors(t *testing.T) {
+	r := &Record{Machines: map[string]Machine{"a": {Sponsor: "b"}, "b": {Sponsor: "a"}}}
+	assert.Equal(t, len(r.Introduce("a")), maxVouchers)
 }

@@ -1,9 +1,14 @@
 package trust
 
 import (
+	"encoding/binary"
+	"hash/crc32"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 var sampleToken = Token{
@@ -26,6 +31,32 @@ func TestTokenAsPeopleSaveIt(t *testing.T) {
 		if got, err := ParseToken(text); err != nil || !reflect.DeepEqual(got, sampleToken) {
 			t.Errorf("%q gives %v, %v", text, got, err)
 		}
+	}
+}
+
+func TestLongestTokenInTheLongestText(t *testing.T) {
+	member := Contact{strings.Repeat("a", maxAddress-len(":1")) + ":1", Fingerprint(nil)}
+	want := Token{Members: slices.Repeat([]Contact{member}, tokenMembers)}
+	got, err := ParseToken(want.Encode() + strings.Repeat(" ", MaxTokenText-len(want.Encode())))
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+func TestRightChecksumDoesNotMakeAToken(t *testing.T) {
+	withChecksum := func(data []byte) string {
+		return tokenPrefix + tokenEncoding.EncodeToString(binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data)))
+	}
+	for name, text := range map[string]string{
+		"a short secret":      withChecksum(make([]byte, secretBytes-1)),
+		"a short fingerprint": withChecksum(make([]byte, secretBytes+1)),
+		"a short address":     withChecksum(append(make([]byte, secretBytes+fingerprintBytes), maxAddress, 'a')),
+		"a useless address":   Token{Members: []Contact{{"0.0.0.0:1", Fingerprint(nil)}}}.Encode(),
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := ParseToken(text)
+			assert.Equal(t, err, errDamagedToken)
+		})
 	}
 }
 
