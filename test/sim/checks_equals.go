@@ -118,6 +118,8 @@ func (w *world) checkLostLink(n *node) {
 			w.demandSoon(promiseMajority, func() error { return w.probeAny(others) })
 		}
 	})
+	w.watchWithLeader(n).stop()
+	time.Sleep(20 * time.Second) // TCP sends again on the other connections too
 	if w.watchWithLeader(n).losesLeader(2 * lostBound) {
 		w.failAndAudit(promiseLink, "%s has its database again, and still loses its leader", n)
 	}

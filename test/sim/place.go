@@ -112,6 +112,9 @@ func (w *world) useShare(l *life) *simshare.User {
 		if op.Kind != simshare.Read {
 			w.dice.sleep(shareSyncTime)
 		}
+		if op.Kind == disk.Sync && w.fullShares.Load() > 0 {
+			return syscall.ENOSPC // another program takes the room of what expires
+		}
 		if l == nil {
 			return nil
 		}
