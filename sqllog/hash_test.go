@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func (s *server) hashKV(rev int64) Hash {
@@ -96,6 +97,30 @@ func TestHashAfterCancelledPrune(t *testing.T) {
 	}
 	if _, err := s.HashKV(t.Context(), 3); !errors.Is(err, mvcc.ErrCompacted) {
 		t.Errorf("after %d more compactions: %v", rememberedHashes, err)
+	}
+}
+
+// A compaction and a raise land within one Prune. The compaction must not get a hash that lacks the marker of an earlier raise.
+func TestHashOfCompactionBeforeARaise(t *testing.T) {
+	s := start(t, memory.NewStore(), unshared)
+	s.must(&mvcc.Bump{By: 10})
+	s.must(put("k", "1"))
+	s.must(put("k", "2"))
+	s.must(compact(s.Index().Rev))
+	var want Hash
+	_, err := s.Prune(t.Context(), func(context.Context) error {
+		if want.Revision == 0 {
+			s.must(put("k", "3"))
+			want = s.hashKV(s.Index().Rev)
+			s.must(compact(want.Revision))
+			s.must(&mvcc.Bump{By: 10})
+		}
+		return nil
+	})
+	assert.OK(t, err)
+	s.prune()
+	if got, err := s.HashKV(t.Context(), want.Revision); !errors.Is(err, mvcc.ErrCompacted) && got.Sum != want.Sum {
+		t.Errorf("the hash is %+v (%v), want %+v or none", got, err, want)
 	}
 }
 

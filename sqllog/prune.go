@@ -163,7 +163,12 @@ func (sc *scrubber) pruneIndex(ctx context.Context, pause func(context.Context) 
 	if sc.store.Index().Garbage() == 0 {
 		return nil
 	}
-	return sc.store.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
+	return sc.store.edit(ctx, edit{fn: func(b *mvcc.Builder) {
+		if sc.store.Index().Raised() > rev { // the garbage has the marker before that raise, which the due hashes would need
+			sc.store.hashes.dropDue()
+		}
+		fn(b.TakeGarbage())
+	}})
 }
 
 // prunedTogether returns the keys to prune in the next step: as many of the first keys as the limits of one step allow.
