@@ -3,6 +3,7 @@ package equals
 import (
 	"context"
 	"errors"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -96,10 +97,17 @@ func (r *reclaimer) scrub(ctx context.Context) error {
 	switch ix, err := r.store.Data.Linearizable(ctx); {
 	case err != nil:
 		return err
-	case r.roster.Keeper():
-		return r.hurry(ctx)
-	default:
+	case !r.roster.Keeper():
 		return r.errands.ask(ctx, ix.End.Position)
+	}
+	// One scrub gives up only a quarter of the history, which may be too little for Shrink.
+	for before := int64(math.MaxInt64); ; {
+		err := r.hurry(ctx)
+		kept := r.store.Data.RetentionStats().Entries
+		if err != nil || kept == 0 || kept >= before {
+			return err
+		}
+		before = kept
 	}
 }
 

@@ -71,19 +71,23 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 			}
 		})
 	}
-	// Dead rows raise no alarm. Each case writes one and a half times its quota.
+	// Dead rows and history raise no alarm. Each case writes one and a half times its quota.
 	for name, c := range map[string]struct {
 		through                     pg.Target
 		quota, keys, bytes, servers int
+		retention                   string
 	}{
-		"large": {db, 20e6, 1, 400_000, 1}, "small": {db, 4e6, 100, 1000, 1}, "pooled": {bouncer, 4e6, 3, 100_000, 1},
-		"second": {db, 4e6, 1, 200_000, 2},
+		"large": {db, 20e6, 1, 400_000, 1, "0"}, "small": {db, 4e6, 100, 1000, 1, "0"}, "pooled": {bouncer, 4e6, 3, 100_000, 1, "0"},
+		"second": {db, 4e6, 1, 200_000, 2, "0"}, "retained": {db, 4e6, 1, 20_000, 1, "1h"}, "retained2": {db, 4e6, 1, 50_000, 2, "1h"},
 	} {
 		t.Run("dead rows/"+name, func(t *testing.T) {
 			var client *clientv3.Client // of the last server. The first is the keeper
 			for i := range c.servers {
 				_, client = nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i),
-					fmt.Sprint("--quota-backend-bytes=", c.quota))
+					fmt.Sprint("--quota-backend-bytes=", c.quota), "--history-retention="+c.retention)
+			}
+			if c.retention != "0" { // with these, a quarter of the history is less than a quarter of the table
+				nt.Must[*clientv3.PutResponse](t)(client.Put(await.Context(t), "live", strings.Repeat("v", c.quota/4)))
 			}
 			var puts []clientv3.Op
 			for i := range c.keys {
