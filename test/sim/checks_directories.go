@@ -115,7 +115,7 @@ func (c *directoryCheck) run(hook func(*directoryCall, *simshare.User, disk.Op) 
 // step makes one call. Mostly something happens within one of its operations on the share.
 func (c *directoryCheck) step(file int) {
 	var after ends
-	left := c.dice.intN(pick(c.dice, 2, 5, 12))
+	left := c.dice.intN(pick(c.dice, 2, 8, 12))
 	hook := func(call *directoryCall, user *simshare.User, op disk.Op) error {
 		if left--; left != -1 {
 			return nil
@@ -147,12 +147,17 @@ func (c *directoryCheck) step(file int) {
 		c.note("the share is not mounted")
 		after, hook = append(after, c.unmount()), nil
 	}
+	troubled := false
 	c.run(hook, func(call *directoryCall) {
 		call.troubled = len(after) > 0
 		call.any(file)
+		troubled = call.troubled
 	})
 	after.all()
-	if c.dice.chance(25) {
+	if troubled && c.dice.chance(60) { // the next call may rely on what this one has left unfinished
+		c.run(nil, func(call *directoryCall) { call.any(file) })
+	}
+	if c.dice.chance(25) || troubled && c.dice.chance(50) {
 		c.cutPower()
 	}
 }

@@ -44,7 +44,9 @@ func (w *world) checkEquals() {
 		check(w.oftenLeader(w.members()))
 	}
 	w.checkRoster(w.members())
-	w.checkClocks()
+	if err := w.checkClock(pick(w.dice, w.members()...)); err != nil {
+		w.failAndAudit(promiseOneClock, "%v", err)
+	}
 	if w.dice.chance(20) {
 		w.checkOvertakenReads()
 	}
@@ -114,6 +116,7 @@ func (w *world) checkLostLink(n *node) {
 		if status, err := call(pb.NewMaintenanceClient(n.conn).Status, new(pb.StatusRequest)); err == nil && status.Leader != 0 {
 			w.failAndAudit(promiseLink, "%s is cut from the database, and names the leader %x", n, status.Leader)
 		}
+		_ = w.checkClock(n) // it may say that it does not know the time
 		if others := without(w.members(), n); len(others) > 0 && outage.name != crashedDatabase.name {
 			w.demandSoon(promiseMajority, func() error { return w.probeAny(others) })
 		}
@@ -298,16 +301,17 @@ func (w *world) checkOldEqual(n *node) {
 	}
 }
 
-// checkClocks demands the true time of a server, whatever its machine's clock says. All servers judge its tokens.
-func (w *world) checkClocks() {
-	n := pick(w.dice, w.members()...)
+// checkClock demands the true time of a server, whatever its machine's clock says. All servers judge its tokens.
+func (w *world) checkClock(n *node) error {
 	s := n.store()
 	if s == nil {
-		return
+		return nil
 	}
-	if now, err := s.Now(); err != nil || time.Since(now).Abs() > time.Second {
-		w.failAndAudit(promiseOneClock, "%s takes the time for %v (%v)", n, now, err)
+	now, err := s.Now()
+	if err == nil && time.Since(now).Abs() > time.Second {
+		w.failAndAudit(promiseOneClock, "%s takes the time for %v", n, now)
 	}
+	return err
 }
 
 // checkSharedLog does what keelson check does.

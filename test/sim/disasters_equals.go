@@ -208,7 +208,7 @@ func (w *world) abandonCompaction(n *node) {
 
 // churnDatabase writes twice the quota through one server, and compacts as it goes. The live data stay small.
 func (w *world) churnDatabase() {
-	n := pick(w.dice, w.members()...)
+	n, pause := pick(w.dice, w.members()...), pick(w.dice, 0, 0, time.Second)
 	w.insist("reclaim --endpoints=" + n.clientURL())
 	w.checkRoster(w.members())
 	w.tell("a client of %s writes and compacts", n)
@@ -225,7 +225,7 @@ func (w *world) churnDatabase() {
 			}
 			return err
 		})
-		time.Sleep(time.Second)
+		time.Sleep(pause)
 	}
 }
 
