@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/embed"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -12,6 +13,7 @@ import (
 
 // The role's own search path does not select a store either.
 func TestSearchPathOfRole(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	url := db.URL("postgres")
 	alter := func(sql string) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -50,6 +51,7 @@ func liveKine(t *testing.T, d kinetest.Database) liveSource {
 }
 
 func TestLaterWrites(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	url := pg.Run(t, pg.Options{}).URL("postgres")
 	node, client := nodetest.StartEqual(t, url)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -234,6 +235,7 @@ func TestRevisionAt(t *testing.T) {
 
 // TestChangesOfManyKeys: the result is correct even if it is too large for one scan window, slice or message.
 func TestChangesOfManyKeys(t *testing.T) {
+	slow.Test(t)
 	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		big := strings.Repeat("x", 300<<10)

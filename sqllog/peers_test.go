@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
@@ -387,6 +388,7 @@ func TestLosesKeepership(t *testing.T) {
 // superseded entries and no live ones. The test is repeated for each slice of the scrub: the old keeper dies just before or
 // just after it deletes that slice.
 func TestKeeperDies(t *testing.T) {
+	slow.Test(t)
 	for at := range 5 {
 		for name, fault := range map[string]memory.Fault{
 			"not done":        {Err: errors.New("killed")},

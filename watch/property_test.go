@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -31,6 +32,7 @@ func (h *Hub) observe(u sqllog.Update) {
 
 // Even with tiny buffer limits, watchers get whole revisions, once and in order. A progress response is never ahead of the events.
 func TestWatchersWithConcurrentWriters(t *testing.T) {
+	slow.Test(t)
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	var mu sync.Mutex
 	var all []*mvcc.Event

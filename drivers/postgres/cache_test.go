@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // The caller of Follow may change a batch, without effect on the cache.
 func TestFollowCopiesCachedBatches(t *testing.T) {
+	slow.Test(t)
 	o := place(t)
 	reader := open(t, o)
 	put(t, open(t, o), 1)

@@ -68,6 +68,7 @@ func end(t *testing.T, l drivers.Log) drivers.End {
 
 // The log survives a short loss of all connections, and writes nothing twice.
 func TestRestarts(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{Durable: true})
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 30 * time.Second})
 	epoch := l.Epoch()
@@ -188,6 +189,7 @@ func TestNothingLeaks(t *testing.T) {
 
 // Open refuses an unusable configuration, and the error says what to do.
 func TestRefused(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	standby, err := s.Standby(t.Context())
 	if err != nil {
@@ -244,6 +246,7 @@ func TestRefused(t *testing.T) {
 
 // The log detects a standby that was promoted without its primary's last commits.
 func TestPromotedStandby(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	p, err := pg.StartProxy(s)
 	if err != nil {
@@ -309,6 +312,7 @@ func TestPromotedStandby(t *testing.T) {
 
 // A commit stays uncertain until the synchronous standby confirms it.
 func TestUnconfirmed(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{})
 	standby, err := s.Standby(t.Context())
 	if err != nil {
@@ -418,6 +422,7 @@ func TestFrozenHolder(t *testing.T) {
 
 // The log opens at most Options.Connections connections.
 func TestConnections(t *testing.T) {
+	slow.Test(t)
 	s := pg.Run(t, pg.Options{Settings: map[string]string{"max_connections": "20"}})
 	l := open(t, Options{URL: s.URL("postgres"), Connections: 5})
 	put(t, l, 1)

@@ -65,6 +65,7 @@ func TestPoolLimits(t *testing.T) {
 
 // A caller's deadline that passes during the pool's ping does not cost the connection.
 func TestDeadlineDuringPing(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	proxy, err := pg.StartProxy(sharedServer(t))
 	if err != nil {

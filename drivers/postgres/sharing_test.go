@@ -281,6 +281,7 @@ func TestLockedNeighbours(t *testing.T) {
 
 // A dropped schema and a locked table concern only their own logs, also behind a pooler.
 func TestBrokenNeighbours(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	s, ctx := sharedServer(t), t.Context()
 	bouncer, err := pg.StartBouncer(ctx, s, pg.BouncerOptions{PoolMode: "transaction"})
@@ -363,6 +364,7 @@ func TestHostBesidePlainServer(t *testing.T) {
 
 // A slow Load ends its snapshot. It still returns that snapshot's entries, or fails.
 func TestSlowLoad(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const n = 3 * sliceRows
 	o, ctx := place(t), t.Context()

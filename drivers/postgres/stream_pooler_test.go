@@ -16,6 +16,7 @@ import (
 )
 
 func TestStreamBehindPooler(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for _, via := range []route{{name: "pool of 1", pool: 1}, {name: "Database, pool of 2", pool: 2, hosted: true}} {
 		t.Run(via.name, func(t *testing.T) {

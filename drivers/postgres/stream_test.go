@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -250,6 +251,7 @@ func TestStream(t *testing.T) {
 }
 
 func TestStreamTLS(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	r := newStreamRig(t, Options{URL: pg.Run(t, pg.Options{TLS: true}).TLSURL("postgres")}, route{})
 	streamSuccess(t, r)

@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
@@ -105,6 +106,7 @@ func harm(r *rand.Rand, data []byte, used int) (harmed []byte, how string) {
 
 // A damaged Raft log never yields wrong data. It yields fewer data only after a kill, and with a warning.
 func TestDamagedRaftLog(t *testing.T) {
+	slow.Test(t)
 	for _, state := range []string{"killed", "stopped"} {
 		t.Run(state, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(testseed.For(t), 0))

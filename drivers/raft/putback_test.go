@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // A copy is put back over a directory whose Raft log was cut since. The newer segments then declare the copy's segments garbage.
 // Open must refuse without deleting them, even with AcceptMixed, and must name a remedy that works.
 func TestCopyPutBackAfterCut(t *testing.T) {
+	slow.Test(t)
 	for name, tc := range map[string]struct {
 		running bool
 		part    string

@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // A watcher that catches up asks the log for its end from within a scan. A copy that arrives meanwhile must not wait for that scan.
 func TestCopyIsInstalledWithinCallback(t *testing.T) {
+	slow.Test(t)
 	reads := map[string]func(*testing.T, *Log, int64, func([]drivers.Entry) error) error{
 		"Scan": func(t *testing.T, l *Log, upTo int64, fn func([]drivers.Entry) error) error {
 			return l.Scan(t.Context(), drivers.ScanOptions{UpTo: upTo, Values: true}, fn)

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -105,6 +106,7 @@ func TestDestroyedBlocks(t *testing.T) {
 
 // A save that fails or is held leaves its journal, and the next save appends to it.
 func TestDestroyedBlocksOfLongerJournal(t *testing.T) {
+	slow.Test(t)
 	for _, why := range []string{"failed", "held"} {
 		t.Run(why, func(t *testing.T) {
 			w := cutBeforeSyncs(t, 1024)

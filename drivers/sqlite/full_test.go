@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
@@ -92,6 +93,7 @@ func (f *tmpfs) more(t *testing.T) {
 // On a full disk, no acknowledged write is lost, reads work, and Scrub and Defragment are safe to try. When space is freed,
 // writes work again without a reopen.
 func TestFullDisk(t *testing.T) {
+	slow.Test(t)
 	for _, lazy := range []bool{false, true} {
 		disks := map[string]small{"at a write": &fullAtWrite{}, "at an fsync": &fullAtSync{}}
 		if f, ok := mountTmpfs(t); ok {

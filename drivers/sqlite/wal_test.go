@@ -13,11 +13,13 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // The WAL stays bounded under constant reads and writes, even with slow readers.
 func TestWALIsBounded(t *testing.T) {
+	slow.Test(t)
 	const checkpointBytes = 64 << 10
 	for _, background := range []bool{true, false} {
 		name := map[bool]string{true: "with Run", false: "without Run"}[background]

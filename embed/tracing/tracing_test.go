@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/embed"
 	_ "github.com/keelson-io/keelson/embed/tracing"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/collector"
@@ -145,6 +146,7 @@ func TestForwardedWriteIsOneTrace(t *testing.T) {
 }
 
 func TestPostgres(t *testing.T) {
+	slow.Test(t)
 	c := collector.Start(t, nil)
 	db := pg.Run(t, pg.Options{})
 	_, client := nt.StartEqual(t, db.URL("postgres"), flags(c)...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/client/cutover"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -101,6 +102,7 @@ func TestCutover(t *testing.T) {
 }
 
 func TestCutoverWhileAServerIsDown(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		m := newMove(t)
 		m.stops[2]()
@@ -146,6 +148,7 @@ func TestCutoverUsage(t *testing.T) {
 
 // An owner does not copy a second source, so the command must not tell the operator to stop that source.
 func TestCutoverOfAnOwnerWithAnotherSource(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		m, other, owner := newMove(t), nt.NewMembers(t, 1), nt.NewMembers(t, 1)
 		other.StartOne(t, 0)

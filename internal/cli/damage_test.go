@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -151,6 +152,7 @@ func TestChangedByte(t *testing.T) {
 
 // No member can heal a value that is damaged on all of them. A follower then passes the leader's error on.
 func TestChangedByteOnAllMembers(t *testing.T) {
+	slow.Test(t)
 	nodes, _ := damagedMembers(t, 2).Start(t)
 	for _, n := range nodes {
 		nt.AwaitReady(t, n)

@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
 // TestSecondRestoreRaisesAgain restores from places that show an earlier restore. Its clients have seen revisions above 1000000000.
 func TestSecondRestoreRaisesAgain(t *testing.T) {
+	slow.Test(t)
 	const seen, raised = 1000000050, `"revision":2000000050`
 	old := contents(t, snapshotFile(t, 1, plain()))
 	place := backupOfThreeKeys(t)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -71,6 +72,7 @@ func wantWholeStore(t *testing.T, flags, quotas string) int64 {
 }
 
 func TestEveryReaderTakesEverySource(t *testing.T) {
+	slow.Test(t)
 	sources, file := everySource(t)
 	damaged, live := newPath(t), newPath(t)
 	mustRun(t, nil, "snapshot restore "+file+" --data-dir "+damaged, "snapshot restore "+file+" --data-dir "+live)

@@ -162,6 +162,7 @@ func TestHealRefusesUselessKey(t *testing.T) {
 }
 
 func TestHealWithoutKey(t *testing.T) {
+	slow.Test(t)
 	sighting.Demand(t, "damaged_value")
 	t.Parallel()
 	recipient, key := agetest.Key(t)

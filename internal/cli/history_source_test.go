@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -97,6 +98,7 @@ var anyTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|time unknown`)
 
 // TestHistoryOfSources checks that a backup with several bases, and a snapshot, give the same answers as the server.
 func TestHistoryOfSources(t *testing.T) {
+	slow.Test(t)
 	dataDir, dir, snapshot := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "snapshot.db")
 	endpoint, stop := serveDir(t, dataDir)
 	environ := []string{"ETCDCTL_ENDPOINTS=" + endpoint}

@@ -70,6 +70,7 @@ func wentBack(t *testing.T) (place, old string) {
 }
 
 func TestOldCopyBuriesNothingInSilence(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, old := wentBack(t)
 	s, metrics := beginBackedUp(t, old, place)
@@ -115,6 +116,7 @@ func TestAcceptNamesWhatIsStillBuried(t *testing.T) {
 }
 
 func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, place)
@@ -132,6 +134,7 @@ func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
 
 // Two clones wrote into one timeline, and stopped before either listed the place. So no note reveals the branch.
 func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, dir := filepath.Join(t.TempDir(), "backup"), t.TempDir()
 	write := func(dir, place string, keys ...string) {

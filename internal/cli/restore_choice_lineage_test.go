@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -92,6 +93,7 @@ func testDrillsSnapshot(t *testing.T, token string) {
 
 // A snapshot of another store has gone on in this store's backup. The operator returns to the store's own writes, as the log says.
 func TestChosenTimelineSettlesAForeignOne(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, dir := t.TempDir(), filepath.Join(t.TempDir(), "data")
 	c, stop := serveBackedUp(t, t.TempDir(), place)

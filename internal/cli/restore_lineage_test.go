@@ -46,6 +46,7 @@ func snapshotsIn(t *testing.T, place string) []backup.Backup {
 }
 
 func TestRaiseHidesNoSnapshot(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, dir, old := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	s, c := beginWith(t, dir, "--sync=relaxed")

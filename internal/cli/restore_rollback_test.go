@@ -66,6 +66,7 @@ func TestNewestSnapshotOfARestoredStore(t *testing.T) {
 
 // The last timeline has no write of its own, and a snapshot without a lineage replaces it.
 func TestSnapshotOfEtcdBuriesARestoredTimeline(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place, dir := t.TempDir(), filepath.Join(t.TempDir(), "data")
 	flags := nt.RestoreIfEmptyFlags(place)
@@ -83,6 +84,7 @@ func TestSnapshotOfEtcdBuriesARestoredTimeline(t *testing.T) {
 }
 
 func TestRemedyRestoresAnyMember(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	place := twoSnapshots(t)
 	paste := func(o config.Options) (remedy string) {

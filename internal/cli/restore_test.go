@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -119,6 +120,7 @@ func TestRestoreRefusals(t *testing.T) {
 
 // The printed flags give a member the same log, even after the others have begun a new timeline.
 func TestRestoreOfLateMember(t *testing.T) {
+	slow.Test(t)
 	place, m := backupOfThreeKeys(t), nt.NewMembers(t, 3)
 	restoreMember := func(i int, more ...string) (config.Options, string) {
 		o, err := m.Options(i, config.ClusterStateNew, "--backup-dir", place, "--backup-continuous=10ms")

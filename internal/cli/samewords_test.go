@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -36,6 +37,7 @@ func clientLines(t *testing.T) []string {
 const patientDial = "ETCDCTL_DIAL_TIMEOUT=1m"
 
 func TestEveryClientReadsThePasswordFile(t *testing.T) {
+	slow.Test(t)
 	socket := "unix://" + shortdir.New(t) + "/s"
 	serveWith(t, "--bcrypt-cost=4 --listen-client-urls="+socket)
 	nt.Users(t, socket)

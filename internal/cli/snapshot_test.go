@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -284,6 +285,7 @@ func TestSnapshotRestoreRefuses(t *testing.T) {
 
 // TestSnapshotRestoreDamaged truncates a snapshot at every page and flips random bits. Each restore must fail and leave no files.
 func TestSnapshotRestoreDamaged(t *testing.T) {
+	slow.Test(t)
 	path := snapshotFile(t, 2000, plain())
 	whole := contents(t, path)
 	base := t.TempDir()

@@ -23,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -128,6 +129,7 @@ func (h *realHost) wantRaised(name, value string, earlier int64) int64 {
 }
 
 func TestStoreRestore(t *testing.T) {
+	slow.Test(t)
 	t.Run("directories", func(t *testing.T) { testStoreRestore(t) })
 	t.Run("postgres", func(t *testing.T) { testStoreRestore(t, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")) })
 }
@@ -299,6 +301,7 @@ func TestMigrateToStore(t *testing.T) {
 
 // The host refuses to pass over newer data in a backup, unless the operator names a moment or a timeline.
 func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	buried, old := wentBack(t)
 	c, stop := serveBackedUp(t, old, buried)

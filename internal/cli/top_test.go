@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -90,6 +91,7 @@ func TestTopNamesTheCulprits(t *testing.T) {
 }
 
 func TestTopAddsUpACluster(t *testing.T) {
+	slow.Test(t)
 	members := nodetest.NewMembers(t, 3)
 	nodes, stops := members.Start(t)
 	for i, url := range members.Clients {

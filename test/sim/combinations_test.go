@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // plannedCombinations returns those that the plans of many seeds have. Tasks and disasters never overlap each other.
@@ -66,6 +68,7 @@ func TestUncombinedPairsArePrinted(t *testing.T) {
 
 // A feature that any store may have must meet everything else.
 func TestFeaturesAreIndependent(t *testing.T) {
+	slow.Test(t)
 	planned, all := plannedCombinations(), allNames()
 	if distinct := slices.Compact(slices.Sorted(slices.Values(all))); len(distinct) != len(all) {
 		t.Errorf("a name stands for two things: %q", all)

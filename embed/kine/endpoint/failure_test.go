@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -80,6 +81,7 @@ func TestOnFailure(t *testing.T) {
 }
 
 func TestOnFailureAfterLostWrites(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	ctx, cancel := context.WithCancel(await.Context(t))
 	defer cancel()

@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // A spare has no Raft connection, so only the exchange of records shows that it runs.
 func TestOnlyALostMachineIsReplacedUnasked(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		s := newSite(t, "heartbeat-interval: 500\nelection-timeout: 2500") // fewer ticks make the minutes cheap
 		a, spare := s.machine("a").found(), s.machine("b")

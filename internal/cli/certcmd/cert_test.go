@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -226,6 +227,7 @@ func relaxedServer(t *testing.T) {
 }
 
 func TestPostgres(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	s := newSite(t, "datastore: "+pg.Run(t, pg.Options{}).URL("postgres"))
 	machine := func(name string) *server {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/livecopy"
@@ -13,6 +14,7 @@ import (
 
 // The image has the certificates too, so nothing on the machine knows of the other two.
 func TestImageFromBeforeTheJoins(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		s, image := newSite(t, ""), t.TempDir()
 		a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -25,6 +26,7 @@ import (
 )
 
 func TestEveryClientTakesTheCertificates(t *testing.T) {
+	slow.Test(t)
 	bubble.Each(t, map[string]func(*testing.T){
 		"no date before 1970":            noEarlyDate,
 		"an issuing CA before its root":  func(t *testing.T) { issuingCA(t, false) },

@@ -402,6 +402,7 @@ func TestRestoreLocalAfterDeletion(t *testing.T) {
 }
 
 func TestRestoreLocalOnPostgres(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	b, _ := started(t, "10ms", "KEELSON_DATASTORE="+db.URL("postgres"))
 	_, _, refusal := b.try("restore --local --yes")
@@ -462,6 +463,7 @@ func TestRestoreLocalWithPKI(t *testing.T) {
 
 // A server exits if it has --standby-of, and data that are no standby's.
 func TestRestoreLocalOfAStandby(t *testing.T) {
+	slow.Test(t)
 	source, place := "http://"+nodetest.ServeNode(t, "--listen-peer-urls="+nodetest.FreeURL(t)), t.TempDir()
 	b := newBox(t, "KEELSON_STANDBY_OF="+source, backupTo(place, "10ms"))
 	b.systemctl("start")

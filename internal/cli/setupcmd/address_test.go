@@ -7,6 +7,7 @@ import (
 
 	platform "github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // privacyNetwork is the loopback network, but claims that its routes begin at a temporary address.
@@ -30,6 +31,7 @@ type temporaryConn struct{ net.Conn }
 func (temporaryConn) LocalAddr() net.Addr { return &net.UDPAddr{IP: net.ParseIP("2001:db8::abcd")} }
 
 func TestJoinChoosesAStableAddress(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b, proc := inDir(t, "a"), inDir(t, "b"), t.TempDir()
 	a.init().want(t, 0)

@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestPostgres(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	u, err := url.Parse(pg.Database(t, pg.Run(t, pg.Options{}), "kube"))
 	assert.OK(t, err)

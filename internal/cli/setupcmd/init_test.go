@@ -222,6 +222,7 @@ func TestInitFromTakesOverBackup(t *testing.T) {
 
 // An obstacle in place of a file stops the run at that step.
 func TestInitContinuesAfterEachStep(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	file := snapshot(t)
 	for i, step := range []string{"etc/keelson/keelson.env.new/x", "etc/keelson/backup-identity.new/x", "restored", "migrated", "founded"} {

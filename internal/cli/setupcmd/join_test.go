@@ -75,6 +75,7 @@ func TestJoinMakesAPair(t *testing.T) {
 }
 
 func TestJoinAfterEviction(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b := inDir(t, "a"), inDir(t, "b")
 	a.init().want(t, 0)

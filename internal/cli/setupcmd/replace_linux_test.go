@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
@@ -46,6 +47,7 @@ func (m *machine) unnamed(args ...string) func() output {
 }
 
 func TestJoinAsksBeforeItReplaces(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	a, b, twin := inDir(t, "a"), inDir(t, "b"), inDir(t, "twin")
 	a.init().want(t, 0)

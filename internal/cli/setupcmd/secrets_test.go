@@ -8,11 +8,13 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A kill leaves the files that exist at that moment. The test looks whenever init calls systemctl, which it does during its checks too.
 func TestInitKeepsSecretsOutOfTemporaryFiles(t *testing.T) {
+	slow.Test(t)
 	m, backups, temp := withPackage(t, "a"), t.TempDir(), t.TempDir()
 	key, err := age.GenerateX25519Identity()
 	assert.OK(t, err)

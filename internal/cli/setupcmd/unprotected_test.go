@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -36,6 +37,7 @@ func (l *readyLog) Write(data []byte) (int, error) {
 }
 
 func TestServerRefusesToDropClientCertificates(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	m := inDir(t, "a")
 	m.init().want(t, 0)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -28,6 +29,7 @@ func leftover(t *testing.T, d kinetest.Database) string {
 }
 
 func TestDrop(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 500)
 		d.Query(t, "UPDATE kine SET value = 'OLD SECRET', old_value = 'OLD SECRET'")
@@ -66,6 +68,7 @@ func TestDrop(t *testing.T) {
 
 // The rows must stay if the store cannot replace them.
 func TestDropNeedsASoundStore(t *testing.T) {
+	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
 		rows := d.Rows(t)

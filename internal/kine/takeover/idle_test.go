@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -26,6 +27,7 @@ func (e idleEnder) create(ctx context.Context, fill func(opener) error) error {
 }
 
 func TestIdleSessionsAreEnded(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	d.Fill(t, 3)

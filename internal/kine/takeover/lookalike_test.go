@@ -3,6 +3,7 @@ package takeover
 import (
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -10,6 +11,7 @@ import (
 )
 
 func TestLookAlikeIsOnlyReleased(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	d := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
 	d.Query(t, "ALTER FUNCTION pg_catalog.version RENAME TO hidden_version")

@@ -293,6 +293,7 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 
 // A takeover must succeed while the program starts child processes. Between fork and exec, each child holds the program's file locks.
 func TestTakeoverWhileProcessForks(t *testing.T) {
+	slow.Test(t)
 	var g errgroup.Group
 	for range 4 {
 		g.Go(func() (err error) {
@@ -311,6 +312,7 @@ func TestTakeoverWhileProcessForks(t *testing.T) {
 // The takeover must not put the store in the schema that is named after the role. Postgres searches that schema first, so the store
 // would hide kine's table.
 func TestRoleNamedKeelson(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	admin := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
 	admin.Query(t, "CREATE ROLE keelson SUPERUSER")
@@ -336,6 +338,7 @@ func TestRoleNamedKeelson(t *testing.T) {
 }
 
 func TestNoEmptyStoreBesideAnother(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	inside := kinetest.Database{File: filepath.Join(run(t, kinetest.File(t)), "state.db")}
 	_, err := Run(await.Context(t), options(inside))

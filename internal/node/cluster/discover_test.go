@@ -78,6 +78,7 @@ func TestDiscoveredBeforeALeader(t *testing.T) {
 
 // Members find each other by SRV records. A member without a record does not start.
 func TestDiscoverBySRV(t *testing.T) {
+	slow.Test(t)
 	m := newMembers(t, 4)
 	records := map[string][]dnsmessage.ResourceBody{}
 	for i, name := range m.Names[:3] {

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -58,6 +59,7 @@ func (m members) refused(t *testing.T, i int, want error) {
 // Two members are removed, added again, and then lose their data. When they restart with their original flags, they must not create a
 // second cluster. The IDs computed from those flags are no longer in the member list, because a member that is added again gets a new ID.
 func TestLostAfterReplacement(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		m := newMembers(t, 3)
 		nodes, stops := m.Start(t)
@@ -132,6 +134,7 @@ func TestLateFirstCallStopsNoNewMember(t *testing.T) {
 // A founder that joins late has no entry in its Raft log at first, just like a founder that has lost its data. The others tell the two
 // apart by whether the member has published its client URLs. So it must not publish them before its first entry is on disk.
 func TestLateFounderSurvivesCrash(t *testing.T) {
+	slow.Test(t)
 	t.Run("among the founders", func(t *testing.T) { crashLateFounder(t, false) })
 	t.Run("while a learner is added", func(t *testing.T) { crashLateFounder(t, true) })
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -54,6 +55,7 @@ func cp(t *testing.T, from, to string) {
 
 // A copy that is put back over a newer directory must be refused. The newer files would silently undo it.
 func TestCopyOverNewerFiles(t *testing.T) {
+	slow.Test(t)
 	other := &pb.PutRequest{Key: []byte("other")}
 	for name, part := range map[string]string{"everything": "", "database": "/member/keelson.db", "Raft log": "/member/raft"} {
 		t.Run(name, func(t *testing.T) {

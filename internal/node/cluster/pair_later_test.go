@@ -70,6 +70,7 @@ func wantHarmlessRestart(s *nt.Site, keys string, servers ...int) {
 // A third member comes and goes while the witness delays its response to a pact's first record. That record would not stop a copy of
 // the three members, so the pair must use another pact.
 func TestPactNamesTheCurrentMembers(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		place := t.TempDir()
 		device := simdisk.New(place, 1)

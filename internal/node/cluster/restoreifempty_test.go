@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -74,6 +75,7 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 
 // All members lose their disks, twice. The first time, one of them comes after the others have begun a new timeline.
 func TestClusterComesBack(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
 		c := newBackedCluster(t)
@@ -98,6 +100,7 @@ func TestClusterComesBack(t *testing.T) {
 }
 
 func TestMemberOfRunningClusterDoesNotRestore(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
 		c := newBackedCluster(t)
@@ -116,6 +119,7 @@ func TestMemberOfRunningClusterDoesNotRestore(t *testing.T) {
 }
 
 func TestMembersWithOtherFlagsDoNotComeBack(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
 		c := newBackedCluster(t)

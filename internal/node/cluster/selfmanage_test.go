@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -197,6 +198,7 @@ func TestSelfManagedLife(t *testing.T) {
 }
 
 func TestOnlyOneSurvivorRecovers(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
 		m := &managed{Members: nt.NewMembers(t, 4), t: t}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -28,6 +29,7 @@ func (hungMember) Hello(context.Context, *peerspb.HelloRequest) (*peerspb.State,
 
 // A report of the removal does not say whether it was an ordinary one. Only a survey does.
 func TestReportAloneGivesNoDataUp(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
 		s := stopped(t, 3)

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -95,6 +96,7 @@ func TestLostLink(t *testing.T) {
 
 // A lock on the whole table, as during a defragmentation, stops the writes of all servers. So it ends no watch.
 func TestLockedTableIsNoLostLink(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	db, ctx := pg.Run(t, pg.Options{}), await.Context(t)
 	_, c := nt.StartEqual(t, db.URL("postgres"))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -42,6 +43,7 @@ func TestStartWaitsForDatabase(t *testing.T) {
 
 // The server also waits behind a real pgbouncer whose database is down.
 func TestStartWaitsBehindBouncer(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	db, ctx := pg.Run(t, pg.Options{}), await.Context(t)
 	assert.OK(t, db.Stop(ctx))

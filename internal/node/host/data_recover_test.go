@@ -130,6 +130,7 @@ func testRecoverLostHost(t *testing.T, storage func() []string) {
 }
 
 func TestOlderHostBuriesNoEntry(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	p, image := newPlace(t), t.TempDir()
 	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}

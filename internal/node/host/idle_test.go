@@ -28,6 +28,7 @@ func (f *fixture) awaitUnloaded(name string) {
 
 // Leases run on after an idle unload, and stand still after the host has stopped.
 func TestLeasesOfUnloadedStores(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	const ttl = 3600
 	idle, stopped := newFixture(t, "--idle-time=10ms"), newFixture(t)

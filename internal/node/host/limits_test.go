@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -51,6 +52,7 @@ func TestQuotaHoldsForEveryWrite(t *testing.T) {
 }
 
 func TestWatchesHaveLimit(t *testing.T) {
+	slow.Test(t)
 	const limit = 50_000
 	f := newFixture(t)
 	red, green := f.create("red"), f.create("green")

@@ -29,6 +29,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/service/fair"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/testcert"
@@ -123,6 +124,7 @@ func (f *fixture) connect(cert *testcert.Cert) net.Conn {
 
 // TestHeavyClientsAreCutOff goes through the ways in which admitted calls can hold more than their room.
 func TestHeavyClientsAreCutOff(t *testing.T) {
+	slow.Test(t)
 	const calls = 50
 	key := []byte("large")
 	for name, hog := range map[string]func(*deaf){

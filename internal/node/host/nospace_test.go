@@ -19,6 +19,7 @@ func (f *fixture) setQuota(name string, quota int64) {
 }
 
 func TestLargerQuotaEndsNoSpace(t *testing.T) {
+	slow.Test(t)
 	t.Run("directories", func(t *testing.T) { testLargerQuota(t) })
 	t.Run("postgres", func(t *testing.T) { testLargerQuota(t, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")) })
 }

@@ -76,6 +76,7 @@ func objectsIn(place string, s *archive.Store, kind archive.Kind) (paths []strin
 
 // A server loses its data twice. Each time it comes back with keys, leases and logins, without alarms, and above all earlier revisions.
 func TestSecondLossIsRestoredLikeTheFirst(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	ctx, place := await.Context(t), filepath.Join(t.TempDir(), "backup")
 	s := nt.Begin(t, comingBack(t, place))
@@ -220,6 +221,7 @@ func TestStoppedRestoreSaysSo(t *testing.T) {
 }
 
 func TestRefusalsOfRestoreIfEmpty(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	keyFile := func() (flag string, key *age.X25519Identity) {
 		key, err := age.GenerateX25519Identity()

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -124,6 +125,7 @@ func TestLeaderWithoutTheFlag(t *testing.T) {
 
 // Another standby has taken over. This one must not return to the source while it cannot tell whose fence that is.
 func TestRefusalOutlastsALostQuorum(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		source, c := standbyOfThree(t)
 		owner := newServer(t).start(standbyOf(source))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
@@ -32,6 +33,7 @@ INSERT INTO keelson.log TABLE old_log; INSERT INTO keelson.head TABLE old_head; 
 
 // Postgres loses the cutover's commit, and no server that has seen it is left. The source must stay fenced, and must not be served.
 func TestPostgresLosesTheCutover(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	database := pg.Run(t, pg.Options{})
 	sql := func(statements string) { nodetest.Must[string](t)(database.Query(t.Context(), statements)) }

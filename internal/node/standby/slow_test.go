@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/standby"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -26,6 +27,7 @@ import (
 // The source takes writes and compacts them whenever a connection has carried a megabyte. So no download, and no page of a proof, ends
 // before the source has compacted its revision.
 func TestSourceCompactsFasterThanItIsRead(t *testing.T) {
+	slow.Test(t)
 	const megabyte, large = 1 << 20, 6
 	bubble.Test(t, func(t *testing.T) {
 		source := newServer(t).start()

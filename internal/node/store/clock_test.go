@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -56,6 +57,7 @@ type skewed time.Duration
 func (s skewed) Now() time.Time { return time.Now().Add(time.Duration(s)) }
 
 func TestTokensWithSkewedMembers(t *testing.T) {
+	slow.Test(t)
 	m := nt.NewMembers(t, 3)
 	nodes, stops := make([]*nt.Node, 3), make([]func(), 3)
 	start := func(i int) {
@@ -94,6 +96,7 @@ func TestTokensWithSkewedMembers(t *testing.T) {
 }
 
 func TestTokensWithSkewedServersOnPostgres(t *testing.T) {
+	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	var nodes []*nt.Node
 	for _, skew := range skews {

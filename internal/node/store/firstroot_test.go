@@ -119,6 +119,7 @@ func TestFirstRootWaitsForAllMembers(t *testing.T) {
 }
 
 func TestFirstRootInARollingRestart(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	m := nt.NewMembers(t, 3)
 	nodes, stops := m.Start(t)

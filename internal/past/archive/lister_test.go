@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // sortedNames is a bucket that lists in order, and counts the names that it sends.
@@ -79,6 +81,7 @@ func TestRefusedDeletesKeepListingsSmall(t *testing.T) {
 }
 
 func TestListingHidesNoBranch(t *testing.T) {
+	slow.Test(t)
 	for _, at := range []int64{5 * 1024, 5*1024 + 32, 5*1024 + 33} {
 		b, l := new(sortedNames), new(Lister)
 		b.grow(0, 10_000)

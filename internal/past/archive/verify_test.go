@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -148,6 +149,7 @@ func offered(t *testing.T, err error) int64 {
 
 // TestBadObjects spoils each kind of object in each way. Verify must report it, and no moment may differ from the original.
 func TestBadObjects(t *testing.T) {
+	slow.Test(t)
 	key := newAgeKey(t)
 	for kind, recipients := range map[string][]age.Recipient{"plain": nil, "encrypted": {key.Recipient()}} {
 		s := newSample(t, 1, firstTimeline, recipients...)

@@ -255,6 +255,7 @@ func TestDamagedFiles(t *testing.T) {
 }
 
 func TestUpkeepLosesNothing(t *testing.T) {
+	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {
 		s := newSite(t, 3, "--backup-continuous=100ms", "--backup-schedule=@every 3s", "--backup-keep=2", "--backup-keep-for=6s")
 		before := s.want("kept")

@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func TestDatastore(t *testing.T) {
+	slow.Test(t)
 	db, ctx := pg.Run(t, pg.Options{}), t.Context()
 	where := nt.EqualOptions(t, db.URL("postgres"))
 	s, other := &store{T: t, written: map[string]state{}}, newStore(t)

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
@@ -20,6 +21,7 @@ var damages = flag.Int("damages", 16, "the number of cases in TestRandomDamage")
 
 // TestRandomDamage damages a stopped or a killed store, repairs and starts it, and compares it with what was written and reported.
 func TestRandomDamage(t *testing.T) {
+	slow.Test(t)
 	seed := testseed.For(t)
 	random, base, values := rand.New(rand.NewPCG(seed, 0)), newStore(t), map[string]bool{}
 	write := func(n int) (rev int64) {

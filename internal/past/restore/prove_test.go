@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -88,6 +89,7 @@ func TestProveAcceptsWrittenLog(t *testing.T) {
 
 // Prove detects every missing, duplicated or altered entry.
 func TestProveDiffers(t *testing.T) {
+	slow.Test(t)
 	f := snapshotOf(t, filled(t))
 	for _, o := range []Options{{Members: members(1)}, {Bump: 1000}} {
 		entries, id := entriesOf(t, f, o)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
@@ -143,6 +144,7 @@ func (l *simulation) fatal(t *testing.T, seed uint64, err error) {
 
 // TestPowerLoss runs random actions and cuts the power at random moments, including during Open and Replace.
 func TestPowerLoss(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {
 		l := newSimulation(t, seed)
@@ -202,6 +204,7 @@ func isBad(err error) bool { return !errors.Is(err, errPower) }
 
 // TestManyFaults is like TestPowerLoss, but disk operations also fail, once or for a while.
 func TestManyFaults(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	broken, failed := 0, 0
 	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
@@ -170,6 +171,7 @@ func TestRefusals(t *testing.T) {
 
 // TestLargeEntry saves entries larger than a segment.
 func TestLargeEntry(t *testing.T) {
+	slow.Test(t)
 	o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 1 << 16, CacheBytes: 1}
 	must(Create(o, Identity{1, 1, 0}, nil))
 	w, err := Open(o)
