@@ -38,6 +38,7 @@ type Log interface {
 type Remote interface {
 	Log
 	drivers.Shared
+	drivers.Estimator
 	io.Closer
 	Claim(ctx context.Context, self drivers.Server, ended drivers.BatchID) ([]drivers.Server, error)
 	Now(ctx context.Context) (time.Time, error)

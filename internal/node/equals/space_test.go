@@ -86,16 +86,23 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 				_, client = nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i),
 					fmt.Sprint("--quota-backend-bytes=", c.quota), "--history-retention="+c.retention)
 			}
-			if c.retention != "0" { // with these, a quarter of the history is less than a quarter of the table
-				nt.Must[*clientv3.PutResponse](t)(client.Put(await.Context(t), "live", strings.Repeat("v", c.quota/4)))
+			retains := c.retention != "0"
+			for i := 0; retains && i < 9; i++ { // with these, a quarter of the history is less than a quarter of the table
+				nt.Must[*clientv3.PutResponse](t)(client.Put(await.Context(t), fmt.Sprint("live", i), strings.Repeat("v", c.quota/20)))
 			}
 			var puts []clientv3.Op
 			for i := range c.keys {
 				puts = append(puts, clientv3.OpPut(fmt.Sprint(i), strings.Repeat("v", c.bytes)))
 			}
-			for range c.quota * 3 / 2 / (c.keys * c.bytes) {
+			for i := range c.quota * 3 / 2 / (c.keys * c.bytes) {
 				r := nt.Must[*clientv3.TxnResponse](t)(client.Txn(await.Context(t)).Then(puts...).Commit())
 				nt.Must[*clientv3.CompactResponse](t)(client.Compact(await.Context(t), r.Header.Revision))
+				if retains && i >= 3 && i%3 == 0 {
+					versions := fmt.Sprintf("SELECT count(*) > 3 FROM %s.log WHERE length(value) = %d", name, c.bytes)
+					if nt.Must[string](t)(db.Query(t.Context(), versions)) != "t" {
+						t.Fatalf("after %d writes even the newest history is gone", i+1)
+					}
+				}
 			}
 		})
 	}
