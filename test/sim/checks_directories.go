@@ -170,7 +170,7 @@ func (c *directoryCheck) unmount() (end func()) {
 	}
 }
 
-// cutPower also reads all files, because a later call could mend what is lost.
+// cutPower also reads all files, because a later call could repair a loss.
 func (c *directoryCheck) cutPower() {
 	c.note("a power cut")
 	c.w.must(c.share.CutPower(c.w.newDir()))

@@ -20,12 +20,12 @@ var databaseDisasters = []event{
 	{kind{"a failover loses writes", onSharedLog}, (*world).loseCommits},
 	{kind{"a failover loses writes that one server knows", func(p *plan) bool { return p.shared && p.size > 1 }}, (*world).loseCommitsOfOne},
 	{kind{"the only server that knows of a loss stops", onSharedLog}, (*world).stopAfterLoss},
-	{kind{"any server compacts while the backup is away", func(p *plan) bool { return p.shared && backedUp(p) }}, (*world).compactUnshipped},
+	{kind{"any server compacts while the backup is unreachable", func(p *plan) bool { return p.shared && backedUp(p) }}, (*world).compactUnshipped},
 	{kind{"the database fills up", crampedDatabase}, (*world).fillDatabase},
 	{kind{"compacted writes exceed the quota", crampedDatabase}, (*world).churnDatabase},
 }
 
-const promiseRoom = "what is compacted makes room before the quota stops writes"
+const promiseRoom = "compacted entries make room before the quota stops writes"
 
 func crampedDatabase(p *plan) bool { return p.shared && p.smallQuota }
 
@@ -247,7 +247,10 @@ func (w *world) compactUnshipped() {
 			})
 		}
 		w.tell("%s compacts at %d", n, put.Header.Revision)
-		_, _ = call(kv.Compact, &pb.CompactionRequest{Revision: put.Header.Revision, Physical: true}) // the scrub may outlast the call
+		w.await("the compaction", func() error { // the scrub may outlast the first call
+			_, err := call(kv.Compact, &pb.CompactionRequest{Revision: put.Header.Revision, Physical: true})
+			return unless(err, rpctypes.ErrGRPCCompacted.Error())
+		})
 		w.dice.sleep(10 * time.Second)
 	}
 	away.all()

@@ -186,7 +186,7 @@ func (h hosting) amidCrash(percent int, args ...string) error {
 // restore takes the busy store back to a revision of the last era, while clients write to both stores.
 func (h hosting) restore() {
 	n, revision := h.nodes[0], h.record.Last()-int64(h.dice.intN(int(min(h.record.Last()-h.record.First(), 10))+1))
-	last := h.uploadedMark(n)
+	last, quietFirst := h.uploadedMark(n), h.quiet.mark(h.quiet.nodes[0])
 	marks, stop := h.markAlways(300 * time.Millisecond)
 	quietMarks, stopQuiet := h.quiet.markAlways(pick(h.dice, time.Second, 8*time.Second))
 	// check reports whether the store has restored data. A mark may be missing only if its client has to list again.
@@ -232,7 +232,10 @@ func (h hosting) restore() {
 	}
 	h.reach(pathHostRestored)
 	stopQuiet()
-	h.quiet.checkKept(promiseNeighbour, quietMarks()...)
+	h.quiet.checkKept(promiseNeighbour, append(quietMarks(), quietFirst)...)
+	if next := h.quiet.mark(h.quiet.nodes[0]); isRaised(next.revision, quietFirst) {
+		h.fail(promiseNeighbour, "the other store was raised from revision %d to %d", quietFirst.revision, next.revision)
+	}
 }
 
 // recover gives the host an empty disk. Each store must come back with all that it has uploaded.
