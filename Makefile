@@ -117,7 +117,7 @@ test test-race-engine test-race-cluster test-race-slow test-race-servers mutants
 test: export TEST_QUICK = $(if $(filter-out 0,$(SLOW)),,1)
 
 .PHONY: test
-test: build postgres ## Test every product package, two seeds of the simulator, and etcd's recorded answers. About eight minutes on two cores, after the build. SLOW=1 adds the slow tests.
+test: build postgres ## Test every product package, two seeds of the simulator, and etcd's recorded answers. Under seven minutes on two cores, after the build. SLOW=1 adds the slow tests.
 	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
 	@[ -z "$$TEST_QUICK" ] || echo "The slow tests were left out. make test SLOW=1 runs them too, as CI does."
 
