@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -180,8 +181,19 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 }
 
 // Remove implements Target.
-func (d *Dir) Remove(_ context.Context, name string) error {
-	return ignoreMissing(d.unlessUnmounted(disk.RemoveFile(filepath.Join(d.path, name))))
+func (d *Dir) Remove(_ context.Context, name string) error { return d.remove(name) }
+
+// remove removes a file for good. Callers remove in an order that keeps the rest usable, and a power cut must not undo only some steps.
+func (d *Dir) remove(name string) error {
+	if err := ignoreMissing(d.unlessUnmounted(disk.RemoveFile(d.file(name)))); err != nil {
+		return err
+	}
+	// A missing file or folder is synced too, because an earlier call may have failed after its removal.
+	for folder := path.Dir(name); ; folder = path.Dir(folder) {
+		if err := d.unlessUnmounted(syncdir.Sync(d.file(folder))); !errors.Is(err, fs.ErrNotExist) || folder == path.Dir(folder) {
+			return ignoreMissing(err)
+		}
+	}
 }
 
 // open is like os.Open, for a file in the directory.

@@ -262,13 +262,13 @@ func (w walk) unlessRemoved(name string, err error) error {
 	return nil
 }
 
-// RemoveObject removes an object, and the folders that become empty. A missing object is not an error.
+// RemoveObject removes an object durably, and the folders that become empty. A missing object is not an error.
 func (d *Dir) RemoveObject(ctx context.Context, name string) error {
 	_, err := guarded(ctx, d.objects.running, func(context.Context, *watchdog) (any, error) {
 		if err := checkName(name); err != nil {
 			return nil, err
 		}
-		err := ignoreMissing(d.unlessUnmounted(disk.RemoveFile(d.file(name))))
+		err := d.remove(name)
 		d.prune(path.Dir(name))
 		return nil, err
 	})

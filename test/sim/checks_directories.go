@@ -35,8 +35,6 @@ const missing = ""
 // A fileModel has the contents that a file may have.
 type fileModel struct {
 	now []string
-	// removed has the contents that a power cut may bring back, because a removal is not synced.
-	removed []string
 }
 
 func (m *fileModel) may(content string) bool { return slices.Contains(m.now, content) }
@@ -176,7 +174,6 @@ func (c *directoryCheck) cutPower() {
 	c.w.must(c.share.CutPower(c.w.newDir()))
 	for file := range c.files {
 		m := &c.files[file]
-		m.now, m.removed = append(m.now, m.removed...), nil
 		c.run(nil, func(call *directoryCall) { m.now = []string{call.get(file)} })
 	}
 	c.run(nil, (*directoryCall).list)
@@ -234,7 +231,7 @@ func (c *directoryCall) put(file int) {
 	c.note("put %d", file)
 	m.now = append(m.now, string(data))
 	if c.succeeded(c.dir.put(context.Background(), file, data)) && !c.raced {
-		*m = fileModel{now: []string{string(data)}}
+		m.now = []string{string(data)}
 	} else {
 		m.now = append(m.now, string(data)) // the other process may have removed it, before or after
 	}
@@ -299,7 +296,7 @@ func (c *directoryCall) remove(file int) {
 	m := &c.files[file]
 	m.now = append(m.now, missing)
 	if c.succeeded(c.dir.(remover).remove(context.Background(), file)) && !c.raced {
-		*m = fileModel{now: []string{missing}, removed: slices.Concat(m.removed, m.now)}
+		m.now = []string{missing}
 	} else {
 		m.now = append(m.now, missing)
 	}
