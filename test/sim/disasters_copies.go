@@ -352,12 +352,20 @@ func (c *copies) mendMembers() error {
 	if err == nil && slices.ContainsFunc(c.nodes, func(n *node) bool { return n.reports(condition.Superseded) }) {
 		err = errors.New("a spare is superseded") // it was a member when the copies were made
 	}
+	resize := func() error {
+		_, failed := c.keelson("member", "resize", fmt.Sprint(c.size.Load()))
+		return failed
+	}
+	if err == nil && c.plan.peers && !c.plan.invitations { // the copies may want another size, and a spare may be about to join
+		if err = resize(); err == nil {
+			err = c.isWhole()
+		}
+	}
 	if err == nil || !c.plan.peers {
 		return err
 	}
 	if slices.ContainsFunc(c.nodes, (*node).leads) {
-		_, failed := c.keelson("member", "resize", fmt.Sprint(c.size.Load()))
-		return errors.Join(err, failed, c.acceptMembersLosses())
+		return errors.Join(err, resize(), c.acceptMembersLosses())
 	}
 	time.Sleep(20 * time.Second) // an election may be under way
 	for _, n := range shuffled(c.dice, c.nodes) {
