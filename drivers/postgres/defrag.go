@@ -24,6 +24,9 @@ func (l *Log) Defragment(ctx context.Context) error { return l.defragment(ctx, m
 // Shrink is like Defragment, but also rewrites a small table. VACUUM alone seldom trims a log, whose newest rows are at its end.
 func (l *Log) Shrink(ctx context.Context) error { return l.defragment(ctx, 0) }
 
+// WouldShrink reports whether Shrink rewrites a table of this size, of which the rows need the given part.
+func (l *Log) WouldShrink(size, used int64) bool { return size-used >= size*minFreePercent/100 }
+
 func (l *Log) defragment(ctx context.Context, minFree int64) error {
 	var size, used int64
 	var file string
@@ -48,7 +51,7 @@ func (l *Log) defragment(ctx context.Context, minFree int64) error {
 	if err != nil {
 		return fmt.Errorf("defragment: %w", classify(err))
 	}
-	if free := size - used; free < minFree || free < size*minFreePercent/100 {
+	if size-used < minFree || !l.WouldShrink(size, used) {
 		return nil
 	}
 	return l.rewrite(ctx, file)

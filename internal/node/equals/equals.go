@@ -45,6 +45,7 @@ type Remote interface {
 	Polled() (end drivers.End, at time.Time)
 	Locked(ctx context.Context) bool
 	Shrink(ctx context.Context) error
+	WouldShrink(size, used int64) bool
 	Rewrite(ctx context.Context) error
 	Upgrade(ctx context.Context, supports func(drivers.Server) bool)
 }

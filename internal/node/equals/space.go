@@ -100,23 +100,20 @@ func (r *reclaimer) scrub(ctx context.Context) error {
 	case !r.roster.Keeper():
 		return r.errands.ask(ctx, ix.End.Position)
 	}
-	// One scrub gives up at most a quarter of the history, which may be too little for Shrink.
+	// A scrub deletes at most a quarter of the history. Repeat it until Shrink would rewrite the table, or nothing more can be deleted.
 	for before := int64(math.MaxInt64); ; {
 		err := r.hurry(ctx)
-		kept := r.store.Data.RetentionStats().Entries
-		if err != nil || kept == 0 || kept >= before || r.mayShrink(ctx) {
+		kept := r.store.Data.RetentionStats()
+		if err != nil || kept.Entries == 0 || kept.Entries >= before {
 			return err
 		}
-		before = kept
+		size, _, err := r.log.Size(ctx)
+		entries, bytes := r.store.Data.Index().Versions()
+		if err != nil || r.log.WouldShrink(size, r.log.Needs(entries+kept.Entries, bytes+kept.Bytes)) {
+			return err
+		}
+		before = kept.Entries
 	}
-}
-
-// mayShrink reports whether a quarter of the table is free, as Shrink demands. If in doubt it says yes, which keeps the history.
-func (r *reclaimer) mayShrink(ctx context.Context) bool {
-	size, _, err := r.log.Size(ctx)
-	entries, bytes := r.store.Data.Index().Versions()
-	kept := r.store.Data.RetentionStats()
-	return err != nil || r.log.Needs(entries+kept.Entries, bytes+kept.Bytes) <= size/4*3
 }
 
 // hurry scrubs without pauses, and waits at most peersTime for the other servers.

@@ -12,7 +12,7 @@ const (
 	autovacuum = time.Minute
 	// rewriteRate is in bytes per second. It is far below that of Postgres, so that a small table is locked for a while too.
 	rewriteRate = 1_000_000
-	// Defragment rewrites the table only if so many bytes are free. Both it and Shrink also want a quarter of the table to be free.
+	// Defragment rewrites the table only if so many bytes are free.
 	minFree = 16 << 20
 )
 
@@ -70,13 +70,16 @@ func (l *Log) Needs(entries, bytes int64) int64 { return (bytes + rowBytes*entri
 
 // Defragment implements drivers.Defragmenter.
 func (l *Log) Defragment(ctx context.Context) error {
-	return l.rewriteIf(ctx, func(s *space) bool { return s.free >= max(minFree, s.size()/4) })
+	return l.rewriteIf(ctx, func(s *space) bool { return s.free >= minFree && l.WouldShrink(s.size(), s.live) })
 }
 
 // Shrink implements equals.Remote.
 func (l *Log) Shrink(ctx context.Context) error {
-	return l.rewriteIf(ctx, func(s *space) bool { return s.free > 0 && s.free >= s.size()/4 })
+	return l.rewriteIf(ctx, func(s *space) bool { return s.free > 0 && l.WouldShrink(s.size(), s.live) })
 }
+
+// WouldShrink implements equals.Remote.
+func (l *Log) WouldShrink(size, used int64) bool { return size-used >= size/4 }
 
 // Rewrite implements equals.Remote.
 func (l *Log) Rewrite(ctx context.Context) error {
