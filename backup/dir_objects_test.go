@@ -41,6 +41,21 @@ func TestDirObjectIsDurableAndPrivate(t *testing.T) {
 	}
 }
 
+// The second name is what a killed server leaves: it removed the object and its folder, and synced nothing.
+func TestDirRemovalIsDurable(t *testing.T) {
+	for _, name := range []string{"a/1", "a/gone/1"} {
+		t.Run(name, func(t *testing.T) {
+			root, err := filepath.EvalSymlinks(t.TempDir())
+			assert.OK(t, errors.Join(err, os.Mkdir(root+"/a", 0o700), os.WriteFile(root+"/a/1", nil, 0o600), os.WriteFile(root+"/a/2", nil, 0o600)))
+			survives := standin.PowerCut(t)
+			assert.OK(t, NewWriteDir(root).Remove(t.Context(), name))
+			if !survives(root+"/a/2") || survives(root+"/"+name) {
+				t.Error("the folder was not synced after the removal")
+			}
+		})
+	}
+}
+
 // A server was killed when it had made the folders of an object, and had not synced them.
 func TestDirSyncsTheFoldersOfAKilledUpload(t *testing.T) {
 	root, err := filepath.EvalSymlinks(t.TempDir())
