@@ -33,11 +33,9 @@ const (
 const missing = ""
 
 // A fileModel has the contents that a file may have.
-type fileModel struct {
-	now []string
-}
+type fileModel []string
 
-func (m *fileModel) may(content string) bool { return slices.Contains(m.now, content) }
+func (m fileModel) may(content string) bool { return slices.Contains(m, content) }
 
 type directoryCheck struct {
 	w       *world
@@ -66,7 +64,7 @@ func (w *world) checkDirectories() {
 		w.must(err)
 		c := &directoryCheck{w: w, dice: d, kind: kind, share: share, noLinks: d.chance(40)}
 		for file := range c.files {
-			c.files[file].now = []string{missing}
+			c.files[file] = []string{missing}
 		}
 		if d, ok := directoryKinds[kind](c.path()).(witnessDirectory); ok {
 			c.run(nil, func(*directoryCall) { w.must(d.Make(context.Background())) })
@@ -174,7 +172,7 @@ func (c *directoryCheck) cutPower() {
 	c.w.must(c.share.CutPower(c.w.newDir()))
 	for file := range c.files {
 		m := &c.files[file]
-		c.run(nil, func(call *directoryCall) { m.now = []string{call.get(file)} })
+		c.run(nil, func(call *directoryCall) { *m = []string{call.get(file)} })
 	}
 	c.run(nil, (*directoryCall).list)
 }
@@ -229,11 +227,11 @@ func (c *directoryCall) put(file int) {
 		return
 	}
 	c.note("put %d", file)
-	m.now = append(m.now, string(data))
+	*m = append(*m, string(data))
 	if c.succeeded(c.dir.put(context.Background(), file, data)) && !c.raced {
-		m.now = []string{string(data)}
+		*m = []string{string(data)}
 	} else {
-		m.now = append(m.now, string(data)) // the other process may have removed it, before or after
+		*m = append(*m, string(data)) // the other process may have removed it, before or after
 	}
 }
 
@@ -242,16 +240,16 @@ func (c *directoryCall) create(file int) {
 	m, content := &c.files[file], fmt.Sprint("record of step ", len(c.story))
 	c.note("create %d", file)
 	if m.may(missing) {
-		m.now = append(m.now, content)
+		*m = append(*m, content)
 	}
 	err := c.dir.put(context.Background(), file, []byte(content))
 	switch {
 	case errors.Is(err, fs.ErrExist):
-		m.now = slices.DeleteFunc(m.now, func(may string) bool { return may == missing || may == content && !c.troubled })
-		c.demand(len(m.now) > 0, "the free name %d counts as taken", file)
+		*m = slices.DeleteFunc(*m, func(may string) bool { return may == missing || may == content && !c.troubled })
+		c.demand(len(*m) > 0, "the free name %d counts as taken", file)
 	case c.succeeded(err):
 		c.demand(m.may(content), "the taken name %d is given again", file)
-		m.now = []string{content}
+		*m = []string{content}
 	}
 }
 
@@ -267,7 +265,7 @@ func (c *directoryCall) get(file int) string {
 	case c.succeeded(err):
 		c.demand(len(data) > 0 && (before.may(string(data)) || m.may(string(data))), "file %d has the %d bytes %.30q", file, len(data), data)
 		if _, ok := c.dir.(witnessDirectory); ok { // its reader relies on the record
-			m.now = []string{string(data)}
+			*m = []string{string(data)}
 		}
 		return string(data)
 	}
@@ -285,7 +283,7 @@ func (c *directoryCall) list() {
 	c.demand(!strange, "the listing has a name that nobody has put")
 	for file := range c.files {
 		size, listed := sizes[file]
-		c.demand(slices.ContainsFunc(slices.Concat(before[file].now, c.files[file].now), func(content string) bool {
+		c.demand(slices.ContainsFunc(slices.Concat(before[file], c.files[file]), func(content string) bool {
 			return listed == (content != missing) && (size == -1 || size == int64(len(content)))
 		}), "the listing %v is wrong about file %d", sizes, file)
 	}
@@ -294,11 +292,11 @@ func (c *directoryCall) list() {
 func (c *directoryCall) remove(file int) {
 	c.note("remove %d", file)
 	m := &c.files[file]
-	m.now = append(m.now, missing)
+	*m = append(*m, missing)
 	if c.succeeded(c.dir.(remover).remove(context.Background(), file)) && !c.raced {
-		m.now = []string{missing}
+		*m = []string{missing}
 	} else {
-		m.now = append(m.now, missing)
+		*m = append(*m, missing)
 	}
 }
 
