@@ -153,6 +153,32 @@ func TestStartOutlastsAnOutage(t *testing.T) {
 	}
 }
 
+// The stop comes when an outage has ended one attempt, and before the next attempt begins.
+func TestStopBetweenTwoAttemptsIsClean(t *testing.T) {
+	t.Parallel()
+	for name, begin := range map[string]func(*simdb.DB) func(){"crash": (*simdb.DB).Crash, "locked table": (*simdb.DB).LockTable} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				db := newSimulated(t)
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				p, err := process.Open(ctx, db.options(), db.host())
+				assert.OK(t, err)
+				end := begin(db.DB)
+				ended := p.Run(ctx)
+				end()
+				if ended == nil {
+					t.Error("the outage has not ended the attempt")
+				}
+				stop()
+				next, err := p.Next(ctx, ended)
+				assert.OK(t, errors.Join(err, p.Close()))
+				assert.Equal(t, next, nil)
+			})
+		})
+	}
+}
+
 // An older server would show all keys to everybody. It must count from its first announcement on.
 func TestOlderServerCountsAtOnce(t *testing.T) {
 	t.Parallel()

@@ -33,8 +33,13 @@ func (p *Process) lostDatabaseInStart(ctx context.Context, ended error) bool {
 	}
 	_, connected := p.log.(equals.Remote)
 	_, marked := errors.AsType[*loss.Error](ended)
-	return postgres.LockTimedOut(ended) ||
-		connected && (marked || errors.Is(ended, drivers.ErrDiverged) || errors.Is(ended, sqllog.ErrTimeout) || postgres.Unavailable(ended))
+	return p.isOutage(ended) || connected && (marked || errors.Is(ended, drivers.ErrDiverged))
+}
+
+// isOutage reports whether an error says that the database has gone away or is locked.
+func (p *Process) isOutage(err error) bool {
+	_, connected := p.log.(equals.Remote)
+	return postgres.LockTimedOut(err) || connected && (errors.Is(err, sqllog.ErrTimeout) || postgres.Unavailable(err))
 }
 
 func (p *Process) nextAttempt() attempt {

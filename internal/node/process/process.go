@@ -177,8 +177,11 @@ func (p *Process) awaitSettled(ctx context.Context, failed error) error {
 }
 
 // successor returns the unprepared Process that takes the place of p, if p has ended with a start.Transition or loss.ErrSettled,
-// or has lost its database during the start. It then closes p. For any other error it returns nil and that error.
+// or has lost its database during the start. It then closes p. Otherwise it returns nil, and the server's result.
 func (p *Process) successor(ctx context.Context, ended error) (*Process, error) {
+	if ctx.Err() != nil && !wait.Closed(p.attempt.ready) && p.isOutage(ended) {
+		return nil, nil // the stop has come between two attempts
+	}
 	t, interrupted := p.starter.facts.After(ended), p.lostDatabaseInStart(ctx, ended)
 	if t == nil && !interrupted && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
