@@ -72,6 +72,9 @@ func (s *Store) submit(ctx context.Context, request any, size int) (any, error) 
 	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
+	if err := ctx.Err(); err != nil { // a queued request cannot be taken back, and its caller may have left long ago
+		return nil, err
+	}
 	if s.buffer != nil {
 		return s.doRelaxed(ctx, request, size)
 	}

@@ -316,6 +316,22 @@ func testRewoundLog(t *testing.T, start starter) {
 	}
 }
 
+func TestCancelledRequestIsNotWritten(t *testing.T) {
+	bothWays(t, func(t *testing.T, start starter) {
+		s := start(t, memory.NewStore())
+		before := s.Index().Rev
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := s.Do(ctx, put("late", "x"), 0); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want context.Canceled", err)
+		}
+		s.must(put("k", "1"))
+		if got := s.Index().Rev; got != before+1 {
+			t.Errorf("the revision is %d, want %d", got, before+1)
+		}
+	})
+}
+
 func TestCancelledWhileWaiting(t *testing.T) { bothWays(t, testCancelledWhileWaiting) }
 
 func testCancelledWhileWaiting(t *testing.T, start starter) {
