@@ -121,7 +121,9 @@ type Auditor struct {
 }
 
 func newAuditor(o Options, of mvcc.BackupKind, place string) *Auditor {
-	return &Auditor{Options: o, of: of, place: place, part: o.Conditions.NewPart(), turn: make(chan struct{}, 1), asked: make(chan struct{}, 1)}
+	a := &Auditor{Options: o, of: of, place: place, part: o.Conditions.NewPart(), turn: make(chan struct{}, 1), asked: make(chan struct{}, 1)}
+	a.adopt(o.Store.Index())
+	return a
 }
 
 // Start follows the server's own listings in the background. The result stops that, and ends the conditions.

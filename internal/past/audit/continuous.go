@@ -178,9 +178,16 @@ func (c *continuous) oldest(own *archive.Timeline) time.Time {
 	return oldest
 }
 
-// takeStock compares a listing with the inventory, and sets the standing conditions.
+// takeStock compares a listing with the inventory, and sets the standing conditions. It may replace v by a later listing.
 func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condition.Effort) (err error) {
-	if _, err := c.load(ctx); err != nil {
+	relist := func() error {
+		later, err := c.shipper.Survey(ctx)
+		if err == nil {
+			*v = *later
+		}
+		return err
+	}
+	if _, err := c.load(ctx, relist); err != nil {
 		return err
 	}
 	var timelines []*archive.Timeline

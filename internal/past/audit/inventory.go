@@ -103,22 +103,35 @@ func (a *Auditor) Ranked() (rank int64) {
 }
 
 // load brings a.inventory up to date after a listing. It returns an index that is newer than the listing.
-func (a *Auditor) load(ctx context.Context) (*mvcc.Index, error) {
-	ix, err := a.Store.Linearizable(ctx)
-	switch {
-	case err != nil:
-		return nil, errNoRead
-	case !a.InCharge() || a.Tenure() != a.tenure: // AU2
-		return nil, errDeposed
+//
+// An inventory that another server has written may be newer than the listing, because a shared log may have two keepers for a moment.
+// In that case load calls relist (AU2).
+func (a *Auditor) load(ctx context.Context, relist func() error) (*mvcc.Index, error) {
+	for range attempts {
+		ix, err := a.Store.Linearizable(ctx)
+		switch {
+		case err != nil:
+			return nil, errNoRead
+		case !a.InCharge() || a.Tenure() != a.tenure: // AU2
+			return nil, errDeposed
+		case ix.Inventory(a.of) == a.logged:
+			return ix, nil
+		}
+		a.adopt(ix)
+		if err := a.reached(relist()); err != nil {
+			return nil, err
+		}
 	}
-	if text := ix.Inventory(a.of); text != a.logged {
-		a.logged = text
-		a.inventory = decodeInventory(text)
-	}
+	return nil, errRestive
+}
+
+// adopt takes the inventory from the log.
+func (a *Auditor) adopt(ix *mvcc.Index) {
+	a.logged = ix.Inventory(a.of)
+	a.inventory = decodeInventory(a.logged)
 	if place := xxhash.Sum64String(a.place); a.inventory.Place != place {
 		a.inventory = inventory{Version: inventoryVersion, Place: place}
 	}
-	return ix, nil
 }
 
 // save writes a changed inventory to the log. After a failure the next look tries again. Other conditions report a log that fails.

@@ -105,11 +105,15 @@ func (s *scheduled) look(ctx context.Context, effort condition.Effort) (e condit
 func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
 	lag, _ := s.lag()
 	last, _ := s.Runner.Last() // before the listing, which must confirm it
-	all, err := source.Snapshots(ctx, s.Place)
-	if s.reached(err) != nil {
+	var all []backup.Backup
+	list := func() (err error) {
+		all, err = source.Snapshots(ctx, s.Place)
+		return err
+	}
+	if err := s.reached(list()); err != nil {
 		return e, err
 	}
-	ix, err := s.load(ctx)
+	ix, err := s.load(ctx, list)
 	if err != nil {
 		return e, err
 	}

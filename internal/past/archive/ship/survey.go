@@ -46,7 +46,7 @@ func (c *cursor) in(store *archive.Store) *archive.Timeline {
 	return t
 }
 
-// Surveys has the keeper's listings, which the receiver must not change. Nil means that the last one is out of date.
+// Surveys has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
 // A value replaces an unread one.
 func (s *Shipper) Surveys() <-chan *Survey { return s.surveys }
 
