@@ -292,6 +292,21 @@ func termOf(s *nt.Site, i int) (term uint64) {
 	return term
 }
 
+// leadAbove starts the first two members, and restarts them until they have committed an entry in a term above the given one.
+// Old copies must get past the last term of the third member, which depends on how many elections have failed. Otherwise the third
+// member may be elected when it returns.
+func leadAbove(s *nt.Site, term uint64, start, stop func(...int)) {
+	for {
+		start(0, 1)
+		headerOf(s, 0) // a read needs a committed entry of the leader's term
+		headerOf(s, 1)
+		if termOf(s, 0) > term {
+			return
+		}
+		stop(0, 1)
+	}
+}
+
 func TestOldDiskImages(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
@@ -321,16 +336,11 @@ func TestOldDiskImages(t *testing.T) {
 		},
 		"of a majority": func(t *testing.T) {
 			s := aged(t, 0, 1)
-			// The images must lead in a later term than n2 has seen. Otherwise n2 may be elected, and then gives them its writes.
 			s.Start(2)
 			last := termOf(s, 2)
-			for term := last; term <= last; {
-				s.Stop(s.All()...)
-				s.Start(0, 1)
-				s.WantKeys("first", 0, 1)
-				term = termOf(s, 0)
-			}
-			s.WantKeys("first", 0, 1) // a read needs a committed entry of that term
+			s.Stop(2)
+			leadAbove(s, last, s.Start, s.Stop)
+			s.WantKeys("first", 0, 1)
 			s.Start(2)
 			await.Until(t, "the leader to report the member", func() bool {
 				return strings.Contains(s.Logs[0].String()+s.Logs[1].String(), "(n2) has writes that this cluster never had")

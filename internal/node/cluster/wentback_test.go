@@ -277,17 +277,12 @@ func staticMajorityWentBack(t *testing.T) {
 	for range 100 {
 		s.Put(2, "lost")
 	}
-	seen := headerOf(s, 2)
+	seen, last := headerOf(s, 2), termOf(s, 2)
 	stop(0, 1, 2)
 	for _, dir := range s.Dir[:2] {
 		copyDir(t, dir+".image", dir)
 	}
-	for range 4 { // with a higher term the third member could win an election
-		start(0, 1)
-		headerOf(s, 0)
-		stop(0, 1)
-	}
-	start(0, 1)
+	leadAbove(s, last, start, stop)
 	s.Put(0, "unaware")
 	start(2)
 	time.Sleep(30 * time.Second)
