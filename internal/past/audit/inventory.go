@@ -168,6 +168,8 @@ func expired(m moment, keepFor time.Duration, now time.Time) bool {
 // expiry says what the retention may remove from a continuous backup.
 type expiry struct {
 	old func(moment) bool
+	// ahead says that a moment is dated in the future, so its age is unknown.
+	ahead func(moment) bool
 	// replacing has the timelines with an old beginning. The retention also counts those that are damaged or given up.
 	replacing []*archive.Timeline
 }
@@ -179,8 +181,13 @@ func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.
 		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
 	}
 	old := func(m moment) bool { return expired(m, keepFor, now) || expired(m, v.KeepFor, now) }
-	return expiry{old, slices.DeleteFunc(listed, func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
+	ahead := func(m moment) bool { return m.UnixMs > now.UnixMilli() }
+	return expiry{old, ahead, slices.DeleteFunc(listed, func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
 }
+
+// shortened reports whether the retention may have moved the beginning of a stretch to a later base. The server that has dated that
+// base ahead knows its age, but this one can only see that the former beginning has expired.
+func (e expiry) shortened(from, to moment) bool { return e.old(to) || e.ahead(to) && e.old(from) }
 
 // replaced reports whether the whole stretch may go, because another timeline covers the retention.
 func (e expiry) replaced(s stretch) bool {
@@ -193,7 +200,8 @@ func (e expiry) replaced(s stretch) bool {
 func (v inventory) lostStretches(present []stretch, e expiry) []stretch {
 	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
 		return e.replaced(had) || slices.ContainsFunc(present, func(p stretch) bool {
-			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || e.old(p.First))
+			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision &&
+				(p.First.Revision <= had.First.Revision || e.shortened(had.First, p.First))
 		})
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -49,4 +50,26 @@ func TestInventoryOfAnotherKeeperNeedsALaterListing(t *testing.T) {
 	addSnapshot(a)
 	assert.Equal(t, relistings(a, 0), 0)
 	assert.Equal(t, relistings(keeper(), 0), 0)
+}
+
+func TestRetentionMayMoveTheBeginning(t *testing.T) {
+	const day = 24 * time.Hour
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		former, present time.Duration // the dates of the two beginnings, from now
+		lost            int
+	}{
+		"to an old base":                            {-3 * day, -2 * day, 0},
+		"to a young base":                           {-3 * day, -time.Hour, 1},
+		"to a base that is dated ahead":             {-3 * day, 27 * day, 0},
+		"from a young base to one that is so dated": {-time.Hour, 27 * day, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			from := func(revision int64, date time.Duration) []stretch {
+				return []stretch{{First: moment{revision, now.Add(date).UnixMilli()}, Last: moment{9, now.UnixMilli()}}}
+			}
+			had := inventory{Stretches: from(1, c.former)}
+			assert.Equal(t, len(had.lostStretches(from(5, c.present), had.expiry(nil, day, now))), c.lost)
+		})
+	}
 }
