@@ -193,6 +193,9 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 	if ofHistory || ofDamage {
 		w.tell("%s reports %s", n, name)
 	}
+	if name == condition.BackupLost && w.namesMovedSnapshot(text) {
+		return
+	}
 	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() {
 		go w.failAndAudit(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}

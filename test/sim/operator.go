@@ -92,7 +92,10 @@ type status struct {
 	}
 }
 
-type statusMember struct{ Name, Role, Error string }
+type statusMember struct {
+	Name, Role, Error string
+	Revision          int64
+}
 
 type promise struct {
 	Name       condition.Promise
@@ -156,8 +159,8 @@ func (w *world) attend(only ...condition.Name) error {
 		if m := unclearSnapshot.FindStringSubmatch(c.Text); m != nil && w.inDisaster.Load() {
 			ill = append(ill, w.moveAway(m[1]))
 		}
-		if m := besideDrill.FindStringSubmatch(c.Text); m != nil && !w.plan.trueClocks() && isDatedAhead(m[1]) {
-			ill = append(ill, w.moveAway(m[1]))
+		if m := besideDrill.FindStringSubmatch(c.Text); m != nil && !w.plan.trueClocks() && status.hasReached(m[1]) {
+			ill = append(ill, w.moveAway(m[2]))
 		}
 		// The remedy for a damaged value may delete its key, which the clients' model would not know.
 		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
@@ -168,6 +171,8 @@ func (w *world) attend(only ...condition.Name) error {
 }
 
 func (w *world) paste(line string) error {
+	w.pasting.Add(1)
+	defer w.pasting.Add(-1)
 	if era := w.era.Load(); era != nil { // the remedy may be keelson reclaim
 		end, err := era.AllowCompaction()
 		if err != nil {
@@ -186,18 +191,31 @@ func (w *world) paste(line string) error {
 // unclearSnapshot finds one that is dated ahead, and has lost the file with its lineage.
 var unclearSnapshot = regexp.MustCompile(`(\S+) is the last, but lacks writes`)
 
-// besideDrill finds a snapshot that seems newer than a restored store. A snapshot from before the restore does so if it is dated ahead.
-var besideDrill = regexp.MustCompile(`is of a restored copy, and the store has made (\S+) since`)
+// besideDrill finds the last snapshot of a restored store, and one that seems newer. A snapshot from before the restore does so if
+// either was dated by a wrong clock.
+var besideDrill = regexp.MustCompile(`(\S+) is of a restored copy, and the store has made (\S+) since`)
 
-func isDatedAhead(snapshot string) bool {
+// hasReached tells a restored store from the original of a drill, whose revisions are far below those of the drill's snapshot.
+func (s status) hasReached(snapshot string) bool {
 	b, ok := backup.Parse(snapshot)
-	return ok && b.Time.After(time.Now())
+	return ok && slices.ContainsFunc(s.Members, func(m statusMember) bool { return m.Revision >= b.Revision })
 }
 
 // moveAway follows the remedy for a snapshot that keeps a restore from choosing.
 func (w *world) moveAway(snapshot string) error {
 	w.tell("%s is moved away", snapshot)
+	w.movedAway.Store(snapshot, nil)
 	return w.objects(w.folder()).RemoveObject(context.Background(), snapshot)
+}
+
+// namesMovedSnapshot reports whether a text of backup_lost is about a snapshot that the operator has moved away.
+func (w *world) namesMovedSnapshot(text string) bool {
+	for name := range w.movedAway.Range {
+		if b, ok := backup.Parse(name.(string)); ok && strings.Contains(text, fmt.Sprintf("revision %d ", b.Revision)) {
+			return true
+		}
+	}
+	return false
 }
 
 var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -34,6 +35,7 @@ type run struct {
 	era      atomic.Pointer[load.Era]
 	record   *load.Record
 	auditing atomic.Bool
+	pasting  atomic.Int64 // the operator's remedies that are under way
 
 	ambush    ambush
 	ongoing   ongoing
@@ -75,6 +77,7 @@ type world struct {
 	gaveUpLog    atomic.Bool            // a server that lacked room has not kept its log for the backup
 	holdingReads atomic.Bool            // see holdRead
 	inDisaster   atomic.Bool
+	movedAway    sync.Map // has the names of the snapshots that the operator has moved away
 
 	news chan *node    // offers a server that has just logged something
 	busy chan struct{} // is full while the operator does a task
@@ -156,6 +159,9 @@ func (w *world) runEra(length time.Duration) {
 }
 
 func (w *world) beginEra(conns []grpc.ClientConnInterface) {
+	for w.pasting.Load() > 0 { // the era would not know of a compaction by that remedy
+		time.Sleep(time.Second)
+	}
 	era, err := load.Begin(context.Background(), load.Options{
 		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage, Moves: w.seed >= firstMovingSeed && !w.plan.hosted,
 		Reached: func(path string) { w.reach("clients: " + path) },
