@@ -1,11 +1,13 @@
 package backup
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/standin"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -37,5 +39,23 @@ func TestContentOutlastsPowerCut(t *testing.T) {
 		if got, err := os.ReadFile(filepath.Join(after.Dir(), "place", name)); err != nil || string(got) != content {
 			t.Errorf("%s has other bytes after a power cut: %d of %d, error %v", name, len(got), len(content), err)
 		}
+	}
+}
+
+// An upload has ended between its rename and the sync of its folder. A server that lists the object relies on it from then on.
+func TestListedObjectOutlastsPowerCut(t *testing.T) {
+	for seed := range uint64(10) {
+		before := simdisk.New(t.TempDir(), seed)
+		defer before.Close()
+		dir := NewWriteDir(filepath.Join(before.Dir(), "place"))
+		assert.OK(t, dir.PutObject(t.Context(), "a/first", nil))
+		f, err := dir.createPart("a/second")
+		assert.OK(t, err)
+		assert.OK(t, errors.Join(disk.SyncFile(f), disk.RenameFile(f.Name(), dir.file("a/second")), f.Close()))
+		assert.OK(t, dir.ListObjects(t.Context(), "a/", func(string, int64) {}))
+		after := before.Crash(simdisk.PowerCut, t.TempDir())
+		defer after.Close()
+		_, err = os.Stat(filepath.Join(after.Dir(), "place", "a", "second"))
+		assert.OK(t, err)
 	}
 }
