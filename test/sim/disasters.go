@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 const clocksAhead = "all clocks run ahead"
@@ -222,9 +223,17 @@ func (w *world) runCopy() {
 	w.awaitReport(promiseOneHistory, w.nodes, condition.BackupRival)
 	w.awaitReport(promiseOneHistory, []*node{twin}, condition.BackupRival)
 	stop()
+	reached := w.uploadedMark(twin)
 	twin.wipe()
-	w.checkKept(promiseDurable, w.uploadedMark(w.members()...))
+	last := w.uploadedMark(w.members()...)
+	w.checkKept(promiseDurable, last)
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
+	if lead := reached.revision - last.revision; lead > 0 && lead < headroom.Unattended/2 {
+		w.tell("the copy has ended just ahead of the store, so the next start must raise the revision") // RA6 in package raise
+		w.nodes[0].shutDown()()
+		w.mark(w.nodes[0])
+		w.checkRaised(w.nodes[0], reached)
+	}
 }
 
 // damageOnlyDisk flips a bit. The server may refuse, but must not serve wrong data. A repair must show clients what it has lost.
