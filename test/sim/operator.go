@@ -162,6 +162,9 @@ func (w *world) attend(only ...condition.Name) error {
 		if m := besideDrill.FindStringSubmatch(c.Text); m != nil && !w.plan.trueClocks() && status.hasReached(m[1]) {
 			ill = append(ill, w.moveAway(m[2]))
 		}
+		if c.Name == condition.AtQuota && w.era.Load() == nil { // a restore has brought back the quota of setQuota
+			ill = append(ill, w.paste("keelson quota remove /registry/pods/"))
+		}
 		// The remedy for a damaged value may delete its key, which the clients' model would not know.
 		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
 			ill = append(ill, w.paste(line))
