@@ -23,7 +23,6 @@ func leaveBehind(t *testing.T, goBack bool, start func(*nt.Site, ...int)) *nt.Si
 	start(s, s.All()...)
 	s.Put(2, "newest")
 	s.WantKeys("first newest", s.All()...)
-	last := termOf(s, 2)
 	s.Stop(s.All()...)
 	if goBack {
 		for _, dir := range s.Dir[:2] {
@@ -31,7 +30,7 @@ func leaveBehind(t *testing.T, goBack bool, start func(*nt.Site, ...int)) *nt.Si
 		}
 	}
 	s.Machine.Shrink = 1 << 14 // a few writes fill a segment of the Raft log
-	leadAbove(s, last, func(servers ...int) { start(s, servers...) }, s.Stop)
+	leadAbove(t, s, func(servers ...int) { start(s, servers...) }, s.Stop)
 	revision := s.Put(0, "other")
 	time.Sleep(5 * time.Second) // a new leader keeps its entries until it has missed the last member
 	for range 50 {

@@ -292,11 +292,14 @@ func termOf(s *nt.Site, i int) (term uint64) {
 	return term
 }
 
-// leadAbove starts the first two members, and restarts them until they have committed an entry in a term above the given one.
-// Old copies must get past the last term of the third member, which depends on how many elections have failed. Otherwise the third
-// member may be elected when it returns.
-func leadAbove(s *nt.Site, term uint64, start, stop func(...int)) {
-	for {
+// leadAbove takes three stopped members. It starts the first two, and restarts them until they have committed an entry in a higher
+// term than the third has. That term depends on failed elections, and on the handovers of the last stop. If old copies stayed
+// below it, the third member could be elected when it returns.
+func leadAbove(t *testing.T, s *nt.Site, start, stop func(...int)) {
+	start(2)
+	term := termOf(s, 2)
+	stop(2)
+	for range term { // each start raises the term
 		start(0, 1)
 		headerOf(s, 0) // a read needs a committed entry of the leader's term
 		headerOf(s, 1)
@@ -305,6 +308,7 @@ func leadAbove(s *nt.Site, term uint64, start, stop func(...int)) {
 		}
 		stop(0, 1)
 	}
+	t.Fatalf("the first two members do not get past term %d", term)
 }
 
 func TestOldDiskImages(t *testing.T) {
@@ -336,10 +340,7 @@ func TestOldDiskImages(t *testing.T) {
 		},
 		"of a majority": func(t *testing.T) {
 			s := aged(t, 0, 1)
-			s.Start(2)
-			last := termOf(s, 2)
-			s.Stop(2)
-			leadAbove(s, last, s.Start, s.Stop)
+			leadAbove(t, s, s.Start, s.Stop)
 			s.WantKeys("first", 0, 1)
 			s.Start(2)
 			await.Until(t, "the leader to report the member", func() bool {

@@ -277,12 +277,12 @@ func staticMajorityWentBack(t *testing.T) {
 	for range 100 {
 		s.Put(2, "lost")
 	}
-	seen, last := headerOf(s, 2), termOf(s, 2)
+	seen := headerOf(s, 2)
 	stop(0, 1, 2)
 	for _, dir := range s.Dir[:2] {
 		copyDir(t, dir+".image", dir)
 	}
-	leadAbove(s, last, start, stop)
+	leadAbove(t, s, start, stop)
 	s.Put(0, "unaware")
 	start(2)
 	time.Sleep(30 * time.Second)
