@@ -190,8 +190,8 @@ func (d *Dir) ReadObject(ctx context.Context, name string, offset, length int64)
 // ListObjects calls fn for each object whose name begins with prefix, in the order of the names. After an error it has not called fn.
 // A missing directory is empty. A missing parent is an error, because a disk may not be mounted.
 //
-// ListObjects creates nothing. If d is for writing, the listed objects are durable, and what an interrupted PutObject left more than
-// an hour ago is removed.
+// ListObjects creates nothing. If d is for writing, it syncs the folders of the objects, and removes what an interrupted PutObject
+// left more than an hour ago.
 func (d *Dir) ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error {
 	found, err := guarded(ctx, d.objects.running, func(ctx context.Context, p *watchdog) (listing, error) {
 		if _, err := os.Lstat(filepath.Clean(d.path)); errors.Is(err, fs.ErrNotExist) {
@@ -254,13 +254,13 @@ func (w walk) folder(ctx context.Context, folder string) error {
 }
 
 // settle syncs a folder. An upload that has failed after its rename leaves an object that a power cut could take back, while the store
-// no longer keeps its changes. A file system that takes no writes must still be listed, or nothing could be removed from a full one.
+// no longer keeps its changes. Only an I/O error counts. A file system that is full or refuses writes must still be listed, for a
+// restore or a removal.
 func (w walk) settle(folder string) error {
-	err := syncdir.Sync(w.file(folder))
-	if err == nil || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return nil
+	if err := syncdir.Sync(w.file(folder)); errors.Is(err, syscall.EIO) {
+		return err
 	}
-	return w.unlessRemoved(folder, err)
+	return nil
 }
 
 // unlessRemoved returns nil if err says that a file was removed during the listing. A symbolic link to nowhere is an error.
