@@ -193,7 +193,7 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 	if ofHistory || ofDamage {
 		w.tell("%s reports %s", n, name)
 	}
-	if name == condition.BackupLost && w.namesMovedSnapshot(text) {
+	if name == condition.BackupLost && w.namesMovedSnapshots(text) {
 		return
 	}
 	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() {

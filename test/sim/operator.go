@@ -211,14 +211,17 @@ func (w *world) moveAway(snapshot string) error {
 	return w.objects(w.folder()).RemoveObject(context.Background(), snapshot)
 }
 
-// namesMovedSnapshot reports whether a text of backup_lost is about a snapshot that the operator has moved away.
-func (w *world) namesMovedSnapshot(text string) bool {
+var lostSnapshots = regexp.MustCompile(`so (?:the snapshot of revision (\d+)|snapshots between revision (\d+) .* and revision (\d+)) `)
+
+// namesMovedSnapshots reports whether a text of backup_lost names only snapshots that the operator has moved away.
+func (w *world) namesMovedSnapshots(text string) bool {
+	moved := []string{""}
 	for name := range w.movedAway.Range {
-		if b, ok := backup.Parse(name.(string)); ok && strings.Contains(text, fmt.Sprintf("revision %d ", b.Revision)) {
-			return true
-		}
+		b, _ := backup.Parse(name.(string))
+		moved = append(moved, fmt.Sprint(b.Revision))
 	}
-	return false
+	m := lostSnapshots.FindStringSubmatch(text)
+	return m != nil && !slices.ContainsFunc(m[1:], func(revision string) bool { return !slices.Contains(moved, revision) })
 }
 
 var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)
