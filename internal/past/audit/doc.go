@@ -9,8 +9,7 @@
 //	AU2  The inventory has only what a listing has shown, or this server has uploaded. It is compared only with later listings.
 //	AU3  A moment is lost if the inventory has it, the destination lacks it, and this store's retention would still keep it. So no
 //	     server has to announce a removal. A damaged file counts as missing. Older moments that only rule SH9 keeps do not count:
-//	     an accepted timeline expires together with its note, which looks the same as a deletion. Nor do the moments before a base that
-//	     is dated in the future, once the first of them has expired: only the server with that clock knows the base's age.
+//	     an accepted timeline expires together with its note, which looks the same as a deletion.
 //	AU4  The inventory takes no new moments while any are lost. So the loss ends when the former destination is back, or is accepted.
 //	AU5  The growth of a chain alone writes nothing to the log.
 //	AU6  An Auditor removes no backup. It asks the Shipper or the Runner for each repair.

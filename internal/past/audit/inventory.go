@@ -168,8 +168,6 @@ func expired(m moment, keepFor time.Duration, now time.Time) bool {
 // expiry says what the retention may remove from a continuous backup.
 type expiry struct {
 	old func(moment) bool
-	// ahead says that a moment is dated in the future, so its age is unknown.
-	ahead func(moment) bool
 	// replacing has the timelines with an old beginning. The retention also counts those that are damaged or given up.
 	replacing []*archive.Timeline
 }
@@ -180,14 +178,29 @@ func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.
 	if store != nil {
 		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
 	}
-	old := func(m moment) bool { return expired(m, keepFor, now) || expired(m, v.KeepFor, now) }
-	ahead := func(m moment) bool { return m.UnixMs > now.UnixMilli() }
-	return expiry{old, ahead, slices.DeleteFunc(listed, func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
+	old := func(m moment) bool {
+		at := now
+		if m.UnixMs > now.UnixMilli() { // only a later object by the same wrong clock shows the age of this moment
+			at = latestTime(listed)
+		}
+		return expired(m, keepFor, at) || expired(m, v.KeepFor, at)
+	}
+	return expiry{old, slices.DeleteFunc(slices.Clone(listed), func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
 }
 
-// shortened reports whether the retention may have moved the beginning of a stretch to a later base. The server that has dated that
-// base ahead knows its age, but this one can only see that the former beginning has expired.
-func (e expiry) shortened(from, to moment) bool { return e.old(to) || e.ahead(to) && e.old(from) }
+// latestTime returns the highest date of a base or a log object.
+func latestTime(timelines []*archive.Timeline) time.Time {
+	var latest int64
+	for _, t := range timelines {
+		for _, b := range t.Bases {
+			latest = max(latest, b.Latest)
+		}
+		for _, o := range t.Logs {
+			latest = max(latest, o.Latest)
+		}
+	}
+	return time.UnixMilli(latest)
+}
 
 // replaced reports whether the whole stretch may go, because another timeline covers the retention.
 func (e expiry) replaced(s stretch) bool {
@@ -200,8 +213,7 @@ func (e expiry) replaced(s stretch) bool {
 func (v inventory) lostStretches(present []stretch, e expiry) []stretch {
 	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
 		return e.replaced(had) || slices.ContainsFunc(present, func(p stretch) bool {
-			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision &&
-				(p.First.Revision <= had.First.Revision || e.shortened(had.First, p.First))
+			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || e.old(p.First))
 		})
 	})
 }

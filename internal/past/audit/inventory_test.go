@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -56,20 +57,26 @@ func TestRetentionMayMoveTheBeginning(t *testing.T) {
 	const day = 24 * time.Hour
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	for name, c := range map[string]struct {
-		former, present time.Duration // the dates of the two beginnings, from now
-		lost            int
+		base, later time.Duration // the dates of the first base that is left and of a later object, from now
+		lost        int
 	}{
-		"to an old base":                            {-3 * day, -2 * day, 0},
-		"to a young base":                           {-3 * day, -time.Hour, 1},
-		"to a base that is dated ahead":             {-3 * day, 27 * day, 0},
-		"from a young base to one that is so dated": {-time.Hour, 27 * day, 1},
+		"to an old base":                    {-2 * day, 0, 0},
+		"to a young base":                   {-time.Hour, 0, 1},
+		"to an old base by a clock ahead":   {27 * day, 29 * day, 0},
+		"to a young base by a clock ahead":  {27 * day, 27*day + time.Hour, 1},
+		"to a young base before that clock": {-time.Hour, 29 * day, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			from := func(revision int64, date time.Duration) []stretch {
 				return []stretch{{First: moment{revision, now.Add(date).UnixMilli()}, Last: moment{9, now.UnixMilli()}}}
 			}
-			had := inventory{Stretches: from(1, c.former)}
-			assert.Equal(t, len(had.lostStretches(from(5, c.present), had.expiry(nil, day, now))), c.lost)
+			later := archive.Range{Latest: now.Add(c.later).UnixMilli()}
+			for _, timeline := range []*archive.Timeline{{Bases: []*archive.Base{{Range: later}}}, {Logs: []*archive.Object{{Range: later}}}} {
+				timeline.Spans = []archive.Span{{}}
+				had := inventory{Stretches: from(1, -3*day)}
+				e := had.expiry(&archive.Store{Timelines: []*archive.Timeline{timeline}}, day, now)
+				assert.Equal(t, len(had.lostStretches(from(5, c.base), e)), c.lost)
+			}
 		})
 	}
 }
