@@ -174,8 +174,6 @@ func (w *world) attend(only ...condition.Name) error {
 }
 
 func (w *world) paste(line string) error {
-	w.pasting.Add(1)
-	defer w.pasting.Add(-1)
 	if era := w.era.Load(); era != nil { // the remedy may be keelson reclaim
 		end, err := era.AllowCompaction()
 		if err != nil {
@@ -198,7 +196,7 @@ var unclearSnapshot = regexp.MustCompile(`(\S+) is the last, but lacks writes`)
 // either was dated by a wrong clock.
 var besideDrill = regexp.MustCompile(`(\S+) is of a restored copy, and the store has made (\S+) since`)
 
-// hasReached tells a restored store from the original of a drill, whose revisions are far below those of the drill's snapshot.
+// hasReached reports whether the store has reached the revision of a snapshot. It is far below the snapshots of a drill.
 func (s status) hasReached(snapshot string) bool {
 	b, ok := backup.Parse(snapshot)
 	return ok && slices.ContainsFunc(s.Members, func(m statusMember) bool { return m.Revision >= b.Revision })
@@ -255,6 +253,8 @@ func (w *world) settle() {
 
 // answerAlert is the operator on call for a store that is full.
 func (w *world) answerAlert() {
+	w.onCall.Lock()
+	defer w.onCall.Unlock()
 	for _, n := range w.members() {
 		if s := n.store(); s != nil && len(s.Alarms()) > 0 {
 			_ = w.attend(condition.NoSpace) // the alert fires again

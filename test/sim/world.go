@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/sim/load"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 	"github.com/keelson-io/keelson/test/sim/simnet"
@@ -35,7 +36,8 @@ type run struct {
 	era      atomic.Pointer[load.Era]
 	record   *load.Record
 	auditing atomic.Bool
-	pasting  atomic.Int64 // the operator's remedies that are under way
+	// onCall keeps answerAlert and beginEra apart. An era must know of each compaction within it.
+	onCall wait.Mutex
 
 	ambush    ambush
 	ongoing   ongoing
@@ -159,9 +161,8 @@ func (w *world) runEra(length time.Duration) {
 }
 
 func (w *world) beginEra(conns []grpc.ClientConnInterface) {
-	for w.pasting.Load() > 0 { // the era would not know of a compaction by that remedy
-		time.Sleep(time.Second)
-	}
+	w.onCall.Lock()
+	defer w.onCall.Unlock()
 	era, err := load.Begin(context.Background(), load.Options{
 		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage, Moves: w.seed >= firstMovingSeed && !w.plan.hosted,
 		Reached: func(path string) { w.reach("clients: " + path) },
