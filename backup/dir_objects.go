@@ -247,18 +247,8 @@ func (w walk) folder(ctx context.Context, folder string) error {
 			return err
 		}
 	}
-	if hasObjects && w.puts {
-		return w.settle(folder)
-	}
-	return nil
-}
-
-// settle syncs a folder. An upload that has failed after its rename leaves an object that a power cut could take back, while the store
-// no longer keeps its changes. Only an I/O error counts. A file system that is full or refuses writes must still be listed, for a
-// restore or a removal.
-func (w walk) settle(folder string) error {
-	if err := syncdir.Sync(w.file(folder)); errors.Is(err, syscall.EIO) {
-		return err
+	if hasObjects {
+		return w.settle(w.file(folder))
 	}
 	return nil
 }

@@ -42,20 +42,26 @@ func TestContentOutlastsPowerCut(t *testing.T) {
 	}
 }
 
-// An upload has ended between its rename and the sync of its folder. A server that lists the object relies on it from then on.
-func TestListedObjectOutlastsPowerCut(t *testing.T) {
-	for seed := range uint64(10) {
-		before := simdisk.New(t.TempDir(), seed)
-		defer before.Close()
-		dir := NewWriteDir(filepath.Join(before.Dir(), "place"))
-		assert.OK(t, dir.PutObject(t.Context(), "a/first", nil))
-		f, err := dir.createPart("a/second")
-		assert.OK(t, err)
-		assert.OK(t, errors.Join(disk.SyncFile(f), disk.RenameFile(f.Name(), dir.file("a/second")), f.Close()))
-		assert.OK(t, dir.ListObjects(t.Context(), "a/", func(string, int64) {}))
-		after := before.Crash(simdisk.PowerCut, t.TempDir())
-		defer after.Close()
-		_, err = os.Stat(filepath.Join(after.Dir(), "place", "a", "second"))
-		assert.OK(t, err)
+// An upload has ended between its rename and the sync of its folder. A server that lists the file relies on it from then on.
+func TestListedFileOutlastsPowerCut(t *testing.T) {
+	snapshot := Backup{Cluster: 7, Time: at("2000-01-01T00:00:00Z"), Revision: 1}
+	for name, list := range map[string]func(*Dir) error{
+		"a/object":      func(dir *Dir) error { return dir.ListObjects(t.Context(), "a/", func(string, int64) {}) },
+		snapshot.Name(): func(dir *Dir) error { _, err := dir.List(t.Context()); return err },
+	} {
+		for seed := range uint64(10) {
+			before := simdisk.New(t.TempDir(), seed)
+			defer before.Close()
+			dir := NewWriteDir(filepath.Join(before.Dir(), "place"))
+			assert.OK(t, dir.PutObject(t.Context(), "a/first", nil))
+			f, err := dir.createPart(name)
+			assert.OK(t, err)
+			assert.OK(t, errors.Join(disk.SyncFile(f), disk.RenameFile(f.Name(), dir.file(name)), f.Close()))
+			assert.OK(t, list(dir))
+			after := before.Crash(simdisk.PowerCut, t.TempDir())
+			defer after.Close()
+			_, err = os.Stat(filepath.Join(after.Dir(), "place", name))
+			assert.OK(t, err)
+		}
 	}
 }
