@@ -85,6 +85,8 @@ func serveAsBucket(t *testing.T, dir, listable string) string {
 		query, isList := r.URL.Query(), strings.Trim(r.URL.Path, "/") == "bucket"
 		data, err := fs.ReadFile(os.DirFS(dir), strings.TrimPrefix(r.URL.Path, "/bucket/shop/"))
 		switch {
+		case r.Method == "PRI": // the preface of HTTP/2, from a gRPC client whose server had this port before
+			refuse(http.StatusBadRequest, "BadRequest")
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			t.Errorf("a reader has sent %s %s", r.Method, r.URL)
 		case isList && !strings.HasPrefix(query.Get("prefix"), listable):
