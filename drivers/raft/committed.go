@@ -86,15 +86,34 @@ func (n *node) displacesCommitted(e *raftpb.Entry) bool {
 	return e.GetIndex() <= noted.index && (e.GetTerm() > noted.term || own)
 }
 
-// detectLoss is called before entries are applied, so a loss is recorded before the server is ready.
+// detectLoss is called before entries are applied, so a loss is recorded before a read that waits for them.
 func (n *node) detectLoss(entries []*raftpb.Entry) {
-	c := &n.commitNote
 	if i := slices.IndexFunc(entries, n.displacesCommitted); i >= 0 {
-		n.logger.Error("the Raft log has lost committed entries", "first", entries[i].GetIndex(), "last", c.entry.index)
-		c.entry = entryID{}
-		c.lost = true
+		n.lostFrom(entries[i].GetIndex())
 	}
-	if c.lost && len(entries) > 0 && datadir.NoteLoss(n.log.opts.Database.Path) == nil {
+	if len(entries) > 0 {
+		n.recordLoss()
+	}
+}
+
+// detectLossAtStart is for the only voter, whose reads wait for no entry. No other member can bring back what its Raft log lacks.
+func (n *node) detectLossAtStart() {
+	if last, err := n.wal.LastIndex(); err == nil && n.onlyVoterSinceStart && last < n.commitNote.entry.index {
+		n.lostFrom(last + 1)
+		n.recordLoss()
+	}
+}
+
+func (n *node) lostFrom(first uint64) {
+	c := &n.commitNote
+	n.logger.Error("the Raft log has lost committed entries", "first", first, "last", c.entry.index)
+	c.entry, c.lost = entryID{}, true
+}
+
+// recordLoss records a proven loss. After a failure the next call tries again.
+func (n *node) recordLoss() {
+	c := &n.commitNote
+	if c.lost && datadir.NoteLoss(n.log.opts.Database.Path) == nil {
 		c.lost = false
 		n.writeCommitNote()
 		_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted

@@ -278,6 +278,7 @@ func (l *Log) launch(n *node) {
 	running, stop := context.WithCancel(l.ctx)
 	n.stop = stop
 	n.commitNote = openCommitNote(l.opts.Dir)
+	n.detectLossAtStart()
 	l.background.Go(func() {
 		defer stopFlushing()
 		defer stop()

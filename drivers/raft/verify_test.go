@@ -170,8 +170,11 @@ func TestLostWritesAreRecorded(t *testing.T) {
 			})
 			for _, want := range []bool{test.lost, false} { // an accepted loss does not come back
 				open()
-				put("later")
 				note := filepath.Join(filepath.Dir(c.options(1).Database.Path), "lost-v1")
+				if _, err := os.Stat(note); want && test.members == 1 && err != nil {
+					t.Fatalf("the only voter serves reads before it has recorded the loss: %v", err)
+				}
+				put("later")
 				if got := os.Remove(note) == nil; got != want {
 					t.Fatalf("a loss is recorded: %t, want %t", got, want)
 				}
