@@ -3,6 +3,7 @@ package watch
 import (
 	"errors"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -50,6 +51,9 @@ type watching struct {
 	ended        bool
 
 	notified bool // got a progress notification at the latest revision
+
+	eagerUntil time.Time // the end of the time in which commits must be reported
+	owed       int64     // the last revision that was published in that time
 }
 
 func (w *watching) wants(e *mvccpb.Event) bool {
@@ -89,6 +93,9 @@ func (c *client) step() {
 func (c *client) requestProgress() {
 	c.stream.RequestProgress()
 	c.asked++
+	for _, w := range c.served {
+		w.eagerUntil = time.Now().Add(eagerFor)
+	}
 	c.progressPending = c.progressPending || c.watching() && !c.ahead()
 }
 
@@ -408,6 +415,11 @@ func (c *client) finish() {
 	for _, w := range c.served {
 		if !w.ended {
 			live++
+		}
+	}
+	for _, w := range c.known {
+		if !w.ended && w.upTo < w.owed {
+			c.fail("%+v has not learned of a revision that was published while its stream was eager", w)
 		}
 	}
 	if c.progressPending && live > 0 && !ahead {

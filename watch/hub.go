@@ -44,7 +44,7 @@ import (
 //     Hub.mu is held for both actions, so the watcher cannot miss a commit.
 //
 // A progress response promises that all events up to its revision were sent. So Stream.Next builds the response after draining
-// the stream, under Hub.mu, and only for synced watchers.
+// the stream, under Hub.mu, and only for synced watchers. eager.go sends progress before it is asked for.
 
 // Store is the part of the store that the hub uses.
 type Store interface {
@@ -96,6 +96,7 @@ type Hub struct {
 	awaitingCommit []*Stream  // streams whose progress responses wait for the next commit
 	denied         []denied   // watchers that lost their permission; the next commit ends them
 	streams        map[*Stream]struct{}
+	eager          eagerStreams
 	broken         error // set by Break, never cleared
 	stats          Stats
 	// scanned counts the events scanned since Hub.pause last released Hub.mu; pauses counts those releases.
@@ -126,11 +127,11 @@ type Stats struct {
 	Events   int64 // the number of events ever queued, on all streams
 }
 
-// NewHub returns a hub. Publish works without Run, but lagging watchers need Run to catch up.
+// NewHub returns a hub. Publish works without Run, but lagging watchers and delayed progress need Run.
 func NewHub(opts Options) *Hub {
 	opts.EnsureDefaults()
 	return &Hub{
-		opts: opts, limits: defaultLookupLimits, woken: make(chan struct{}, 1),
+		opts: opts, limits: defaultLookupLimits, woken: make(chan struct{}, 1), eager: newEagerStreams(),
 		lagging: make(map[*watcher]struct{}), streams: make(map[*Stream]struct{}),
 	}
 }
@@ -237,8 +238,7 @@ func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
 	}
 	h.touched = h.touched[:0]
 	h.recent.add(events, h.opts.RecentBytes)
-	h.rev.Store(ix.Rev)
-	h.endDenied()
+	h.advance(ix.Rev)
 	for _, s := range h.awaitingCommit {
 		s.signal()
 	}
@@ -262,8 +262,7 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 		s.mu.Unlock()
 	}
 	h.recent = recent{from: ix.Rev + 1}
-	h.rev.Store(ix.Rev)
-	h.endDenied()
+	h.advance(ix.Rev)
 	h.wake()
 }
 
@@ -294,8 +293,9 @@ func (h *Hub) detach(w *watcher) {
 // wake tells Run to look at lagging watchers.
 func (h *Hub) wake() { wait.Nudge(h.woken) }
 
-// Run catches up lagging watchers until ctx ends.
+// Run catches up lagging watchers, and sends the progress that had to wait (WA9), until ctx ends.
 func (h *Hub) Run(ctx context.Context) error {
+	go h.pace(ctx)
 	for {
 		select {
 		case <-ctx.Done():

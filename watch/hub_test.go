@@ -228,7 +228,7 @@ func TestCompactedAfterIDReuse(t *testing.T) {
 	s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil)})
 	s.Compacted(&got[0], nil)
 	store.do(t, h, put("a"))
-	got = next(t, s)
+	got = slices.DeleteFunc(next(t, s), func(r Response) bool { return r.ID != 1 })
 	if len(got) != 3 || !got[0].Canceled || !got[1].Created || len(got[2].Events) != 1 || got[2].Events[0].Main != 5 {
 		t.Errorf("got %+v, want cancelled, created, one event at revision 5", got)
 	}

@@ -2,18 +2,24 @@ package watch
 
 // RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
 // pending events, once no watcher lags. As in etcd, the request is ignored if no watcher exists or any watcher starts in the future.
+//
+// For a moment after any request, the watchers that have Request.Progress set are also notified of new commits (WA8).
 func (s *Stream) RequestProgress() {
-	rev := s.hub.rev.Load()
+	h := s.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	watching := false
+	var watching, future, notifiable bool
 	for _, w := range s.watchers {
-		if w.Start > rev {
-			return
-		}
+		future = future || w.Start > h.rev.Load()
 		watching = watching || !w.ended
+		notifiable = notifiable || w.Progress && !w.ended
 	}
-	if watching {
+	if notifiable {
+		h.makeEager(s)
+	}
+	if watching && !future {
 		s.progress = true
 		s.signal()
 	}
@@ -25,7 +31,7 @@ func (s *Stream) Notify() {
 	defer s.mu.Unlock()
 	for _, w := range s.watchers {
 		if w.Progress && !w.ended {
-			w.notifyPending = !w.active
+			w.notifyPending = w.notifyPending || !w.active
 			w.active = false
 			s.notifyPending = s.notifyPending || w.notifyPending
 		}
@@ -60,7 +66,7 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 		all = all && upToDate
 		switch {
 		case w.notifyPending && upToDate:
-			w.notifyPending = false
+			w.notifyPending, w.told = false, rev
 			out = append(out, Response{ID: w.ID, Revision: rev})
 		case w.notifyPending:
 			s.notifyPending = true
@@ -72,6 +78,9 @@ func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	}
 	if all {
 		s.progress = false
+		for _, w := range s.watchers {
+			w.told = rev
+		}
 		out = append(out, Response{ID: NoID, Revision: rev})
 	}
 	return out

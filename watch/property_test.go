@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // observe connects the hub to a store.
@@ -71,7 +72,7 @@ func TestWatchersWithConcurrentWriters(t *testing.T) {
 			defer s.Close()
 			from := 1 + int64(r.IntN(300)) // a past, current or future revision
 			rng := mvcc.Range{Start: fmt.Sprintf("%02d", r.IntN(20))}
-			s.Watch(Request{Range: rng, Start: from})
+			s.Watch(Request{Range: rng, Start: from, Progress: i%2 == 0})
 			var got []*mvcc.Event
 			for done := false; !done; {
 				s.RequestProgress()
@@ -84,7 +85,7 @@ func TestWatchersWithConcurrentWriters(t *testing.T) {
 					for _, e := range resp.Events {
 						got = append(got, e.Event)
 					}
-					if resp.ID == NoID {
+					if !resp.Created && len(resp.Events) == 0 {
 						if n := len(got); n > 0 && got[n-1].Main > resp.Revision {
 							t.Errorf("progress at %d after an event of %d", resp.Revision, got[n-1].Main)
 						}
@@ -129,27 +130,31 @@ func TestSimulation(t *testing.T) {
 	coverage := make(map[string]int)
 	for seed := range uint64(400) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := newSimulation(t, seed)
-			s.run()
-			s.settle()
-			for _, c := range s.clients {
-				c.finish()
-			}
-			for len(s.clients) > 0 {
-				s.clients[0].close()
-			}
-			if left := s.hub.Stats(); left.Streams+left.Watchers+left.Lagging > 0 || s.hub.synced.root != nil {
-				t.Errorf("%+v are left when all streams are closed", left)
-			}
-			for k, n := range s.coverage {
-				coverage[k] += n
-			}
+			simtime.Test(t, func(t *testing.T) { simulate(t, seed, coverage) })
 		})
 	}
 	for _, k := range []string{"events", "prev_kv", "no prev_kv", "prev_kv gone", "compacted", "progress",
-		"progress of a watcher", "refused", "cancelled", "log unreadable", "reloaded", "scan", "lookup", "scrubbed during a lookup"} {
+		"progress of a watcher", "delayed progress", "refused", "cancelled", "log unreadable", "reloaded", "scan", "lookup", "scrubbed during a lookup"} {
 		if coverage[k] < 10 && !t.Failed() {
 			t.Errorf("%q occurred %d times, want at least 10: %v", k, coverage[k], coverage)
 		}
+	}
+}
+
+func simulate(t *testing.T, seed uint64, coverage map[string]int) {
+	s := newSimulation(t, seed)
+	s.run()
+	s.settle()
+	for _, c := range s.clients {
+		c.finish()
+	}
+	for len(s.clients) > 0 {
+		s.clients[0].close()
+	}
+	if left := s.hub.Stats(); left.Streams+left.Watchers+left.Lagging > 0 || s.hub.synced.root != nil {
+		t.Errorf("%+v are left when all streams are closed", left)
+	}
+	for k, n := range s.coverage {
+		coverage[k] += n
 	}
 }

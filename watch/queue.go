@@ -36,6 +36,7 @@ func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	}
 	s.hub.stats.Events += int64(len(events))
 	w.pending, w.header = append(w.pending, events...), max(w.header, header)
+	w.told = max(w.told, events[len(events)-1].Main)
 	if !w.queued {
 		w.queued = true
 		s.queue = append(s.queue, queued{w: w})

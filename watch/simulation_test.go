@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -54,6 +55,7 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 	}
 	s.hub = NewHub(opts)
 	s.hub.Attach(s)
+	s.hub.eager.paid = time.Now().Add(time.Duration(s.IntN(2)) * eagerFor) // as if other streams had used the rate
 	// Some simulations only scan, some only look up, and the others choose. The parts of a lookup are small, so that there are many.
 	s.hub.limits = lookupLimits{keys: 1 + s.IntN(6), cost: s.Int64N(4), events: 1 + s.IntN(8), bytes: 1 + s.IntN(100)}
 	switch seed % 4 {
@@ -164,10 +166,36 @@ func (s *simulation) step() {
 		s.reload()
 	case n < 57:
 		s.catchUp()
-	case n < 60 && len(s.clients) < 4 || len(s.clients) == 0:
+	case n < 60:
+		s.passTime(time.Duration(s.Int64N(int64(eagerFor))) >> s.IntN(8))
+	case n < 63 && len(s.clients) < 4 || len(s.clients) == 0:
 		s.clients = append(s.clients, &client{sim: s, stream: s.hub.NewStream(), known: make(map[int64]*watching), served: make(map[int64]*watching)})
 	default:
 		s.clients[s.IntN(len(s.clients))].step()
+	}
+}
+
+// passTime does the work of Hub.pace. It reports whether a turn was waiting.
+func (s *simulation) passTime(d time.Duration) bool {
+	time.Sleep(d)
+	select {
+	case <-s.hub.eager.timer.C:
+		s.coverage["delayed progress"]++
+		s.hub.resumeTurns()
+		return true
+	default:
+		return false
+	}
+}
+
+// published notes what WA8 promises for the hub's new revision.
+func (s *simulation) published() {
+	for _, c := range s.clients {
+		for _, w := range c.served {
+			if rev := s.hub.rev.Load(); w.Progress && w.Start <= rev && !time.Now().After(w.eagerUntil) {
+				w.owed = rev
+			}
+		}
 	}
 }
 
@@ -197,7 +225,7 @@ func (s *simulation) evaluate(requests ...any) {
 	if len(events) == 0 || s.behind {
 		return
 	}
-	s.publish = func() { s.hub.Publish(ix, events) }
+	s.publish = func() { s.hub.Publish(ix, events); s.published() }
 	if s.IntN(4) > 0 {
 		s.publishLast()
 	}
@@ -354,7 +382,12 @@ func (s *simulation) reload() {
 		s.coverage["reloaded"]++
 	}
 	ix := s.ix
-	s.publish = func() { s.hub.Reloaded(ix) }
+	s.publish = func() {
+		raised := ix.Rev > s.hub.rev.Load()
+		if s.hub.Reloaded(ix); raised {
+			s.published()
+		}
+	}
 	if s.IntN(2) == 0 {
 		s.publishLast()
 	}
@@ -402,7 +435,7 @@ func (s *simulation) settle() {
 	s.publishLast()
 	for more := true; more; {
 		s.catchUp()
-		more = false
+		more = s.passTime(2 * eagerFor)
 		for _, c := range slices.Clone(s.clients) {
 			more = c.read() || more
 		}

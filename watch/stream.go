@@ -67,6 +67,7 @@ type watcher struct {
 	// Guarded by Stream.mu.
 	pending       []*Event // events that wait for Next
 	header        int64    // the header revision for past events; see Stream.enqueue
+	told          int64    // the highest revision that the client learns from the watcher's events or progress so far
 	queued        bool     // the watcher is in Stream.queue
 	synced        bool     // false while lagging
 	ended         bool     // cancelled by a compaction, by its Guard, or over a damaged value
@@ -92,6 +93,7 @@ type Stream struct {
 	ready   chan struct{} // signals that Next has something to do
 	drained chan struct{} // signals that the queue was drained
 	taken   atomic.Int64  // size of the events that Next has returned, until it is called again
+	eager   eagerness
 
 	mu            sync.Mutex
 	watchers      map[int64]*watcher

@@ -67,7 +67,8 @@ func (v *View) Watch(ctx context.Context, conn grpc.ClientConnInterface) error {
 	if err != nil {
 		return err
 	}
-	create := &pb.WatchCreateRequest{Key: v.Key, RangeEnd: v.RangeEnd, StartRevision: v.Reached() + 1, PrevKv: v.PrevKV}
+	// With ProgressNotify, Keelson also reports the commits between two requests, as it does for kube-apiserver.
+	create := &pb.WatchCreateRequest{Key: v.Key, RangeEnd: v.RangeEnd, StartRevision: v.Reached() + 1, PrevKv: v.PrevKV, ProgressNotify: true}
 	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
 		return err
 	}

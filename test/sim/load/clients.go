@@ -163,6 +163,7 @@ func (c *client) update(ctx context.Context) {
 	}
 	request, cancel := context.WithTimeout(ctx, pick(c.rng, time.Second, patience))
 	defer cancel()
+	wait.Nudge(c.updating)
 	switch o := c.send(request, c.conn, c.ifUnchanged(key, change)); {
 	case o.err != nil:
 	case !o.response.(*pb.TxnResponse).Succeeded:

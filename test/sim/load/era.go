@@ -47,6 +47,7 @@ const (
 	pathWatchCompacted = "a watch met a compaction"
 	pathWatchFlood     = "a watcher slept through a flood"
 	pathProgress       = "a watch reported progress"
+	pathEager          = "a watch reported progress between two requests"
 	pathExpiry         = "a lease expired with keys"
 	pathLock           = "a lock was granted"
 )
@@ -54,7 +55,7 @@ const (
 // Paths lists what Options.Reached may get.
 var Paths = []string{
 	pathUnknownDone, pathConflict, pathRefused, pathReadCompacted, pathStale, pathWatchOld, pathWatchCompacted, pathWatchFlood,
-	pathProgress, pathExpiry, pathLock,
+	pathProgress, pathEager, pathExpiry, pathLock,
 }
 
 // Options configures an era.
@@ -83,6 +84,7 @@ type Era struct {
 	serial           atomic.Int64 // makes values and lease IDs unique
 	flooding         atomic.Bool
 	bursts           chan burst
+	updating         chan struct{} // nudged before each update; it has no buffer
 
 	mu sync.Mutex
 	Record
@@ -129,7 +131,7 @@ func Begin(ctx context.Context, o Options) (*Era, error) {
 	e := &Era{
 		opts: o, Record: newRecord(base), cluster: base.Header.ClusterId, seen: base.Header.Revision, mayCompact: base.Header.Revision,
 		due: map[int64][]func(){}, leases: map[int64]*lease{}, watchers: map[*watcher]bool{}, hurried: make(chan struct{}),
-		bursts: make(chan burst),
+		bursts: make(chan burst), updating: make(chan struct{}),
 	}
 	rng := rand.New(rand.NewPCG(o.Seed, 0))
 	e.serial.Store(rng.Int64N(1e6) * 1e6)

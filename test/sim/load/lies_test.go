@@ -119,6 +119,12 @@ var lies = []struct {
 			r.Events = nil
 		}
 	})},
+	{"progress for a watcher that wants none", Watches, onStream(func(r *pb.WatchResponse) bool {
+		if r.WatchId == -1 {
+			r.WatchId = 1
+		}
+		return true
+	})},
 	{"stuck watcher", Watches, onStream(func(r *pb.WatchResponse) bool { return r.WatchId == 1 || r.Created })},
 	{"early expiry", Leases, grantFor(2)},
 	{"no expiry", Leases, grantFor(1000)},

@@ -24,7 +24,12 @@ type watcher struct {
 	began   time.Time
 	next    int64 // it has all events before this revision
 	teaches bool  // it gets all events, and so extends the model
+	// answered is when the last answer to a progress request arrived.
+	answered time.Time
 }
+
+// askAgain is kube-apiserver's pause between two progress requests.
+const askAgain = 100 * time.Millisecond
 
 func (w *watcher) String() string {
 	return fmt.Sprintf("the watch {%v} on machine %d since %s", w.request, w.conn, clock(w.began))
@@ -86,9 +91,17 @@ func (e *Era) anyBehind(watchers []*watcher) bool {
 	return slices.ContainsFunc(watchers, func(w *watcher) bool { return e.watchers[w] && len(e.eventsFor(w, w.next, e.Last())) > 0 })
 }
 
-// interject asks for progress, and at times cancels the first watch.
+// awaitUpdate waits until a client is about to write, at any machine.
+func (c *client) awaitUpdate(ctx context.Context) {
+	select {
+	case <-c.updating:
+	case <-ctx.Done():
+	}
+}
+
+// interject asks for progress, and at times cancels the first watch. A request just before a write leads to eager progress.
 func (c *client) interject(ctx context.Context, stream pb.Watch_WatchClient) {
-	for ; ctx.Err() == nil; c.pause(ctx) {
+	for pause := pick(c.rng, c.pause, c.awaitUpdate); ctx.Err() == nil; pause(ctx) {
 		request := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: new(pb.WatchProgressRequest)}}
 		if c.oneIn(12) {
 			request.RequestUnion = &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: 1}}
@@ -169,8 +182,15 @@ func (e *Era) receive(w *watcher, resp *pb.WatchResponse) {
 			e.learn(resp.Events)
 		}
 		e.checkEvents(w, resp.Events, resp.Events[len(resp.Events)-1].Kv.ModRevision)
+	case resp.WatchId != -1 && !w.request.ProgressNotify:
+		e.broken(Watches, "%v gets progress that it has not asked for, at revision %d", w, rev)
 	default:
-		e.opts.Reached(pathProgress)
+		if e.opts.Reached(pathProgress); resp.WatchId != -1 && time.Since(w.answered) < askAgain {
+			e.opts.Reached(pathEager)
+		}
+		if resp.WatchId == -1 {
+			w.answered = time.Now()
+		}
 		e.checkEvents(w, nil, rev)
 	}
 }

@@ -1,0 +1,166 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/simtime"
+)
+
+// eagerRig is a running hub in simulated time.
+type eagerRig struct {
+	t     *testing.T
+	store *scriptedStore
+	hub   *Hub
+}
+
+func withEagerRig(t *testing.T, test func(*testing.T, *eagerRig)) {
+	simtime.Test(t, func(t *testing.T) {
+		store, h := newScriptedHub(Options{})
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go func() { _ = h.Run(ctx) }()
+		test(t, &eagerRig{t, store, h})
+	})
+}
+
+// asker opens a stream that has asked for progress, and has read the answer. Its watchers want notifications, and watch the key "a".
+func (r *eagerRig) asker(watchers int) *Stream {
+	s := r.hub.NewStream()
+	r.t.Cleanup(s.Close)
+	for id := range int64(watchers) {
+		s.Watch(Request{ID: id + 1, Range: mvcc.NewRange([]byte("a"), nil), Progress: true})
+	}
+	s.RequestProgress()
+	r.sent(s)
+	return s
+}
+
+func (r *eagerRig) put(key string) { r.store.do(r.t, r.hub, put(key)) }
+
+// sent returns what Next would return at this moment.
+func (r *eagerRig) sent(s *Stream) []Response {
+	synctest.Wait()
+	select {
+	case <-s.ready:
+	default:
+		return nil
+	}
+	responses, err := s.poll()
+	assert.OK(r.t, err)
+	return responses
+}
+
+func TestEagerProgressFollowsARequest(t *testing.T) {
+	withEagerRig(t, func(t *testing.T, r *eagerRig) {
+		s := r.hub.NewStream()
+		defer s.Close()
+		s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil), Progress: true})
+		s.Watch(Request{ID: 2, Range: mvcc.NewRange([]byte("b"), nil)})
+		r.sent(s)
+		for _, step := range []struct {
+			what string
+			do   func()
+			want string
+		}{
+			{"a commit before any request", func() { r.put("x") }, ""},
+			{"a request", s.RequestProgress, "-1: progress 2"},
+			{"a commit", func() { r.put("x") }, "1: progress 3"},
+			{"an event of the watcher itself", func() { r.put("a") }, "1: events 4"},
+			{"an event of the other watcher", func() { r.put("b") }, "2: events 5, 1: progress 5"},
+			{"the periodic notification meanwhile", func() { r.put("a"); r.sent(s); r.put("x"); s.Notify() }, "1: progress 7"},
+			{"the last eager moment", func() { time.Sleep(eagerFor); r.put("x") }, "1: progress 8"},
+			{"a later commit", func() { time.Sleep(1); r.put("x") }, ""},
+		} {
+			step.do()
+			if got := summary(r.sent(s)); got != step.want {
+				t.Errorf("%s: got %q, want %q", step.what, got, step.want)
+			}
+		}
+		assert.Equal(t, len(r.hub.eager.all), 0)
+	})
+}
+
+// A member that is behind ignores the request of a watch that begins at the next revision. kube-apiserver waits for that revision.
+func TestIgnoredRequestMakesAStreamEager(t *testing.T) {
+	withEagerRig(t, func(t *testing.T, r *eagerRig) {
+		s := r.hub.NewStream()
+		defer s.Close()
+		s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil), Start: 3, Progress: true})
+		s.RequestProgress()
+		r.put("x")
+		assert.Equal(t, summary(r.sent(s)), "1: created")
+		r.put("x")
+		assert.Equal(t, summary(r.sent(s)), "1: progress 3")
+	})
+}
+
+func TestEagerProgressIsBoundedAndKeepsTheLast(t *testing.T) {
+	for _, size := range []struct{ streams, watchers int }{{1, 1}, {30, 1}, {500, 1}, {3, 300}} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			withEagerRig(t, func(t *testing.T, r *eagerRig) {
+				reached := map[*Stream]map[int64]int64{}
+				for range size.streams {
+					reached[r.asker(size.watchers)] = map[int64]int64{}
+				}
+				began, messages := time.Now(), 0
+				for step := range 2000 {
+					if time.Since(began) < eagerFor {
+						r.put("x")
+						time.Sleep(eagerSpacing / 4)
+					} else {
+						time.Sleep(eagerSpacing)
+					}
+					for s, revisions := range reached {
+						for _, response := range r.sent(s) {
+							revisions[response.ID] = response.Revision
+							messages++
+						}
+					}
+					if most := 2*eagerBurst + int(time.Since(began)/eagerSpacing); messages > most {
+						t.Fatalf("%d notifications after %d steps, want at most %d", messages, step, most)
+					}
+				}
+				for _, revisions := range reached {
+					for id := range int64(size.watchers) {
+						assert.Equal(t, revisions[id+1], r.store.ix.Rev)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestOtherStreamsDelayEagerProgressLittle(t *testing.T) {
+	for name, noise := range map[string]func(*eagerRig){
+		"many watchers": func(r *eagerRig) {
+			r.asker(5000)
+			r.put("x")
+		},
+		"closed streams": func(r *eagerRig) {
+			var streams []*Stream
+			for range 5000 {
+				streams = append(streams, r.asker(1))
+			}
+			r.put("x")
+			for _, s := range streams {
+				s.Close()
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withEagerRig(t, func(t *testing.T, r *eagerRig) {
+				noise(r)
+				s := r.asker(1)
+				r.put("x")
+				time.Sleep(2 * eagerBurst * eagerSpacing)
+				assert.Equal(t, summary(r.sent(s)), "1: progress 3")
+			})
+		})
+	}
+}
