@@ -16,16 +16,23 @@ import (
 //
 // Commits trigger the notifications, and reads do not, because the read may go to another server than the watch.
 //
+// Most notifications find nobody waiting, and each costs both processes a wakeup. So two things limit them. A stream that asks rarely has
+// few readers, and gets a pause after each notification. And the streams of a hub take turns at one rate.
+//
 // Eager progress only sets watcher.notifyPending. Stream.appendProgress builds the responses, as it does for all progress.
 
 const (
 	// eagerFor is kube-apiserver's pause between two progress requests, and a margin for its timer.
 	eagerFor = 110 * time.Millisecond
+	// A stream whose requests are at most askedOften apart gets no pause. The pause grows to longestPause at askedRarely.
+	askedOften   = 150 * time.Millisecond
+	askedRarely  = askedOften + 4*longestPause
+	longestPause = eagerFor / 2
 	// eagerSpacing and eagerBurst bound the notifications of a hub: one for each eagerSpacing, of which eagerBurst can be saved up.
 	eagerSpacing = time.Millisecond
 	eagerBurst   = 64
-	// watchersPerNotification is how many watchers can be checked for the price of one notification.
-	watchersPerNotification = 100
+	// checkSpacing is charged for each watcher that a turn looks at, so that the bound covers all the work.
+	checkSpacing = eagerSpacing / 100
 )
 
 // eagerStreams is the hub's part of eager progress. Hub.mu guards it.
@@ -44,17 +51,25 @@ func newEagerStreams() eagerStreams {
 
 // eagerness is a stream's part of eager progress. Hub.mu guards it.
 type eagerness struct {
-	until   time.Time // zero if the stream is not in eagerStreams.all
-	owed    int64     // the last revision that was published while the stream was eager
-	hasTurn bool      // the stream is in eagerStreams.turns
+	asked   time.Time     // the time of the last request
+	rarity  time.Duration // how much later than askedOften that request came, up to askedRarely
+	pause   time.Duration // the least time between two notifications
+	served  time.Time     // the time of the last notification
+	owed    int64         // the last revision that was published while the stream was eager
+	listed  bool          // the stream is in eagerStreams.all
+	hasTurn bool          // the stream is in eagerStreams.turns
 }
 
 // makeEager begins or extends the eagerness of s. h.mu must be held.
 func (h *Hub) makeEager(s *Stream) {
-	if s.eager.until.IsZero() {
+	e, now := &s.eager, time.Now()
+	rarity := min(max(now.Sub(e.asked), askedOften), askedRarely) - askedOften
+	mean := (rarity + e.rarity) / 2 // one interval is often short or long by chance
+	e.asked, e.rarity, e.pause = now, rarity, mean/((askedRarely-askedOften)/longestPause)
+	if !e.listed {
+		e.listed = true
 		h.eager.all = append(h.eager.all, s)
 	}
-	s.eager.until = time.Now().Add(eagerFor)
 }
 
 // advance publishes a revision (WA3), and notifies the eager streams. h.mu must be held.
@@ -65,10 +80,10 @@ func (h *Hub) advance(rev int64) {
 	if rev == was || len(e.all) == 0 {
 		return
 	}
-	now, timerRuns := time.Now(), len(e.turns) > 0
+	now := time.Now()
 	e.all = slices.DeleteFunc(e.all, func(s *Stream) bool {
-		if now.After(s.eager.until) {
-			s.eager.until = time.Time{}
+		if now.Sub(s.eager.asked) > eagerFor {
+			s.eager.listed = false
 			return true
 		}
 		if s.eager.owed = rev; !s.eager.hasTurn {
@@ -77,28 +92,40 @@ func (h *Hub) advance(rev int64) {
 		}
 		return false
 	})
-	if !timerRuns {
-		h.serveTurns(now)
-	}
+	h.serveTurns(now)
 }
 
-// serveTurns notifies as many streams as the rate allows, and sets the timer for the others. h.mu must be held.
+// serveTurns notifies as many streams as the limits allow, and sets the timer for the others. h.mu must be held.
 func (h *Hub) serveTurns(now time.Time) {
 	e := &h.eager
 	if saved := now.Add(-eagerBurst * eagerSpacing); e.paid.Before(saved) {
 		e.paid = saved
 	}
-	for len(e.turns) > 0 && e.paid.Before(now) {
-		s := e.turns[0]
+	wait := longestPause
+	for i := 0; i < len(e.turns); {
+		s := e.turns[i]
+		if e.paid.After(now) {
+			wait = e.paid.Sub(now)
+			break
+		}
+		if left := s.eager.pause - now.Sub(s.eager.served); left > 0 {
+			wait = min(wait, left)
+			i++
+			continue
+		}
+		copy(e.turns[1:], e.turns[:i]) // few streams have a pause, but many may follow
 		e.turns[0], e.turns = nil, e.turns[1:]
-		price, done := s.notifyBelow(s.eager.owed)
-		e.paid = e.paid.Add(time.Duration(price) * eagerSpacing)
-		if s.eager.hasTurn = !done; !done {
+		checked, notified := s.notifyBelow(s.eager.owed)
+		e.paid = e.paid.Add(time.Duration(notified)*eagerSpacing + time.Duration(checked)*checkSpacing)
+		if notified > 0 {
+			s.eager.served = now
+		}
+		if s.eager.hasTurn = notified == eagerBurst; s.eager.hasTurn {
 			e.turns = append(e.turns, s)
 		}
 	}
 	if len(e.turns) > 0 {
-		e.timer.Reset(e.paid.Sub(now) + eagerSpacing)
+		e.timer.Reset(wait)
 	}
 }
 
@@ -122,25 +149,19 @@ func (h *Hub) resumeTurns() {
 }
 
 // notifyBelow schedules a notification for the watchers that want one, and will not learn of rev otherwise. It stops after eagerBurst
-// watchers, so that one stream cannot hold up the others. The price is counted in notifications.
-func (s *Stream) notifyBelow(rev int64) (price int, done bool) {
+// of them, so that one stream cannot hold up the others.
+func (s *Stream) notifyBelow(rev int64) (checked, notified int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
-		return 0, true
-	}
-	notified := 0
 	for _, w := range s.watchers {
-		if !w.Progress || w.ended || w.told >= rev || w.Start > rev {
-			continue
-		}
-		w.told, w.notifyPending, s.notifyPending = rev, true, true
-		if notified++; notified == eagerBurst {
+		if s.closed || notified == eagerBurst {
 			break
 		}
+		if checked++; w.Progress && !w.ended && w.told < rev && w.Start <= rev {
+			w.told, w.notifyPending, s.notifyPending = rev, true, true
+			notified++
+			s.signal()
+		}
 	}
-	if notified > 0 {
-		s.signal()
-	}
-	return max(notified, 1+len(s.watchers)/watchersPerNotification), notified < eagerBurst
+	return checked, notified
 }

@@ -36,9 +36,16 @@ func (r *eagerRig) asker(watchers int) *Stream {
 	for id := range int64(watchers) {
 		s.Watch(Request{ID: id + 1, Range: mvcc.NewRange([]byte("a"), nil), Progress: true})
 	}
-	s.RequestProgress()
+	askOften(s)
 	r.sent(s)
 	return s
+}
+
+// askOften asks as many times as it takes to get no pause between notifications.
+func askOften(s *Stream) {
+	for range 3 {
+		s.RequestProgress()
+	}
 }
 
 func (r *eagerRig) put(key string) { r.store.do(r.t, r.hub, put(key)) }
@@ -69,7 +76,7 @@ func TestEagerProgressFollowsARequest(t *testing.T) {
 			want string
 		}{
 			{"a commit before any request", func() { r.put("x") }, ""},
-			{"a request", s.RequestProgress, "-1: progress 2"},
+			{"requests", func() { askOften(s) }, "-1: progress 2"},
 			{"a commit", func() { r.put("x") }, "1: progress 3"},
 			{"an event of the watcher itself", func() { r.put("a") }, "1: events 4"},
 			{"an event of the other watcher", func() { r.put("b") }, "2: events 5, 1: progress 5"},
@@ -84,6 +91,33 @@ func TestEagerProgressFollowsARequest(t *testing.T) {
 		}
 		assert.Equal(t, len(r.hub.eager.all), 0)
 	})
+}
+
+func TestStreamThatAsksRarelyGetsFewNotifications(t *testing.T) {
+	for _, test := range []struct {
+		askEvery time.Duration
+		want     int
+	}{{askedOften, 11}, {200 * time.Millisecond, 9}, {time.Second, 3}} {
+		withEagerRig(t, func(t *testing.T, r *eagerRig) {
+			s := r.asker(1)
+			for range 2 {
+				time.Sleep(test.askEvery)
+				s.RequestProgress()
+				r.sent(s)
+			}
+			var got []Response
+			for ms := range 200 {
+				if ms%10 == 5 && ms < 110 {
+					r.put("x")
+				}
+				got = append(got, r.sent(s)...)
+				time.Sleep(time.Millisecond)
+			}
+			if len(got) != test.want || got[0].Revision != 2 || got[len(got)-1].Revision != r.store.ix.Rev {
+				t.Errorf("with a request every %v: got %s, want %d from the first commit to the last", test.askEvery, summary(got), test.want)
+			}
+		})
+	}
 }
 
 // A member that is behind ignores the request of a watch that begins at the next revision. kube-apiserver waits for that revision.
