@@ -465,6 +465,9 @@ func (s *saver) run(ctx context.Context) error {
 			}
 			continue
 		case <-s.due:
+			if s.size.Load() < l.opts.CheckpointBytes {
+				continue // the last save has covered the changes that sent this signal
+			}
 		case <-timer:
 		}
 		timer = nil
