@@ -26,6 +26,6 @@ type Pipeliner interface {
 type Window struct {
 	// Depth is how many batches may be in flight. Below 2, the caller should wait for all of them, and then use Append.
 	Depth int
-	// Gap is the least time between the starts of two batches that overlap.
+	// Gap is the least time between the starts of two batches that overlap, on average. A few may begin early after a lull.
 	Gap time.Duration
 }

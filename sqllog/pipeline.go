@@ -55,7 +55,13 @@ type pipeline struct {
 	failed []*decision
 	// parked has the edits that wait for a landing, or for an empty pipeline.
 	parked []edit
+	// paced is when the next batch would begin, if each had kept the window's gap.
+	paced time.Time
 }
+
+// savedGaps is how many batches may begin early after a lull. The gap makes batches larger under load. Requests that meet by chance
+// would only wait, and for a whole millisecond, because that is the resolution of an idle process's timers.
+const savedGaps = 3
 
 func (p *pipeline) newest() *flight { return p.flights[len(p.flights)-1] }
 
@@ -99,7 +105,7 @@ func (s *Store) intake() (<-chan *call, <-chan time.Time) {
 	if len(p.failed) > 0 || len(p.flights) >= window.Depth || p.bytes >= s.opts.MaxBatchBytes || slices.ContainsFunc(p.parked, needsEmpty) {
 		return nil, nil
 	}
-	if left := window.Gap - time.Since(newest.sent); left > 0 {
+	if left := time.Until(p.paced) - savedGaps*window.Gap; left > 0 {
 		return nil, time.After(left)
 	}
 	return s.calls, nil
@@ -126,6 +132,8 @@ func (s *Store) launch(ctx context.Context, first *call) {
 		defer contain.Catch(ctx)
 		f.err = outcome()
 	}()
+	gap := p.log.Window().Gap
+	p.paced = f.sent.Add(min(max(p.paced.Sub(f.sent), 0), savedGaps*gap) + gap)
 	f.bytes = f.size()
 	p.bytes += f.bytes
 	p.flights = append(p.flights, f)

@@ -215,10 +215,7 @@ func TestFlightsAreBoundedInBytes(t *testing.T) {
 func TestFlightsKeepToWindow(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		a := s.fly(put("k", "a"))
-		s.ask(put("k", "b"))
-		s.wantSent(0)
-		elapse(time.Second)
-		b := s.nextBatch()
+		b := s.fly(put("k", "b"))
 		s.ask(put("k", "c"))
 		elapse(time.Second)
 		s.wantSent(0)
@@ -228,6 +225,29 @@ func TestFlightsKeepToWindow(t *testing.T) {
 		c.complete()
 		s.wantWritten("a", "b", "c")
 	}, func(o *Options) { o.Log.(*farLog).window = drivers.Window{Depth: 2, Gap: time.Second} })
+}
+
+// A few requests that meet by chance do not wait. Under load, a batch begins once in each gap. A lull saves up no more than those few.
+func TestFlightsKeepGapUnderLoad(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		for range 2 {
+			var flights []*sentBatch
+			for range 1 + savedGaps {
+				flights = append(flights, s.fly(put("k", "early")).sentBatch)
+			}
+			for range 2 {
+				s.ask(put("k", "paced"))
+				elapse(99 * time.Millisecond)
+				s.wantSent(0)
+				elapse(time.Millisecond)
+				flights = append(flights, s.nextBatch())
+			}
+			for _, f := range flights {
+				f.complete()
+			}
+			elapse(time.Minute)
+		}
+	}, func(o *Options) { o.Log.(*farLog).window = drivers.Window{Depth: 8, Gap: 100 * time.Millisecond} })
 }
 
 // Each term begins one generation, even if the flight that began it is refused.

@@ -135,7 +135,8 @@ test-cluster: build clock-server ## Run short drills on clusters of real process
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
 	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
-APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain go1.27.3
+GO38 := go1.27.3
+APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain $(GO38)
 
 .PHONY: compile-apiserver38
 test-apiserver38: build ## Run the storage tests of Kubernetes 1.38. They need Go 1.27, which the go command fetches for them.

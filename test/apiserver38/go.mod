@@ -1,4 +1,5 @@
-// This module only pins the versions for make test-apiserver38. test/kube cannot have them, because it also builds Kubernetes 1.37.
+// This module only pins the versions for make test-apiserver38 and for cacher-bench.
+// test/kube cannot have them, because it also builds Kubernetes 1.37.
 module github.com/keelson-io/keelson/test/apiserver38
 
 go 1.27.0

@@ -54,7 +54,7 @@ func parse(args []string) (options, error) {
 	flags.DurationVar(&o.flashTime, "flash-time", load.FlashTime, "how long the table flash counts writes")
 	flags.IntVar(&o.connections, "connections", load.Connections, "how many connections the clients of a load share")
 	flags.StringVar(&o.profile, "profile", "", "directory for CPU profiles of etcd and keelson during each load")
-	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start, objects, backup, host, flash, far-raft, far-postgres, move, millions and growth (default all but the last two)")
+	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start, objects, backup, host, flash, far-raft, far-postgres, apiserver, apiserver-raft, move, millions and growth (default all but the last two)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
 	against := flags.String("against", "", "a second keelson executable: compare Keelson with it, and with no other server")
 	also := flags.String("also", "", "a second keelson executable: measure it beside the other servers")

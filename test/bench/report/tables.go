@@ -27,6 +27,9 @@ const (
 
 	FarRaft     = "far-raft"
 	FarPostgres = "far-postgres"
+
+	APIServer     = "apiserver"
+	APIServerRaft = "apiserver-raft"
 )
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
@@ -223,6 +226,8 @@ func Tables(bin, self string) []Table {
 		},
 		farRaftTable(bin),
 		farPostgresTable(bin),
+		apiserverTable(APIServer, bin, server.Specs(bin, self), server.Etcd, server.Kine, server.Keelson),
+		apiserverTable(APIServerRaft, bin, server.RaftSpecs(bin), server.EtcdRaft, server.KeelsonRaft),
 		{
 			Name: Move, Marker: "bench-move", Servers: server.MoveSpecs(bin), Loads: load.Move(), Floors: moveFloors(),
 			Ours: server.KeelsonFromEtcd,

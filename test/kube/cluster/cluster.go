@@ -200,6 +200,14 @@ func (c *Cluster) KillControllers() {
 	c.processes = c.processes[:1]
 }
 
+// Kill ends all components as kill -9 does.
+func (c *Cluster) Kill() {
+	for _, p := range c.processes {
+		p.Kill()
+	}
+	c.processes = nil
+}
+
 func (c *Cluster) startKwok() error {
 	if err := os.WriteFile(c.file("stages.yaml"), stages(), 0o644); err != nil {
 		return fmt.Errorf("start kwok: %w", err)
