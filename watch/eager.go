@@ -72,6 +72,13 @@ func (h *Hub) makeEager(s *Stream) {
 	}
 }
 
+// forgetEager drops a closed stream. On an idle store no commit would do that. h.mu must be held.
+func (h *Hub) forgetEager(s *Stream) {
+	if s.eager.listed {
+		h.eager.all = slices.DeleteFunc(h.eager.all, func(other *Stream) bool { return other == s })
+	}
+}
+
 // advance publishes a revision (WA3), and notifies the eager streams. h.mu must be held.
 func (h *Hub) advance(rev int64) {
 	was := h.rev.Swap(rev)

@@ -218,6 +218,7 @@ func (s *Stream) Close() {
 	defer h.mu.Unlock()
 	h.stats.Streams--
 	delete(h.streams, s)
+	h.forgetEager(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
