@@ -1,8 +1,8 @@
 package watch
 
 import (
+	"container/list"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -17,65 +17,86 @@ import (
 // Commits trigger the notifications, and reads do not, because the read may go to another server than the watch.
 //
 // Most notifications find nobody waiting, and each costs both processes a wakeup. So two things limit them. A stream that asks rarely has
-// few readers, and gets a pause after each notification. And the streams of a hub take turns at one rate.
+// few readers, and gets a pause before each notification. And the streams of a hub take turns at one rate.
+//
+// An eager stream moves between two lists. A commit moves it from idle to turns, and the end of its turn moves it back.
+// So a commit visits only the streams that have asked or were served since the last one.
 //
 // Eager progress only sets watcher.notifyPending. Stream.appendProgress builds the responses, as it does for all progress.
 
 const (
 	// eagerFor is kube-apiserver's pause between two progress requests, and a margin for its timer.
 	eagerFor = 110 * time.Millisecond
-	// A stream whose requests are at most askedOften apart gets no pause. The pause grows to longestPause at askedRarely.
+	// A stream whose requests are at most askedOften apart gets no pause. Beyond that, the pause is a quarter of the excess.
 	askedOften   = 150 * time.Millisecond
-	askedRarely  = askedOften + 4*longestPause
 	longestPause = eagerFor / 2
 	// eagerSpacing and eagerBurst bound the notifications of a hub: one for each eagerSpacing, of which eagerBurst can be saved up.
 	eagerSpacing = time.Millisecond
 	eagerBurst   = 64
-	// checkSpacing is charged for each watcher that a turn looks at, so that the bound covers all the work.
+	// checkSpacing is charged for a watcher that needs no notification.
 	checkSpacing = eagerSpacing / 100
 )
 
 // eagerStreams is the hub's part of eager progress. Hub.mu guards it.
 type eagerStreams struct {
-	all   []*Stream   // the streams that were eager at the last commit, or have become so since
-	turns []*Stream   // the streams that are owed a revision, in the order in which they are served
+	idle  list.List   // the streams that wait for a commit; their eagerness may have ended
+	turns list.List   // the streams that are owed a revision, in the order in which they are served
 	paid  time.Time   // the time up to which the notifications so far have used the rate
 	timer *time.Timer // runs while turns is not empty; only its channel may be used without Hub.mu
 }
 
-func newEagerStreams() eagerStreams {
+func stoppedTimer() *time.Timer {
 	timer := time.NewTimer(eagerFor)
 	timer.Stop()
-	return eagerStreams{timer: timer}
+	return timer
 }
 
 // eagerness is a stream's part of eager progress. Hub.mu guards it.
 type eagerness struct {
-	asked   time.Time     // the time of the last request
-	rarity  time.Duration // how much later than askedOften that request came, up to askedRarely
-	pause   time.Duration // the least time between two notifications
-	served  time.Time     // the time of the last notification
-	owed    int64         // the last revision that was published while the stream was eager
-	listed  bool          // the stream is in eagerStreams.all
-	hasTurn bool          // the stream is in eagerStreams.turns
+	in    *list.List // eagerStreams.idle, eagerStreams.turns or nil
+	place *list.Element
+
+	asked     time.Time     // the time of the last request
+	lastPause time.Duration // the pause for the last interval between requests alone
+	pause     time.Duration // the least time from a request or a notification to the next notification
+	served    time.Time     // the time of the last request or notification
+
+	// A pass looks at each watcher of Stream.notifiable once. It takes several turns if there are many.
+	left    int       // how many watchers the pass has still to look at
+	passRev int64     // the hub's revision when the pass began
+	passAt  time.Time // when it began
 }
 
-// makeEager begins or extends the eagerness of s. h.mu must be held.
-func (h *Hub) makeEager(s *Stream) {
-	e, now := &s.eager, time.Now()
-	rarity := min(max(now.Sub(e.asked), askedOften), askedRarely) - askedOften
-	mean := (rarity + e.rarity) / 2 // one interval is often short or long by chance
-	e.asked, e.rarity, e.pause = now, rarity, mean/((askedRarely-askedOften)/longestPause)
-	if !e.listed {
-		e.listed = true
-		h.eager.all = append(h.eager.all, s)
+func (e *eagerness) lastsAt(t time.Time) bool { return t.Sub(e.asked) <= eagerFor }
+
+// moveTo puts s at the end of a list of eagerStreams. With nil, s is no longer eager. Hub.mu must be held.
+func (s *Stream) moveTo(l *list.List) {
+	e := &s.eager
+	if e.in != nil {
+		e.in.Remove(e.place)
+	}
+	e.in, e.place = l, nil
+	if l != nil {
+		e.place = l.PushBack(s)
 	}
 }
 
-// forgetEager drops a closed stream. On an idle store no commit would do that. h.mu must be held.
-func (h *Hub) forgetEager(s *Stream) {
-	if s.eager.listed {
-		h.eager.all = slices.DeleteFunc(h.eager.all, func(other *Stream) bool { return other == s })
+// makeEager begins or extends the eagerness of s.
+func (s *Stream) makeEager() {
+	s.hub.mu.Lock()
+	defer s.hub.mu.Unlock()
+	if s.notifiable.Len() == 0 {
+		return
+	}
+	e, now := &s.eager, time.Now()
+	if e.asked.IsZero() {
+		e.lastPause = longestPause
+	}
+	pause := min(max(now.Sub(e.asked)-askedOften, 0)/4, longestPause)
+	e.pause = (pause + e.lastPause) / 2 // one interval is often short or long by chance
+	e.asked, e.served, e.lastPause = now, now, pause
+	if e.in == nil {
+		s.moveTo(&s.hub.eager.idle)
 	}
 }
 
@@ -84,21 +105,17 @@ func (h *Hub) advance(rev int64) {
 	was := h.rev.Swap(rev)
 	h.endDenied()
 	e := &h.eager
-	if rev == was || len(e.all) == 0 {
+	if rev == was || e.idle.Len()+e.turns.Len() == 0 {
 		return
 	}
 	now := time.Now()
-	e.all = slices.DeleteFunc(e.all, func(s *Stream) bool {
-		if now.Sub(s.eager.asked) > eagerFor {
-			s.eager.listed = false
-			return true
+	for e.idle.Len() > 0 {
+		if s := e.idle.Front().Value.(*Stream); s.eager.lastsAt(now) {
+			s.moveTo(&e.turns)
+		} else {
+			s.moveTo(nil)
 		}
-		if s.eager.owed = rev; !s.eager.hasTurn {
-			s.eager.hasTurn = true
-			e.turns = append(e.turns, s)
-		}
-		return false
-	})
+	}
 	h.serveTurns(now)
 }
 
@@ -109,31 +126,57 @@ func (h *Hub) serveTurns(now time.Time) {
 		e.paid = saved
 	}
 	wait := longestPause
-	for i := 0; i < len(e.turns); {
-		s := e.turns[i]
-		if e.paid.After(now) {
-			wait = e.paid.Sub(now)
-			break
-		}
-		if left := s.eager.pause - now.Sub(s.eager.served); left > 0 {
+	for place := e.turns.Front(); place != nil && !e.paid.After(now); {
+		s := place.Value.(*Stream)
+		place = place.Next()
+		if left := s.eager.pause - now.Sub(s.eager.served); left > 0 { // it has just asked, or was just served
 			wait = min(wait, left)
-			i++
 			continue
 		}
-		copy(e.turns[1:], e.turns[:i]) // few streams have a pause, but many may follow
-		e.turns[0], e.turns = nil, e.turns[1:]
-		checked, notified := s.notifyBelow(s.eager.owed)
-		e.paid = e.paid.Add(time.Duration(notified)*eagerSpacing + time.Duration(checked)*checkSpacing)
-		if notified > 0 {
-			s.eager.served = now
-		}
-		if s.eager.hasTurn = notified == eagerBurst; s.eager.hasTurn {
-			e.turns = append(e.turns, s)
+		e.paid = e.paid.Add(s.takeTurn(now))
+		if s.eager.in == &e.turns {
+			wait = 0
 		}
 	}
-	if len(e.turns) > 0 {
+	if e.paid.After(now) {
+		wait = e.paid.Sub(now)
+	}
+	if e.turns.Len() > 0 {
 		e.timer.Reset(wait)
 	}
+}
+
+// takeTurn schedules a notification for the watchers that will not learn of the hub's revision otherwise, and returns its share of the rate.
+// It looks at no more than eagerBurst watchers, so that one stream cannot hold up the others. Hub.mu must be held.
+func (s *Stream) takeTurn(now time.Time) (price time.Duration) {
+	h, e := s.hub, &s.eager
+	rev := h.rev.Load()
+	if e.left == 0 {
+		e.left, e.passRev, e.passAt = s.notifiable.Len(), rev, now
+	}
+	e.left = min(e.left, s.notifiable.Len()) // watchers may have been cancelled
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for range min(e.left, eagerBurst) {
+		e.left--
+		w := s.notifiable.Front().Value.(*watcher)
+		s.notifiable.MoveToBack(w.notifiable)
+		if w.ended || w.told >= rev || w.Start > rev {
+			price += checkSpacing
+			continue
+		}
+		w.told, w.notifyPending, s.notifyPending = rev, true, true
+		s.signal()
+		e.served = now
+		price += eagerSpacing
+	}
+	missed := rev > e.passRev && e.lastsAt(e.passAt) // the first watchers of the pass may lack a revision that they are owed
+	if e.left > 0 || missed {
+		s.moveTo(&h.eager.turns)
+	} else {
+		s.moveTo(&h.eager.idle)
+	}
+	return price
 }
 
 // pace serves the turns that had to wait, until ctx ends. It has a goroutine of its own, because a catch-up can take long.
@@ -153,22 +196,4 @@ func (h *Hub) resumeTurns() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.serveTurns(time.Now())
-}
-
-// notifyBelow schedules a notification for the watchers that want one, and will not learn of rev otherwise. It stops after eagerBurst
-// of them, so that one stream cannot hold up the others.
-func (s *Stream) notifyBelow(rev int64) (checked, notified int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, w := range s.watchers {
-		if s.closed || notified == eagerBurst {
-			break
-		}
-		if checked++; w.Progress && !w.ended && w.told < rev && w.Start <= rev {
-			w.told, w.notifyPending, s.notifyPending = rev, true, true
-			notified++
-			s.signal()
-		}
-	}
-	return checked, notified
 }

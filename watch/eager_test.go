@@ -89,7 +89,10 @@ func TestEagerProgressFollowsARequest(t *testing.T) {
 				t.Errorf("%s: got %q, want %q", step.what, got, step.want)
 			}
 		}
-		assert.Equal(t, len(r.hub.eager.all), 0)
+		assert.Equal(t, r.hub.eager.idle.Len(), 0)
+		s.Close()
+		s.RequestProgress() // the receiving goroutine can outlive its stream
+		assert.Equal(t, r.hub.eager.idle.Len(), 0)
 	})
 }
 
@@ -97,7 +100,7 @@ func TestStreamThatAsksRarelyGetsFewNotifications(t *testing.T) {
 	for _, test := range []struct {
 		askEvery time.Duration
 		want     int
-	}{{askedOften, 11}, {200 * time.Millisecond, 9}, {time.Second, 3}} {
+	}{{askedOften, 11}, {200 * time.Millisecond, 9}, {time.Second, 2}} {
 		withEagerRig(t, func(t *testing.T, r *eagerRig) {
 			s := r.asker(1)
 			for range 2 {
@@ -113,11 +116,27 @@ func TestStreamThatAsksRarelyGetsFewNotifications(t *testing.T) {
 				got = append(got, r.sent(s)...)
 				time.Sleep(time.Millisecond)
 			}
-			if len(got) != test.want || got[0].Revision != 2 || got[len(got)-1].Revision != r.store.ix.Rev {
-				t.Errorf("with a request every %v: got %s, want %d from the first commit to the last", test.askEvery, summary(got), test.want)
+			if len(got) != test.want || got[len(got)-1].Revision != r.store.ix.Rev {
+				t.Errorf("with a request every %v: got %s, want %d, up to the last commit", test.askEvery, summary(got), test.want)
 			}
 		})
 	}
+}
+
+// Kubernetes' own test of consistent lists expects that the cache stays at the revision of a first request for a moment.
+func TestFirstRequestBeginsWithAPause(t *testing.T) {
+	withEagerRig(t, func(t *testing.T, r *eagerRig) {
+		s := r.hub.NewStream()
+		defer s.Close()
+		s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil), Progress: true})
+		s.RequestProgress()
+		r.sent(s)
+		r.put("x")
+		time.Sleep(longestPause - 1)
+		assert.Equal(t, summary(r.sent(s)), "")
+		time.Sleep(1)
+		assert.Equal(t, summary(r.sent(s)), "1: progress 2")
+	})
 }
 
 // A member that is behind ignores the request of a watch that begins at the next revision. kube-apiserver waits for that revision.
@@ -126,7 +145,7 @@ func TestIgnoredRequestMakesAStreamEager(t *testing.T) {
 		s := r.hub.NewStream()
 		defer s.Close()
 		s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil), Start: 3, Progress: true})
-		s.RequestProgress()
+		askOften(s)
 		r.put("x")
 		assert.Equal(t, summary(r.sent(s)), "1: created")
 		r.put("x")
@@ -143,7 +162,7 @@ func TestEagerProgressIsBoundedAndKeepsTheLast(t *testing.T) {
 					reached[r.asker(size.watchers)] = map[int64]int64{}
 				}
 				began, messages := time.Now(), 0
-				for step := range 2000 {
+				for step := range 3000 {
 					if time.Since(began) < eagerFor {
 						r.put("x")
 						time.Sleep(eagerSpacing / 4)
@@ -174,6 +193,20 @@ func TestOtherStreamsDelayEagerProgressLittle(t *testing.T) {
 	for name, noise := range map[string]func(*eagerRig){
 		"many watchers": func(r *eagerRig) {
 			r.asker(5000)
+			r.put("x")
+		},
+		"many watchers that want no notification": func(r *eagerRig) {
+			s := r.asker(1)
+			for range 50_000 {
+				s.Watch(Request{Range: mvcc.NewRange([]byte("a"), nil)})
+			}
+			r.put("x")
+		},
+		"many watchers that need no notification": func(r *eagerRig) {
+			s := r.asker(1)
+			for range 50_000 {
+				s.Watch(Request{Range: mvcc.NewRange([]byte("a"), nil), Start: 100, Progress: true})
+			}
 			r.put("x")
 		},
 		"closed streams": func(r *eagerRig) {

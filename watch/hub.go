@@ -131,7 +131,7 @@ type Stats struct {
 func NewHub(opts Options) *Hub {
 	opts.EnsureDefaults()
 	return &Hub{
-		opts: opts, limits: defaultLookupLimits, woken: make(chan struct{}, 1), eager: newEagerStreams(),
+		opts: opts, limits: defaultLookupLimits, woken: make(chan struct{}, 1), eager: eagerStreams{timer: stoppedTimer()},
 		lagging: make(map[*watcher]struct{}), streams: make(map[*Stream]struct{}),
 	}
 }

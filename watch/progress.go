@@ -5,21 +5,18 @@ package watch
 //
 // For a moment after any request, the watchers that have Request.Progress set are also notified of new commits (WA8).
 func (s *Stream) RequestProgress() {
-	h := s.hub
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	s.makeEager()
+	rev := s.hub.rev.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var watching, future, notifiable bool
+	watching := false
 	for _, w := range s.watchers {
-		future = future || w.Start > h.rev.Load()
+		if w.Start > rev {
+			return
+		}
 		watching = watching || !w.ended
-		notifiable = notifiable || w.Progress && !w.ended
 	}
-	if notifiable {
-		h.makeEager(s)
-	}
-	if watching && !future {
+	if watching {
 		s.progress = true
 		s.signal()
 	}
@@ -49,42 +46,52 @@ func (s *Stream) wantsProgress() bool {
 func (s *Stream) appendProgress(out []Response, rev int64) []Response {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all := s.progress
 	if rev < s.sent {
 		// The client has already seen a revision above rev, and progress must not go back. So wait for the next Publish.
 		s.hub.awaitingCommit = append(s.hub.awaitingCommit, s)
 		return out
 	}
-	s.notifyPending = false
+	if s.notifyPending {
+		out = s.appendNotifications(out, rev)
+	}
+	if !s.progress {
+		return out
+	}
 	watching := false
 	for _, w := range s.watchers {
-		if w.ended {
-			continue
+		if !w.ended && !w.upToDate(rev) {
+			return out
 		}
-		watching = true
-		upToDate := w.synced && w.Start <= rev
-		all = all && upToDate
-		switch {
-		case w.notifyPending && upToDate:
+		watching = watching || !w.ended
+	}
+	s.progress = false
+	if !watching {
+		return out
+	}
+	for _, w := range s.watchers {
+		w.told = rev
+	}
+	return append(out, Response{ID: NoID, Revision: rev})
+}
+
+// appendNotifications is the part of appendProgress for single watchers.
+func (s *Stream) appendNotifications(out []Response, rev int64) []Response {
+	s.notifyPending = false
+	for place := s.notifiable.Front(); place != nil; place = place.Next() {
+		switch w := place.Value.(*watcher); {
+		case w.ended || !w.notifyPending:
+		case w.upToDate(rev):
 			w.notifyPending, w.told = false, rev
 			out = append(out, Response{ID: w.ID, Revision: rev})
-		case w.notifyPending:
+		default:
 			s.notifyPending = true
 		}
 	}
-	if !watching {
-		s.progress = false
-		return out
-	}
-	if all {
-		s.progress = false
-		for _, w := range s.watchers {
-			w.told = rev
-		}
-		out = append(out, Response{ID: NoID, Revision: rev})
-	}
 	return out
 }
+
+// upToDate reports whether progress at rev, the hub's revision, is true for w once its stream is drained.
+func (w *watcher) upToDate(rev int64) bool { return w.synced && w.Start <= rev }
 
 // retryProgress reports whether r is a progress response, and if so schedules a new one. s.mu must be held.
 func (s *Stream) retryProgress(r Response) bool {

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"container/list"
 	"errors"
 	"slices"
 	"sync"
@@ -63,6 +64,8 @@ type watcher struct {
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 	slot  int      // see the type watchers
+	// notifiable is the watcher's place in Stream.notifiable, or nil.
+	notifiable *list.Element
 
 	// Guarded by Stream.mu.
 	pending       []*Event // events that wait for Next
@@ -93,7 +96,10 @@ type Stream struct {
 	ready   chan struct{} // signals that Next has something to do
 	drained chan struct{} // signals that the queue was drained
 	taken   atomic.Int64  // size of the events that Next has returned, until it is called again
-	eager   eagerness
+
+	// Guarded by Hub.mu.
+	notifiable list.List // the watchers that have Request.Progress set
+	eager      eagerness
 
 	mu            sync.Mutex
 	watchers      map[int64]*watcher
@@ -141,6 +147,9 @@ func (s *Stream) Watch(r Request) {
 	}
 	h.stats.Watchers++
 	h.stats.KeyBytes += w.keyBytes()
+	if r.Progress {
+		w.notifiable = s.notifiable.PushBack(w)
+	}
 	if r.Start > 0 && r.Start <= published {
 		w.next = r.Start
 		// Cancel the watcher if its start revision is compacted, even if h.recent still has the events.
@@ -208,6 +217,9 @@ func (s *Stream) Cancel(id int64) error {
 func (h *Hub) remove(w *watcher) {
 	h.stats.Watchers--
 	h.stats.KeyBytes -= w.keyBytes()
+	if w.notifiable != nil {
+		w.stream.notifiable.Remove(w.notifiable)
+	}
 	h.detach(w)
 }
 
@@ -218,7 +230,7 @@ func (s *Stream) Close() {
 	defer h.mu.Unlock()
 	h.stats.Streams--
 	delete(h.streams, s)
-	h.forgetEager(s)
+	s.moveTo(nil)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
