@@ -198,6 +198,24 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 	}
 }
 
+// A signal that the last save has outdated must not cause a save of the few changes since.
+func TestOutdatedSignalSavesNothing(t *testing.T) {
+	l := openLog(t, Options{Lazy: true, CheckpointBytes: 256 << 10})
+	saved := appendBatches(t, l, 1, 1, 300<<10)
+	if err := l.Save(t.Context()); err != nil || len(l.saver.due) != 1 {
+		t.Fatalf("got %v and %d signals, want a save and one signal", err, len(l.saver.due))
+	}
+	appendBatches(t, l, 1, 1, 10)
+	r := runLog(l)
+	defer r.Close()
+	for range 2 { // Run takes the second signal only after it has handled the first
+		l.saver.due <- struct{}{}
+	}
+	if end, _ := l.Saved(); end != saved {
+		t.Errorf("saved up to %v, want %v", end, saved)
+	}
+}
+
 // Run saves even a single small change after SaveEvery.
 func TestSaveEvery(t *testing.T) {
 	l := openLog(t, Options{Lazy: true, SaveEvery: time.Millisecond})
