@@ -24,12 +24,13 @@ type watcher struct {
 	began   time.Time
 	next    int64 // it has all events before this revision
 	teaches bool  // it gets all events, and so extends the model
-	// answered is when the last answer to a progress request arrived.
-	answered time.Time
+	// These are the time and the revision of the last progress notification.
+	notified   time.Time
+	notifiedOf int64
 }
 
-// askAgain is kube-apiserver's pause between two progress requests.
-const askAgain = 100 * time.Millisecond
+// closeTogether is far below any interval of periodic notifications. So only eager progress sends two within that time.
+const closeTogether = 100 * time.Millisecond
 
 func (w *watcher) String() string {
 	return fmt.Sprintf("the watch {%v} on machine %d since %s", w.request, w.conn, clock(w.began))
@@ -185,11 +186,12 @@ func (e *Era) receive(w *watcher, resp *pb.WatchResponse) {
 	case resp.WatchId != -1 && !w.request.ProgressNotify:
 		e.broken(Watches, "%v gets progress that it has not asked for, at revision %d", w, rev)
 	default:
-		if e.opts.Reached(pathProgress); resp.WatchId != -1 && time.Since(w.answered) < askAgain {
-			e.opts.Reached(pathEager)
-		}
-		if resp.WatchId == -1 {
-			w.answered = time.Now()
+		e.opts.Reached(pathProgress)
+		if resp.WatchId != -1 {
+			if time.Since(w.notified) < closeTogether && rev > w.notifiedOf {
+				e.opts.Reached(pathEager)
+			}
+			w.notified, w.notifiedOf = time.Now(), rev
 		}
 		e.checkEvents(w, nil, rev)
 	}
