@@ -75,7 +75,7 @@
 //
 // R12. The note in committed.go names only committed entries. If another entry is committed in the place of one, the member records
 // the loss before it lowers the note. So a crash records nothing, and neither does a loss that the leader makes up for.
-// The only voter records a loss before Start returns, because it serves reads before it commits anything.
+// The only voter serves reads before it commits anything, so Start looks for a loss. A note that cannot be written is retried at each commit.
 //
 // R13. A command expects an end that the leader's log has, or the end of the previous command, if that one is sure. A command is sure if no
 // member can skip it: the leader had applied all earlier commands and an entry of its term, or it follows a sure command of the same term.

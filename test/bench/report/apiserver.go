@@ -13,7 +13,7 @@ func apiserverTable(name, bin string, specs []server.Spec, servers ...string) Ta
 	t := Table{
 		Name: name, Marker: "bench-" + name, Loads: load.APIServer(bin), Reference: servers[0], Ours: servers[len(servers)-1],
 		Servers: slices.DeleteFunc(specs, func(s server.Spec) bool { return !slices.Contains(servers, s.Name) }),
-		Note:    " kube-apiserver renews 100 leases a second during each measurement.", Excerpt: Excerpt{Servers: servers},
+		Note:    " Another resource gets 100 writes a second meanwhile.", Excerpt: Excerpt{Servers: servers},
 	}
 	factors := map[string]float64{
 		"apiserver.list-one-median": 0.1, "apiserver.list-one-p99": 0.25, "apiserver.list-median": 0.1, "apiserver.list-p99": 0.25,

@@ -119,7 +119,7 @@ func (b *bench) lists(ctx context.Context) error {
 	return err
 }
 
-// others measures gets, creates, the watch events of the creates, and processor time. The extra traffic runs meanwhile.
+// others measures gets, creates, the watch events of the creates, and CPU time. The extra traffic runs meanwhile.
 func (b *bench) others(ctx context.Context, name string, extra ...*traffic) error {
 	secrets := b.client.CoreV1().Secrets(namespace)
 	before, err := secrets.List(ctx, metav1.ListOptions{})

@@ -94,7 +94,7 @@ func run(ctx context.Context, o options) error {
 	return json.NewEncoder(os.Stdout).Encode(b.figures)
 }
 
-// withCPU calls do, and records how much processor time kube-apiserver and the storage servers use in each second of it.
+// withCPU calls do, and records how much CPU time kube-apiserver and the storage servers use in each second of it.
 func (b *bench) withCPU(name string, do func() error) error {
 	add := func(sign float64) error {
 		for of, pids := range map[string][]int{"-apiserver-cpu": {b.cluster.PIDs()["kube-apiserver"]}, "-storage-cpu": b.pids} {

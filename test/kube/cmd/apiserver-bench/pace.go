@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/delay"
 )
 
-// request sends the request with the given number, and checks the answer.
+// request sends the request with the given number, and checks the response.
 type request func(ctx context.Context, number int) error
 
 // latencies is safe for concurrent use.
@@ -45,7 +45,7 @@ type traffic struct {
 	took      latencies // counted from the planned time
 }
 
-// runTraffic runs all kinds of traffic at once, and waits for their last answers.
+// runTraffic runs all kinds of traffic at once, and waits for their last responses.
 func runTraffic(ctx context.Context, length time.Duration, all ...*traffic) error {
 	group, ctx := errgroup.WithContext(ctx)
 	begin := time.Now()
