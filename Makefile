@@ -161,7 +161,7 @@ mutants: tools ## Change conditions, boundaries and returned errors in the code 
 bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 130 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -tags $(TAGS) -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench ./cmd/apiserver-bench
-	cd test/apiserver38 && GOTOOLCHAIN=$(GO38) $(GO) build -tags apiserver38 -o $(BIN)/cacher-bench ../kube/cmd/cacher-bench/main.go ../kube/cmd/cacher-bench/storage38.go
+	$(BUILD_CACHER_BENCH)
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
 
 .PHONY: kube

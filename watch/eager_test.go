@@ -82,7 +82,7 @@ func TestEagerProgressFollowsARequest(t *testing.T) {
 			{"an event of the other watcher", func() { r.put("b") }, "2: events 5, 1: progress 5"},
 			{"the periodic notification meanwhile", func() { r.put("a"); r.sent(s); r.put("x"); s.Notify() }, "1: progress 7"},
 			{"the last eager moment", func() { time.Sleep(eagerFor); r.put("x") }, "1: progress 8"},
-			{"a later commit", func() { time.Sleep(1); r.put("x") }, ""},
+			{"a later commit", func() { time.Sleep(time.Nanosecond); r.put("x") }, ""},
 		} {
 			step.do()
 			if got := summary(r.sent(s)); got != step.want {
@@ -132,9 +132,9 @@ func TestFirstRequestBeginsWithAPause(t *testing.T) {
 		s.RequestProgress()
 		r.sent(s)
 		r.put("x")
-		time.Sleep(longestPause - 1)
+		time.Sleep(longestPause - time.Nanosecond)
 		assert.Equal(t, summary(r.sent(s)), "")
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		assert.Equal(t, summary(r.sent(s)), "1: progress 2")
 	})
 }
