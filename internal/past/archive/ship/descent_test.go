@@ -56,6 +56,23 @@ func TestOldCopyIsNoGap(t *testing.T) {
 	})
 }
 
+// Without its note, a restore cannot tell that the timeline has the writes of a snapshot, and refuses.
+func TestDeletedNoteIsWrittenAgain(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		s := w.start(true)
+		s.churn(3, time.Second)
+		sleep(time.Minute)
+		before := got(s.Survey(t.Context())).Own
+		if err := s.Shipper.opts.Place.RemoveObject(t.Context(), before.DescentNote().Name()); err != nil {
+			t.Fatal(err)
+		}
+		sleep(time.Hour)
+		if after := got(s.Survey(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
+			t.Errorf("the timeline has the lineage %v, want %v", after.Lineage.Point(), before.Lineage.Point())
+		}
+	})
+}
+
 func TestForkWithoutWritesIsNoLoss(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)

@@ -28,7 +28,8 @@
 //	SH12 While the store has room, a server that is not in charge keeps the log after the last end that it has seen, even if the uploads
 //	     have stopped. If every such end is scrubbed or has diverged, and the backup stands still, it keeps nothing: the leader may have
 //	     another place. Damage does not release the log, because it may be healed.
-//	SH13 A note with the lineage precedes each object whose end the last such note does not explain.
+//	SH13 A note with the lineage precedes each object whose end the last such note does not explain. A note that a listing lacks is
+//	     written again.
 //	SH14 A removal may take effect at any later time, whatever it has returned. So it is sent only for an object that no server will come
 //	     to rely on: one that is replaced or expired, one that is proven bad, or a part of a base that its writer has left unfinished.
 //	     A base or a merged object whose read-back has merely failed stays.

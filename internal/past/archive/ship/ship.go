@@ -139,6 +139,8 @@ type state struct {
 	// overruled is set if the store may have scrubbed beyond the limit since the last successful step.
 	overruled bool
 	stats
+	// noteLost is set when a listing lacks the note with the lineage. The next step of the uploader clears it.
+	noteLost bool
 }
 
 // pin keeps the entries that are live at a position. The zero pin keeps nothing.

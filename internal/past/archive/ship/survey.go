@@ -31,6 +31,9 @@ func (s *Shipper) newSurvey(began time.Time, catalog *archive.Catalog, c *cursor
 	v.Timeline = c.timeline
 	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
 	v.Own = c.in(catalog.Store(c.store))
+	if v.Own != nil && c.noted.Lineage != nil && v.Own.DescentNote() == nil {
+		s.update(func(st *state) { st.noteLost = true })
+	}
 	return v
 }
 

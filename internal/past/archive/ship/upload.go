@@ -165,11 +165,21 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	if behind < 0 { // only a follower that stops
 		return nil, errNotOurs
 	}
-	if forBase || data != c.data || behind > maxBookkeeping || u.renewed(m.index, c.end) {
+	var noteLost bool
+	u.update(func(st *state) { noteLost, st.noteLost = st.noteLost, false })
+	if noteLost {
+		m.noted = archive.Noted{}
+	}
+	if forBase || noteLost || data != c.data || behind > maxBookkeeping || u.renewed(m.index, c.end) {
 		for m.end != m.index.End {
 			if err := u.upload(ctx, m); err != nil {
 				return nil, err
 			}
+		}
+	}
+	if noteLost { // an idle store has uploaded no object, and so no note
+		if err := u.noteDescent(ctx, m); err != nil {
+			return nil, err
 		}
 	}
 	if m.data = data; m.end == m.index.End {
