@@ -74,8 +74,8 @@ func TestKeelsonFlagReplacesBinary(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 22 {
-		t.Errorf("%d servers are replaced, want 22", replaced)
+	if replaced != 24 {
+		t.Errorf("%d servers are replaced, want 24", replaced)
 	}
 }
 
