@@ -166,6 +166,10 @@ func (s *Store) land() {
 	p := &s.pipeline
 	f := p.flights[0]
 	<-f.done
+	if window := p.log.Window(); window.Depth > 1 && len(p.flights) >= window.Depth {
+		// A full window is no lull. Early batches would fill it again too soon, and so stall the writes once in each round trip.
+		p.paced = time.Now().Add(max(time.Until(p.paced), savedGaps*window.Gap))
+	}
 	p.flights = slices.Delete(p.flights, 0, 1)
 	p.bytes -= f.bytes
 	s.opts.Machine.Announce(p)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -248,6 +249,33 @@ func TestFlightsKeepGapUnderLoad(t *testing.T) {
 			elapse(time.Minute)
 		}
 	}, func(o *Options) { o.Log.(*farLog).window = drivers.Window{Depth: 8, Gap: 100 * time.Millisecond} })
+}
+
+// The window has room for one round trip of batches that keep the gap. After the first round trip, steady load never waits for longer.
+func TestFlightsStayEvenWhenTheWindowIsFull(t *testing.T) {
+	const trip, gap = 40 * time.Millisecond, 5 * time.Millisecond
+	onFar(t, func(t *testing.T, s farServer) {
+		var flights []*sentBatch
+		var starts []time.Duration
+		landed := 0
+		for now := time.Duration(0); now < 8*trip; now += time.Millisecond {
+			if now < 5*trip {
+				s.ask(put("k", "v"))
+			}
+			for ; landed < len(flights) && now-starts[landed] >= trip; landed++ {
+				flights[landed].complete()
+			}
+			for len(s.far.sent) > 0 {
+				flights, starts = append(flights, <-s.far.sent), append(starts, now)
+			}
+			elapse(time.Millisecond)
+		}
+		for i := slices.Index(starts, trip) + 1; i < len(starts); i++ {
+			if starts[i]-starts[i-1] != gap {
+				t.Fatalf("the batches began at %v, want one in each %v from %v on", starts, gap, trip)
+			}
+		}
+	}, func(o *Options) { o.Log.(*farLog).window = drivers.Window{Depth: 8, Gap: gap} })
 }
 
 // Each term begins one generation, even if the flight that began it is refused.
