@@ -58,19 +58,33 @@ func TestOldCopyIsNoGap(t *testing.T) {
 
 // Without its note, a restore cannot tell that the timeline has the writes of a snapshot, and refuses.
 func TestDeletedNoteIsWrittenAgain(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		s := w.start(true)
-		s.churn(3, time.Second)
-		sleep(time.Minute)
-		before := got(s.Survey(t.Context())).Own
-		if err := s.Shipper.opts.Place.RemoveObject(t.Context(), before.DescentNote().Name()); err != nil {
-			t.Fatal(err)
-		}
-		sleep(time.Hour)
-		if after := got(s.Survey(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
-			t.Errorf("the timeline has the lineage %v, want %v", after.Lineage.Point(), before.Lineage.Point())
-		}
-	})
+	for _, when := range []string{"while all is well", "while uploads fail", "while the server is stopped"} {
+		t.Run(when, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				s := w.start(true)
+				s.churn(3, time.Second)
+				sleep(time.Minute)
+				before := got(s.Survey(t.Context())).Own
+				remove := func(objects map[string][]byte) { delete(objects, before.DescentNote().Name()) }
+				switch when {
+				case "while uploads fail":
+					w.place.edit(func(objects map[string][]byte) { remove(objects); w.place.room = 1 })
+					sleep(time.Minute)
+					w.place.edit(func(map[string][]byte) { w.place.room = 0 })
+				case "while the server is stopped":
+					s.stop()
+					w.place.edit(remove)
+					s = w.start(true)
+				default:
+					w.place.edit(remove)
+				}
+				sleep(time.Hour)
+				if after := got(s.Survey(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
+					t.Errorf("the timeline has the lineage %v, want %v", after.Lineage.Point(), before.Lineage.Point())
+				}
+			})
+		})
+	}
 }
 
 func TestForkWithoutWritesIsNoLoss(t *testing.T) {

@@ -31,7 +31,7 @@ func (s *Shipper) newSurvey(began time.Time, catalog *archive.Catalog, c *cursor
 	v.Timeline = c.timeline
 	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
 	v.Own = c.in(catalog.Store(c.store))
-	if v.Own != nil && c.noted.Lineage != nil && v.Own.DescentNote() == nil {
+	if v.Own != nil && v.Own.DescentNote() == nil && s.source.Store.Index().Lineage() != nil {
 		s.update(func(st *state) { st.noteLost = true })
 	}
 	return v
