@@ -24,9 +24,9 @@
 //	     Other watchers go on.
 //	WA7  A raise of the revision that also compacts cancels every watcher that needs an earlier revision, even a synced one.
 //	     Its client may hold state that the store has lost.
-//	WA8  A stream is eager for 110 ms after each progress request. If a revision is published while it is eager, each of its
-//	     watchers that has Request.Progress set learns of that revision or a later one, by an event or by progress.
-//	     No further request or commit is needed for that. Other watchers get only the responses to requests.
+//	WA8  A stream is eager for 110 ms after each progress request. If a revision is published while it is eager, each watcher
+//	     that it had at the request learns of that revision or a later one, by an event or by progress, if Request.Progress
+//	     is set. No further request or commit is needed for that. Without it, a watcher gets only the responses to requests.
 //	WA9  A hub sends at most about 1,000 such notifications a second, and the streams take turns. A stream that asks
 //	     rarely also gets a pause before each. These limits delay a notification, or merge it with a later one.
 //	     A hub without an eager stream does no work for WA8.

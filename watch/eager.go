@@ -1,8 +1,10 @@
 package watch
 
 import (
+	"container/heap"
 	"container/list"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -19,8 +21,8 @@ import (
 // Most notifications find nobody waiting, and each costs both processes a wakeup. So two things limit them. A stream that asks rarely has
 // few readers, and gets a pause before each notification. And the streams of a hub take turns at one rate.
 //
-// An eager stream moves between two lists. A commit moves it from idle to turns, and the end of its turn moves it back.
-// So a commit visits only the streams that have asked or were served since the last one.
+// A commit moves an eager stream from idle to turns, and the end of its turn moves it back. If its turn comes too early, it waits in paused.
+// So a commit visits only the streams that have asked or were served since the last one, and those whose turn has come.
 //
 // Eager progress only sets watcher.notifyPending. Stream.appendProgress builds the responses, as it does for all progress.
 
@@ -39,10 +41,39 @@ const (
 
 // eagerStreams is the hub's part of eager progress. Hub.mu guards it.
 type eagerStreams struct {
-	idle  list.List   // the streams that wait for a commit; their eagerness may have ended
-	turns list.List   // the streams that are owed a revision, in the order in which they are served
-	paid  time.Time   // the time up to which the notifications so far have used the rate
-	timer *time.Timer // runs while turns is not empty; only its channel may be used without Hub.mu
+	idle   list.List     // the streams that wait for a commit; their eagerness may have ended
+	turns  list.List     // the streams that are owed a revision, in the order in which they are served
+	paused pausedStreams // the streams that are owed a revision after their pause
+	paid   time.Time     // the time up to which the notifications so far have used the rate
+	timer  *time.Timer   // runs while a stream is owed a revision; only its channel may be used without Hub.mu
+}
+
+func (e *eagerStreams) count() int { return e.idle.Len() + e.turns.Len() + len(e.paused) }
+
+// pausedStreams is a heap. The stream whose pause ends next is first.
+type pausedStreams []*Stream
+
+func (p pausedStreams) Len() int { return len(p) }
+
+func (p pausedStreams) Less(i, j int) bool { return p[i].eager.resumes().Before(p[j].eager.resumes()) }
+
+func (p pausedStreams) Swap(i, j int) {
+	p[i], p[j] = p[j], p[i]
+	p[i].eager.slot, p[j].eager.slot = i, j
+}
+
+func (p *pausedStreams) Push(x any) {
+	s := x.(*Stream)
+	s.eager.paused, s.eager.slot = true, len(*p)
+	*p = append(*p, s)
+}
+
+func (p *pausedStreams) Pop() any {
+	last := len(*p) - 1
+	s := (*p)[last]
+	s.eager.paused = false
+	*p = slices.Delete(*p, last, last+1)
+	return s
 }
 
 func stoppedTimer() *time.Timer {
@@ -53,8 +84,10 @@ func stoppedTimer() *time.Timer {
 
 // eagerness is a stream's part of eager progress. Hub.mu guards it.
 type eagerness struct {
-	in    *list.List // eagerStreams.idle, eagerStreams.turns or nil
-	place *list.Element
+	in     *list.List // eagerStreams.idle, eagerStreams.turns or nil
+	place  *list.Element
+	paused bool // whether it is in eagerStreams.paused instead
+	slot   int  // its index there
 
 	asked     time.Time     // the time of the last request
 	lastPause time.Duration // the pause for the last interval between requests alone
@@ -69,11 +102,16 @@ type eagerness struct {
 
 func (e *eagerness) lastsAt(t time.Time) bool { return t.Sub(e.asked) <= eagerFor }
 
+// resumes returns the end of the pause.
+func (e *eagerness) resumes() time.Time { return e.served.Add(e.pause) }
+
 // moveTo puts s at the end of a list of eagerStreams. With nil, s is no longer eager. Hub.mu must be held.
 func (s *Stream) moveTo(l *list.List) {
 	e := &s.eager
 	if e.in != nil {
 		e.in.Remove(e.place)
+	} else if e.paused {
+		heap.Remove(&s.hub.eager.paused, e.slot)
 	}
 	e.in, e.place = l, nil
 	if l != nil {
@@ -95,7 +133,9 @@ func (s *Stream) makeEager() {
 	pause := min(max(now.Sub(e.asked)-askedOften, 0)/4, longestPause)
 	e.pause = (pause + e.lastPause) / 2 // one interval is often short or long by chance
 	e.asked, e.served, e.lastPause = now, now, pause
-	if e.in == nil {
+	if e.paused {
+		heap.Fix(&s.hub.eager.paused, e.slot)
+	} else if e.in == nil {
 		s.moveTo(&s.hub.eager.idle)
 	}
 }
@@ -105,7 +145,7 @@ func (h *Hub) advance(rev int64) {
 	was := h.rev.Swap(rev)
 	h.endDenied()
 	e := &h.eager
-	if rev == was || e.idle.Len()+e.turns.Len() == 0 {
+	if rev == was || e.count() == 0 {
 		return
 	}
 	now := time.Now()
@@ -125,24 +165,22 @@ func (h *Hub) serveTurns(now time.Time) {
 	if saved := now.Add(-eagerBurst * eagerSpacing); e.paid.Before(saved) {
 		e.paid = saved
 	}
-	wait := longestPause
-	for place := e.turns.Front(); place != nil && !e.paid.After(now); {
-		s := place.Value.(*Stream)
-		place = place.Next()
-		if left := s.eager.pause - now.Sub(s.eager.served); left > 0 { // it has just asked, or was just served
-			wait = min(wait, left)
+	for len(e.paused) > 0 && !e.paused[0].eager.resumes().After(now) {
+		e.paused[0].moveTo(&e.turns)
+	}
+	for e.turns.Len() > 0 && !e.paid.After(now) {
+		s := e.turns.Front().Value.(*Stream)
+		if s.eager.resumes().After(now) { // it has just asked, or was just served
+			s.moveTo(nil)
+			heap.Push(&e.paused, s)
 			continue
 		}
 		e.paid = e.paid.Add(s.takeTurn(now))
-		if s.eager.in == &e.turns {
-			wait = 0
-		}
-	}
-	if e.paid.After(now) {
-		wait = e.paid.Sub(now)
 	}
 	if e.turns.Len() > 0 {
-		e.timer.Reset(wait)
+		e.timer.Reset(e.paid.Sub(now))
+	} else if len(e.paused) > 0 {
+		e.timer.Reset(e.paused[0].eager.resumes().Sub(now))
 	}
 }
 

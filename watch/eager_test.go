@@ -3,6 +3,7 @@ package watch
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -136,6 +137,39 @@ func TestFirstRequestBeginsWithAPause(t *testing.T) {
 		assert.Equal(t, summary(r.sent(s)), "")
 		time.Sleep(time.Nanosecond)
 		assert.Equal(t, summary(r.sent(s)), "1: progress 2")
+	})
+}
+
+// Paused streams wait outside the list that each commit walks. Each is served at the end of its own pause, which a request moves.
+func TestPausesEndInTheirOrder(t *testing.T) {
+	withEagerRig(t, func(t *testing.T, r *eagerRig) {
+		var streams []*Stream
+		for range 5 {
+			s := r.hub.NewStream()
+			defer s.Close()
+			s.Watch(Request{ID: 1, Range: mvcc.NewRange([]byte("a"), nil), Progress: true})
+			s.RequestProgress()
+			r.sent(s)
+			streams = append(streams, s)
+			time.Sleep(time.Millisecond)
+		}
+		r.put("x")
+		assert.Equal(t, r.hub.eager.turns.Len(), 0)
+		streams[1].Close()
+		streams[4].RequestProgress() // this halves its pause
+		r.sent(streams[4])
+		r.put("x")
+		var got []string
+		for ms := 5; ms < 100; ms++ {
+			for _, i := range []int{0, 2, 3, 4} {
+				if sent := r.sent(streams[i]); len(sent) > 0 {
+					got = append(got, fmt.Sprintf("stream %d at %d ms", i, ms))
+					assert.Equal(t, summary(sent), "1: progress 3")
+				}
+			}
+			time.Sleep(time.Millisecond)
+		}
+		assert.Equal(t, strings.Join(got, ", "), "stream 4 at 33 ms, stream 0 at 55 ms, stream 2 at 57 ms, stream 3 at 58 ms")
 	})
 }
 

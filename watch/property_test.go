@@ -151,7 +151,7 @@ func simulate(t *testing.T, seed uint64, coverage map[string]int) {
 	for len(s.clients) > 0 {
 		s.clients[0].close()
 	}
-	if left := s.hub.Stats(); left.Streams+left.Watchers+left.Lagging+s.hub.eager.idle.Len()+s.hub.eager.turns.Len() > 0 || s.hub.synced.root != nil {
+	if left := s.hub.Stats(); left.Streams+left.Watchers+left.Lagging+s.hub.eager.count() > 0 || s.hub.synced.root != nil {
 		t.Errorf("%+v are left when all streams are closed", left)
 	}
 	for k, n := range s.coverage {
