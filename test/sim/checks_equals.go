@@ -120,6 +120,9 @@ func (w *world) checkLostLink(n *node) {
 		if others := without(w.members(), n); len(others) > 0 && outage.name != crashedDatabase.name {
 			w.demandSoon(promiseMajority, func() error { return w.probeAny(others) })
 		}
+		if w.dice.chance(30) && !within(drivers.PresenceTTL, func() bool { return !n.leads() }) {
+			w.failAndAudit(promiseRoster, "%s is no longer listed, and still does the shared work", n)
+		}
 	})
 	w.watchWithLeader(n).stop()
 	time.Sleep(20 * time.Second) // TCP sends again on the other connections too

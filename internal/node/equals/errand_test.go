@@ -70,3 +70,16 @@ func TestKeeperDecidesAtTheQuota(t *testing.T) {
 		})
 	}
 }
+
+// Without the alarm, a physical compaction through another server must not delete the history that the keeper retains.
+func TestOnlyTheKeeperScrubsForAClient(t *testing.T) {
+	t.Parallel()
+	const versions = 5
+	db := pg.Run(t, pg.Options{})
+	keeper, _ := nt.StartEqual(t, db.URL("postgres"), "--name=keeper", "--history-retention=1h")
+	await.Until(t, "the first server is the keeper", keeper.Store().Group.InCharge)
+	_, client := nt.StartEqual(t, db.URL("postgres"), "--name=other", "--history-retention=0")
+	overwrite(t, client, versions, clientv3.WithCompactPhysical())
+	got := nt.Must[string](t)(db.Query(t.Context(), fmt.Sprint("SELECT count(*) FROM keelson.log WHERE length(value) >= ", len(largeValue))))
+	assert.Equal(t, got, fmt.Sprint(versions))
+}
