@@ -21,11 +21,15 @@ type clock struct {
 	corrected int64
 }
 
-// observe notes the wall clock's time. In the first period, the time that the backup proves stands in for it.
-func (c *clock) observe(wall time.Time, store *archive.Store, period time.Duration) {
+// observe notes the wall clock's time. In the first period, the time that the backup proves stands in for it. The server's own
+// timeline, which may be nil, must also prove that time by itself: another timeline may have times from the middle of a jump.
+func (c *clock) observe(wall time.Time, store *archive.Store, own *archive.Timeline, period time.Duration) {
 	if c.first.IsZero() || c.corrected != 0 && wall.UnixMilli() >= c.corrected {
-		*c = clock{first: time.Now(), periodBegan: time.Now(), trusted: provenTime(store, wall, period), lowest: wall.UnixMilli()}
-		times := objectTimes(store, math.MaxInt64)
+		*c = clock{first: time.Now(), periodBegan: time.Now(), trusted: provenTime(store.Timelines, wall, period), lowest: wall.UnixMilli()}
+		if own != nil {
+			c.trusted = min(c.trusted, provenTime([]*archive.Timeline{own}, wall, period))
+		}
+		times := objectTimes(store.Timelines, math.MaxInt64)
 		if i, _ := slices.BinarySearch(times, wall.Add(farAhead).UnixMilli()); i < len(times) {
 			c.corrected = times[i]
 		}
@@ -46,8 +50,8 @@ func (c *clock) now(wall time.Time) int64 {
 //
 // A long stretch without an object is a pause or a jump. The newest one counts for nothing. Each older one counts for a little, so the
 // backup of a store that rarely runs still expires.
-func provenTime(store *archive.Store, wall time.Time, period time.Duration) int64 {
-	times := objectTimes(store, wall.UnixMilli())
+func provenTime(timelines []*archive.Timeline, wall time.Time, period time.Duration) int64 {
+	times := objectTimes(timelines, wall.UnixMilli())
 	if len(times) == 0 {
 		return wall.UnixMilli()
 	}
@@ -69,9 +73,9 @@ func provenTime(store *archive.Store, wall time.Time, period time.Duration) int6
 // pausesInPeriod is the least number of long stretches that add up to a period.
 const pausesInPeriod = 8
 
-// objectTimes returns the times of a store's bases and log objects up to a limit, sorted.
-func objectTimes(store *archive.Store, limit int64) (times []int64) {
-	for _, t := range store.Timelines {
+// objectTimes returns the times of the bases and log objects up to a limit, sorted.
+func objectTimes(timelines []*archive.Timeline, limit int64) (times []int64) {
+	for _, t := range timelines {
 		for _, b := range t.Bases {
 			times = append(times, b.Latest)
 		}

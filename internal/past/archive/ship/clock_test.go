@@ -164,6 +164,28 @@ func TestOtherLeadersClockRemovesNothing(t *testing.T) {
 	})
 }
 
+// A store is restored on a machine whose clock is far behind, and is set right later. The older timeline has times from between, but
+// those say nothing about the age of the new one.
+func TestOlderTimelineProvesNoAge(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
+		s := w.start(true)
+		s.churn(30, 10*time.Minute)
+		s.stop()
+
+		restored := w.restored("")
+		first := restored.rev
+		restored.skew.Store(int64(-100 * time.Hour))
+		s = restored.start(true)
+		s.churn(16, 10*time.Minute)
+		s.stop()
+
+		restored.skew.Store(0)
+		restored.start(true).churn(2, 10*time.Minute)
+		restored.hasAll(first)
+	})
+}
+
 // unsetClock makes the wall clock begin in 1970.
 func (w *world) unsetClock() { w.skew.Store(int64(time.Until(time.Unix(20, 0)))) }
 

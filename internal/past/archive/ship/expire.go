@@ -29,7 +29,7 @@ func (k *keeper) window(store *archive.Store, keepFor time.Duration) window {
 	wall := k.wall()
 	now := k.clock.now(wall)
 	if keepFor > k.opts.KeepFor {
-		now = min(now, provenTime(store, wall, keepFor))
+		now = min(now, provenTime(store.Timelines, wall, keepFor))
 	}
 	return window{now - keepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
 }
@@ -81,7 +81,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 	if k.opts.KeepFor == 0 {
 		return nil
 	}
-	k.clock.observe(k.wall(), store, k.opts.KeepFor)
+	k.clock.observe(k.wall(), store, own, k.opts.KeepFor)
 	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
 	buried := store.Buried(own)
 	for _, t := range slices.Concat(buried, k.buriedForOthers(ctx, store, retentions)) {
