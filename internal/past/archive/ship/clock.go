@@ -21,14 +21,10 @@ type clock struct {
 	corrected int64
 }
 
-// observe notes the wall clock's time. In the first period, the time that the backup proves stands in for it. The server's own
-// timeline, which may be nil, must also prove that time by itself: another timeline may have times from the middle of a jump.
-func (c *clock) observe(wall time.Time, store *archive.Store, own *archive.Timeline, period time.Duration) {
+// observe notes the wall clock's time. In the first period, the time that the backup proves stands in for it.
+func (c *clock) observe(wall time.Time, store *archive.Store, period time.Duration) {
 	if c.first.IsZero() || c.corrected != 0 && wall.UnixMilli() >= c.corrected {
 		*c = clock{first: time.Now(), periodBegan: time.Now(), trusted: provenTime(store.Timelines, wall, period), lowest: wall.UnixMilli()}
-		if own != nil {
-			c.trusted = min(c.trusted, provenTime([]*archive.Timeline{own}, wall, period))
-		}
 		times := objectTimes(store.Timelines, math.MaxInt64)
 		if i, _ := slices.BinarySearch(times, wall.Add(farAhead).UnixMilli()); i < len(times) {
 			c.corrected = times[i]
@@ -43,6 +39,16 @@ func (c *clock) observe(wall time.Time, store *archive.Store, own *archive.Timel
 // now returns the present in Unix milliseconds. It is never later than the wall clock's time.
 func (c *clock) now(wall time.Time) int64 {
 	return min(wall.UnixMilli(), c.trusted+time.Since(c.first).Milliseconds())
+}
+
+// nowIn is like now, for cutting the beginning off a timeline. In the first period only that timeline's own objects prove its age,
+// because another one may have times from the middle of its jump.
+func (c *clock) nowIn(t *archive.Timeline, wall time.Time, period time.Duration) int64 {
+	running := time.Since(c.first)
+	if running >= period {
+		return c.now(wall)
+	}
+	return min(c.now(wall), provenTime([]*archive.Timeline{t}, wall.Add(-running), period)+running.Milliseconds())
 }
 
 // provenTime returns the present for a server that has just started, in Unix milliseconds. The clock may have jumped before the start, and

@@ -167,22 +167,46 @@ func TestOtherLeadersClockRemovesNothing(t *testing.T) {
 // A store is restored on a machine whose clock is far behind, and is set right later. The older timeline has times from between, but
 // those say nothing about the age of the new one.
 func TestOlderTimelineProvesNoAge(t *testing.T) {
+	for _, restoredAgain := range []bool{false, true} {
+		inWorld(t, func(t *testing.T, w *world) {
+			w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
+			s := w.start(true)
+			s.churn(30, 10*time.Minute)
+			s.stop()
+
+			behind := w.restored("")
+			first := behind.rev
+			behind.skew.Store(int64(-100 * time.Hour))
+			s = behind.start(true)
+			s.churn(16, 10*time.Minute)
+			s.stop()
+
+			right := behind
+			if right.skew.Store(0); restoredAgain {
+				right = behind.restored("")
+			}
+			right.start(true).churn(2, 10*time.Minute)
+			behind.has(archive.Moment{Timeline: "2", Revision: first}, first)
+		})
+	}
+}
+
+// A board without a clock or a lasting disk restores its store at each boot. So each timeline begins in 1970, and is short.
+func TestRestoresIn1970Expire(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
-		s := w.start(true)
-		s.churn(30, 10*time.Minute)
-		s.stop()
-
-		restored := w.restored("")
-		first := restored.rev
-		restored.skew.Store(int64(-100 * time.Hour))
-		s = restored.start(true)
-		s.churn(16, 10*time.Minute)
-		s.stop()
-
-		restored.skew.Store(0)
-		restored.start(true).churn(2, 10*time.Minute)
-		restored.hasAll(first)
+		for range 16 {
+			w.unsetClock()
+			s := w.start(true)
+			s.churn(1, 15*time.Minute)
+			w.skew.Store(0)
+			s.churn(3, 15*time.Minute)
+			s.stop()
+			w = w.restored("")
+		}
+		if n := len(w.place.store(t).Timelines); n > 8 {
+			t.Errorf("%d timelines of an hour are left", n)
+		}
 	})
 }
 

@@ -81,7 +81,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 	if k.opts.KeepFor == 0 {
 		return nil
 	}
-	k.clock.observe(k.wall(), store, own, k.opts.KeepFor)
+	k.clock.observe(k.wall(), store, k.opts.KeepFor)
 	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
 	buried := store.Buried(own)
 	for _, t := range slices.Concat(buried, k.buriedForOthers(ctx, store, retentions)) {
@@ -95,9 +95,10 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 		gone := false
 		if keepFor, ok := retentions[t]; ok {
 			wanted := k.window(store, keepFor)
+			within := window{min(wanted.cutoff, k.clock.nowIn(t, k.wall(), keepFor)-keepFor.Milliseconds()), wanted.horizon}
 			if t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted) {
 				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
-			} else if b := oldestWanted(t, wanted); b != nil && r.mayReplace(ctx, t, b) {
+			} else if b := oldestWanted(t, within); b != nil && r.mayReplace(ctx, t, b) {
 				r.removeBefore(ctx, t, b.To.Position)
 			}
 		}
