@@ -135,6 +135,7 @@ func (s *Stream) makeEager() {
 	e.asked, e.served, e.lastPause = now, now, pause
 	if e.paused {
 		heap.Fix(&s.hub.eager.paused, e.slot)
+		s.hub.eager.setTimer(now)
 	} else if e.in == nil {
 		s.moveTo(&s.hub.eager.idle)
 	}
@@ -177,6 +178,11 @@ func (h *Hub) serveTurns(now time.Time) {
 		}
 		e.paid = e.paid.Add(s.takeTurn(now))
 	}
+	e.setTimer(now)
+}
+
+// setTimer sets the timer to the next turn, if a stream waits for one.
+func (e *eagerStreams) setTimer(now time.Time) {
 	if e.turns.Len() > 0 {
 		e.timer.Reset(e.paid.Sub(now))
 	} else if len(e.paused) > 0 {

@@ -156,15 +156,15 @@ func TestPausesEndInTheirOrder(t *testing.T) {
 		r.put("x")
 		assert.Equal(t, r.hub.eager.turns.Len(), 0)
 		streams[1].Close()
-		streams[4].RequestProgress() // this halves its pause
+		streams[4].Watch(Request{ID: 2, Range: mvcc.NewRange([]byte("a"), nil), Start: 100})
+		streams[4].RequestProgress() // this halves its pause, and gets no answer
 		r.sent(streams[4])
-		r.put("x")
 		var got []string
 		for ms := 5; ms < 100; ms++ {
 			for _, i := range []int{0, 2, 3, 4} {
 				if sent := r.sent(streams[i]); len(sent) > 0 {
 					got = append(got, fmt.Sprintf("stream %d at %d ms", i, ms))
-					assert.Equal(t, summary(sent), "1: progress 3")
+					assert.Equal(t, summary(sent), "1: progress 2")
 				}
 			}
 			time.Sleep(time.Millisecond)
