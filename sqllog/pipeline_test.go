@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -270,8 +269,8 @@ func TestFlightsStayEvenWhenTheWindowIsFull(t *testing.T) {
 			}
 			elapse(time.Millisecond)
 		}
-		for i := slices.Index(starts, trip) + 1; i < len(starts); i++ {
-			if starts[i]-starts[i-1] != gap {
+		for i := 1; i < len(starts); i++ {
+			if starts[i] > trip && starts[i]-starts[i-1] != gap {
 				t.Fatalf("the batches began at %v, want one in each %v from %v on", starts, gap, trip)
 			}
 		}
