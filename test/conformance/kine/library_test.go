@@ -36,7 +36,11 @@ func TestOnlyImportPathsChange(t *testing.T) {
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		dir := shortdir.New(t)
 		for i, program := range []string{kine, keelson, keelson} {
-			spawn(t, program, dir, d.URL, cert, key).exits(0, fmt.Sprintf(
+			args := []string{dir, d.URL, cert, key}
+			if program == kine {
+				args = append(args, "wait") // if kine's first server stops late, it removes the socket of the second
+			}
+			spawn(t, program, args...).exits(0, fmt.Sprintf(
 				"earlier runs: %d; [unix://kine.sock] [unixs://kine.sock]; elect: %v; key exists; revision 1 doesnt match; etcdwrapper: key not found\n", i, d.URL != ""))
 		}
 	})

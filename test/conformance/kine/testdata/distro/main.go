@@ -1,12 +1,15 @@
 // Distro is a test program that uses kine's packages in the same way as "k3s --kine-tls". Each run adds one key.
 //
-//	distro DIR ENDPOINT CERT KEY
+//	distro DIR ENDPOINT CERT KEY [wait]
+//
+// With "wait", the second server starts only after the first has stopped. k3s does not wait.
 package main
 
 import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 
@@ -46,7 +49,10 @@ func main() {
 	key := fmt.Sprint("/runs/", len(runs))
 	check(c.Create(ctx, key, nil))
 	check(c.Close())
-	cancel() // k3s does not wait for the first server to stop
+	cancel()
+	if slices.Contains(os.Args[5:], "wait") {
+		config.WaitGroup.Wait()
+	}
 
 	ctx, cancel = context.WithCancel(context.Background())
 	config.MetricsRegisterer = prometheus.DefaultRegisterer
