@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -344,6 +345,32 @@ func TestRetainCountsNonKeyEntries(t *testing.T) {
 		k.prune()
 		if got := k.RetentionStats(); got != (Kept{Entries: 4, Bytes: 2, Others: 3}) {
 			t.Errorf("RetentionStats() = %+v, want Entries 4, Bytes 2, Others 3", got)
+		}
+		k.stop()
+	})
+}
+
+// A driver that estimates its size learns of large entries only from Options.Pressed. So they must count, also after a restart.
+func TestRetainWeighsProbes(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		var weight int64
+		k := startRetaining(t, memory.NewStore(), func(o *Options) {
+			o.Pressed = func(_ context.Context, needed func() (entries, bytes int64)) bool {
+				_, weight = needed()
+				return false
+			}
+		})
+		for range 3 {
+			assert.OK(t, k.Probe(t.Context()))
+		}
+		k.must(put("k", "v"))
+		for range 2 {
+			k.prune()
+			weight = 0
+			assert.Equal(t, k.Due(t.Context()), false)
+			assert.Equal(t, k.RetentionStats(), Kept{Entries: 3, Bytes: 3 * probeRoom, Others: 3})
+			assert.Equal(t, weight, 3*probeRoom+2)
+			k.restart()
 		}
 		k.stop()
 	})

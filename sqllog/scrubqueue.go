@@ -57,7 +57,11 @@ func (q *scrubQueue) add(freed []mvcc.Freed, limit int) {
 		for _, f := range part {
 			b.data = binary.AppendUvarint(b.data, uint64(f.By-by))
 			b.data = binary.AppendUvarint(b.data, uint64(f.By-f.Position))
-			b.data = binary.AppendUvarint(b.data, uint64(f.Size))
+			size := uint64(f.Size) << 1
+			if f.Keyless {
+				size |= 1
+			}
+			b.data = binary.AppendUvarint(b.data, size)
 			b.kept.count(f)
 			by = f.By
 		}
@@ -126,7 +130,7 @@ func (b *block) entries() []mvcc.Freed {
 		size, k := binary.Uvarint(data[n+m:])
 		data = data[n+m+k:]
 		by += int64(d)
-		out = append(out, mvcc.Freed{Position: by - int64(back), By: by, Size: int64(size)})
+		out = append(out, mvcc.Freed{Position: by - int64(back), By: by, Size: int64(size >> 1), Keyless: size&1 != 0})
 	}
 	return out
 }
@@ -187,7 +191,7 @@ func (q *scrubQueue) quarter() int64 {
 // Kept holds totals of retained entries. A retained entry was freed by a compaction, and this server will scrub it later.
 type Kept struct {
 	Entries int64
-	// Bytes is the size of the keys and values.
+	// Bytes is the size of the keys and values, and of the large entries among the Others.
 	Bytes int64
 	// Others is the number of entries that do not change a key (RT6).
 	Others int64
@@ -199,7 +203,7 @@ const entryWeight = 96
 func (k *Kept) count(f mvcc.Freed) {
 	k.Entries++
 	k.Bytes += f.Size
-	if f.Size == 0 {
+	if f.Keyless {
 		k.Others++
 	}
 }

@@ -23,7 +23,7 @@ func TestScrubQueue(t *testing.T) {
 			for range r.IntN(60) {
 				by := max(bound+1, end-r.Int64N(500))
 				position := 1 + r.Int64N(by)
-				f := mvcc.Freed{By: by, Position: position, Size: position * 7919 % 3000}
+				f := mvcc.Freed{By: by, Position: position, Size: position * 7919 % 3000, Keyless: position%5 == 0}
 				if !slices.Contains(some, f) {
 					some = append(some, f)
 				}
@@ -36,8 +36,8 @@ func TestScrubQueue(t *testing.T) {
 			var inMemory Kept
 			for _, b := range w.blocks {
 				for _, f := range b.entries() {
-					if inMemory.count(f); f.Size != f.Position*7919%3000 {
-						t.Fatalf("seed %d: position %d has size %d", seed, f.Position, f.Size)
+					if inMemory.count(f); f.Size != f.Position*7919%3000 || f.Keyless != (f.Position%5 == 0) {
+						t.Fatalf("seed %d: the queue has changed an entry to %+v", seed, f)
 					}
 				}
 			}
@@ -95,7 +95,7 @@ func total(freed []mvcc.Freed) (k Kept) {
 // TestScrubQueueMergesDelete: a delete of many keys counts as one entry, with the sum of the keys' sizes.
 func TestScrubQueueMergesDelete(t *testing.T) {
 	var w scrubQueue
-	w.add([]mvcc.Freed{{Position: 9, By: 9, Size: 3}, {Position: 5, By: 9, Size: 10}, {Position: 9, By: 9, Size: 3}, {Position: 9, By: 9, Size: 4}, {Position: 8, By: 9}}, defaultQueueBytes)
+	w.add([]mvcc.Freed{{Position: 9, By: 9, Size: 3}, {Position: 5, By: 9, Size: 10}, {Position: 9, By: 9, Size: 3}, {Position: 9, By: 9, Size: 4}, {Position: 8, By: 9, Keyless: true}}, defaultQueueBytes)
 	if want := (Kept{Entries: 3, Bytes: 20, Others: 1}); w.all() != want {
 		t.Errorf("all() = %+v, want %+v", w.all(), want)
 	}

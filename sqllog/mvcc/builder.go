@@ -84,6 +84,7 @@ func (b *Builder) next() int64 { return b.ix.End.Position + int64(len(b.entries)
 func (b *Builder) emit(kind uint8, meta, value []byte) int64 {
 	pos := b.next()
 	b.entries = append(b.entries, drivers.Entry{Position: pos, Kind: kind, Meta: meta, Value: value})
+	b.noteBulk(&b.entries[len(b.entries)-1])
 	return pos
 }
 
@@ -103,6 +104,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 	if err := r.decode(e); err != nil {
 		return err
 	}
+	b.noteBulk(e)
 	switch e.Kind {
 	case KindPut, KindPutBy:
 		b.applyPut(r.Changes[0].Key, r.Changes[0].Version, e.Value)
@@ -279,5 +281,5 @@ func (b *Builder) applyAlarm(a Alarm, on bool) {
 // discard marks the entry at pos as garbage, and records which entry superseded it. During a load, that is the entry being loaded.
 // Otherwise it is the last entry that the builder emitted.
 func (b *Builder) discard(pos int64) {
-	b.garbage = append(b.garbage, Freed{Position: pos, By: max(b.loading, b.next()-1)})
+	b.garbage = append(b.garbage, Freed{Position: pos, By: max(b.loading, b.next()-1), Size: b.takeBulk(pos), Keyless: true})
 }

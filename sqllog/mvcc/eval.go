@@ -233,7 +233,7 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	case *Quota:
 		return ev.setQuota(r)
 	case *Barrier:
-		ev.b.discard(ev.b.emit(KindBarrier, []byte{0}, make([]byte, r.Room)))
+		ev.b.writeBarrier(r.Room)
 		return nil, nil
 	}
 	return ev.members(request)

@@ -40,6 +40,8 @@ type Index struct {
 	markers []marker
 	// freedMarkers are the older markers in garbage. The hash of an earlier compaction may still need them.
 	freedMarkers []marker
+	// bulks has the large entries without a key that are not superseded yet (bulk.go), in ascending order.
+	bulks []bulk
 
 	// These two lists hold the current and the removed members (invariant I12), sorted by id.
 	members []*Member

@@ -56,7 +56,7 @@ const (
 	pendingPart     = 8
 	minPendingBytes = 8 << 20
 	// These are the sizes of a record with one version, and of a Freed.
-	recordBytes, freedBytes = 64, 24
+	recordBytes, freedBytes = 64, 32
 )
 
 func (l *Loader) room() int { return max(minPendingBytes, l.treeBytes/pendingPart) }

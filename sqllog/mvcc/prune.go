@@ -67,8 +67,10 @@ type Freed struct {
 	// Freed.Position is the entry's position. Freed.By is the position of the entry that superseded it. For a tombstone the two
 	// positions are equal. Among the versions of one key, a newer version never has a lower Freed.By than an older one.
 	Position, By int64
-	// Size is the length of the key plus the value. It is 0 for entries other than puts and deletes.
+	// Size is the length of the key plus the value. For a Keyless entry it is the entry's size, or 0 if that is small.
 	Size int64
+	// Keyless is set for entries other than puts and deletes.
+	Keyless bool
 }
 
 // Positions returns the positions of the freed entries, in the same order.
@@ -98,7 +100,7 @@ func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 				if v.Tombstone() { // the newest version is freed only if it is a tombstone
 					by = v.Position
 				}
-				freed = append(freed, Freed{v.Position, by, int64(len(key)) + int64(v.Size)})
+				freed = append(freed, Freed{Position: v.Position, By: by, Size: int64(len(key)) + int64(v.Size)})
 			}
 			by = v.Position
 			if v = nil; older != nil {

@@ -277,7 +277,7 @@ func (ev *evaluator) setQuota(q *Quota) (previous *Quota, _ error) {
 		return nil, ErrTooManyQuotas
 	}
 	b.applyQuota(*q, b.emit(KindQuota, q.Encode(), nil))
-	b.discard(b.emit(KindBarrier, []byte{0}, nil)) // Q5
+	b.writeBarrier(0) // Q5
 	return previous, nil
 }
 
@@ -306,7 +306,7 @@ func (r *Restorer) quotas(all []Quota) error {
 	if len(all) == 0 {
 		return nil
 	}
-	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{0}}) // Q5
+	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{plainMeta}}) // Q5
 }
 
 // Encode returns the stored form of q, for the log and for snapshots.
