@@ -36,19 +36,20 @@ func (c *clock) observe(wall time.Time, store *archive.Store, period time.Durati
 	}
 }
 
-// now returns the present in Unix milliseconds. It is never later than the wall clock's time.
+// now returns the present in Unix milliseconds. It is never later than the wall clock's time. A step back counts at once, also after the
+// clock has returned, because young objects may have its time.
 func (c *clock) now(wall time.Time) int64 {
-	return min(wall.UnixMilli(), c.trusted+time.Since(c.first).Milliseconds())
+	return min(wall.UnixMilli(), min(c.trusted, c.lowest)+time.Since(c.first).Milliseconds())
 }
 
-// nowIn is like now, for cutting the beginning off a timeline. In the first period only that timeline's own objects prove its age,
-// because another one may have times from the middle of its jump.
-func (c *clock) nowIn(t *archive.Timeline, wall time.Time, period time.Duration) int64 {
+// nowIn is like now, for judging the age of these timelines. In the first period only their own objects prove it, because another
+// timeline may have times from the middle of their jump.
+func (c *clock) nowIn(timelines []*archive.Timeline, wall time.Time, period time.Duration) int64 {
 	running := time.Since(c.first)
 	if running >= period {
 		return c.now(wall)
 	}
-	return min(c.now(wall), provenTime([]*archive.Timeline{t}, wall.Add(-running), period)+running.Milliseconds())
+	return min(c.now(wall), provenTime(timelines, wall.Add(-running), period)+running.Milliseconds())
 }
 
 // provenTime returns the present for a server that has just started, in Unix milliseconds. The clock may have jumped before the start, and

@@ -167,28 +167,64 @@ func TestOtherLeadersClockRemovesNothing(t *testing.T) {
 // A store is restored on a machine whose clock is far behind, and is set right later. The older timeline has times from between, but
 // those say nothing about the age of the new one.
 func TestOlderTimelineProvesNoAge(t *testing.T) {
-	for _, restoredAgain := range []bool{false, true} {
-		inWorld(t, func(t *testing.T, w *world) {
-			w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
-			s := w.start(true)
-			s.churn(30, 10*time.Minute)
-			s.stop()
+	for name, goOn := range map[string]func(*world) *server{
+		"the clock is set": func(w *world) *server {
+			w.skew.Store(0)
+			return w.start(true)
+		},
+		"the clock is set before a restore": func(w *world) *server {
+			w.skew.Store(0)
+			return w.restored("").start(true)
+		},
+		"the clock is set after a restore": func(w *world) *server {
+			next := w.restored("")
+			next.skew.Store(w.skew.Load())
+			s := next.start(true)
+			s.churn(1, 10*time.Minute)
+			next.skew.Store(0)
+			return s
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
+				s := w.start(true)
+				s.churn(30, 10*time.Minute)
+				s.stop()
 
-			behind := w.restored("")
-			first := behind.rev
-			behind.skew.Store(int64(-100 * time.Hour))
-			s = behind.start(true)
-			s.churn(16, 10*time.Minute)
-			s.stop()
+				behind := w.restored("")
+				first := behind.rev
+				behind.skew.Store(int64(-100 * time.Hour))
+				s = behind.start(true)
+				s.churn(16, 10*time.Minute)
+				s.stop()
 
-			right := behind
-			if right.skew.Store(0); restoredAgain {
-				right = behind.restored("")
-			}
-			right.start(true).churn(2, 10*time.Minute)
-			behind.has(archive.Moment{Timeline: "2", Revision: first}, first)
+				goOn(behind).churn(4, 10*time.Minute)
+				behind.has(archive.Moment{Timeline: "2", Revision: first}, first)
+			})
 		})
 	}
+}
+
+// The clock of a running server goes back, and returns. What it has dated meanwhile is young, and expires later.
+func TestClockThatGoesBackAndReturns(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.KeepFor, w.opts.Interval = 4*time.Hour, time.Minute
+		s := w.start(true)
+		s.churn(1, 8*time.Hour+20*time.Minute)
+		first := w.rev
+		w.skew.Store(int64(-100 * time.Hour))
+		s.churn(17, 10*time.Minute)
+		w.skew.Store(0)
+		s.churn(3, 10*time.Minute)
+		w.hasAll(first)
+
+		last := w.rev
+		s.churn(24, 30*time.Minute)
+		if oldest := w.place.store(t).Timelines[0].Spans[0].First; oldest.Revision < last {
+			t.Errorf("after three retentions the backup still begins at %s", oldest)
+		}
+	})
 }
 
 // A board without a clock or a lasting disk restores its store at each boot. So each timeline begins in 1970, and is short.

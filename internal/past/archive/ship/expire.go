@@ -95,7 +95,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 		gone := false
 		if keepFor, ok := retentions[t]; ok {
 			wanted := k.window(store, keepFor)
-			within := window{min(wanted.cutoff, k.clock.nowIn(t, k.wall(), keepFor)-keepFor.Milliseconds()), wanted.horizon}
+			within := window{min(wanted.cutoff, k.clock.nowIn(store.Timelines[i:i+1], k.wall(), keepFor)-keepFor.Milliseconds()), wanted.horizon}
 			if t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted) {
 				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
 			} else if b := oldestWanted(t, within); b != nil && r.mayReplace(ctx, t, b) {
@@ -128,8 +128,9 @@ func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, rete
 
 // replaced reports whether a newer timeline than the i-th has had its rank for the whole window, and has been usable for Options.KeepFor.
 func (k *keeper) replaced(ctx context.Context, store *archive.Store, i int, wanted window) bool {
-	cutoff := k.window(store, k.opts.KeepFor).cutoff
-	return slices.ContainsFunc(store.Timelines[:i], func(t *archive.Timeline) bool {
+	newer := store.Timelines[:i]
+	cutoff := k.clock.nowIn(newer, k.wall(), k.opts.KeepFor) - k.opts.KeepFor.Milliseconds()
+	return slices.ContainsFunc(newer, func(t *archive.Timeline) bool {
 		if t.Head() == nil || t.Spans[0].First.Time.UnixMilli() > cutoff || slices.ContainsFunc(t.Claims, wanted.has) {
 			return false
 		}
