@@ -272,6 +272,18 @@ func (h *Hub) Break(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.broken = err
+	h.failStreams(err)
+}
+
+// Interrupt fails the current streams with err. Later streams work as usual.
+func (h *Hub) Interrupt(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.failStreams(err)
+}
+
+// failStreams needs h.mu.
+func (h *Hub) failStreams(err error) {
 	for s := range h.streams {
 		s.fail(err)
 	}

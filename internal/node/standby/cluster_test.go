@@ -6,6 +6,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -81,6 +83,15 @@ func standbyOfThree(t *testing.T) (*server, *threeMembers) {
 
 func TestLeaderWithoutTheFlag(t *testing.T) {
 	bubble.Each(t, map[string]func(*testing.T){
+		"it ends a watch from before the first record": func(t *testing.T) {
+			source := newServer(t) // it is down
+			leader, _ := newThree(t).withFlaglessLeader(source)
+			watch := leader.watchStream("k")
+			source.start().put("k", "v")
+			if resp, err := watch.Recv(); status.Code(err) != codes.Unavailable {
+				t.Errorf("the watch gets %v and %v, although a copy skips events", resp, err)
+			}
+		},
 		"it does not serve the empty store": func(t *testing.T) {
 			source := newServer(t).start()
 			leader, follower := newThree(t).withFlaglessLeader(source)

@@ -3,12 +3,21 @@ package store
 import (
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
+var errNowStandby = status.Error(codes.Unavailable, "keelson: the store has become a standby, so the watch must begin again")
+
 // tellWatchers passes an update to the hub.
 func (s *Store) tellWatchers(u sqllog.Update) {
+	// A copy skips events, so the hub serves no watch of a standby. A server without --standby-of may have some from before the first record.
+	if u.Index != nil && u.Index.Standby().Active() {
+		s.hub.Interrupt(errNowStandby)
+	}
 	if u.AuthAt > 0 {
 		s.hub.Restrict(u.Index, u.AuthAt)
 	}
