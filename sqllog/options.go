@@ -53,7 +53,7 @@ type Options struct {
 	// is set, they stay even while Pressed returns true. Backup must not block. Optional.
 	Backup func() (position int64, firm bool)
 	// Pressed reports whether the log is so large that retained entries must be deleted early. The callback needed() returns
-	// the total number of entries that are in the index or retained, and the size of their keys and values in bytes. That callback
+	// the total number of entries that are in the index or retained, and their size in bytes, as in Kept.Bytes. That callback
 	// is slow, and must not be used after Pressed returns. Optional.
 	Pressed func(ctx context.Context, needed func() (entries, bytes int64)) bool
 	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs (deletes superseded entries) without waiting for

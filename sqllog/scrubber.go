@@ -78,7 +78,7 @@ func (sc *scrubber) bound(ctx context.Context) (bound int64, overruled holds) {
 	return bound, nil
 }
 
-// needed returns how much data the log must keep: the number of indexed or retained entries, and the size of their keys and values.
+// needed returns how much data the log must keep: the number of indexed or retained entries, and their size in bytes.
 func (sc *scrubber) needed() (entries, bytes int64) {
 	entries, bytes = sc.store.Index().Versions()
 	k := sc.backlog.queue.all()

@@ -150,7 +150,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes.", size(func(total, _ int64) int64 { return total }))
 	f.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes.", size(func(_, inUse int64) int64 { return inUse }))
 	f.gauge("keelson_history_kept_entries", "The number of entries in the store's log of changes that --history-retention keeps after a compaction. This member will remove them later.", func() float64 { return float64(s.Kept().Entries) })
-	f.gauge("keelson_history_kept_bytes", "The size in bytes of the old keys and values that --history-retention keeps after a compaction, for 'keelson history' and 'keelson rewind'.", func() float64 { return float64(s.Kept().Bytes) })
+	f.gauge("keelson_history_kept_bytes", "The size in bytes of the old keys, values and other entries that --history-retention keeps after a compaction, for 'keelson history' and 'keelson rewind'.", func() float64 { return float64(s.Kept().Bytes) })
 	f.gauge("keelson_history_kept_other_entries", "The number of entries in keelson_history_kept_entries that do not change a key, such as entries that record a lease, a lease renewal or a compaction.", func() float64 { return float64(s.Kept().Others) })
 	f.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.", count(&m.puts))
 	f.counter("etcd_mvcc_delete_total", "Total number of deleted keys seen by this member.", count(&m.deletes))

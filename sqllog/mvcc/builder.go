@@ -30,8 +30,8 @@ type Builder struct {
 // Edit returns a builder that starts from ix. If the argument is true, the builder records the events and compactions that it applies.
 func (ix *Index) Edit(collect bool) *Builder {
 	b := &Builder{ix: *ix, own: new(owner), collect: collect}
-	// Another builder may share the array of ix.marks. Clip the slice, so that an append makes a copy.
-	b.ix.marks = slices.Clip(ix.marks)
+	// Another builder may share these arrays. Clip the slices, so that an append makes a copy.
+	b.ix.marks, b.ix.bulks = slices.Clip(ix.marks), slices.Clip(ix.bulks)
 	return b
 }
 

@@ -42,7 +42,7 @@ func sizeOf(e *drivers.Entry) int64 {
 func (b *Builder) noteBulk(e *drivers.Entry) {
 	if !changesKeys(e.Kind) {
 		if size := sizeOf(e); size >= minBulk {
-			b.ix.bulks = append(slices.Clip(b.ix.bulks), bulk{e.Position, size}) // another index may share the array
+			b.ix.bulks = append(b.ix.bulks, bulk{e.Position, size})
 		}
 	}
 }

@@ -54,3 +54,11 @@ func TestDroppedBatchLeavesTheSizesAlone(t *testing.T) {
 	s.must(t, &Inventory{}, &Barrier{Room: 1000}, putValue("k", strings.Repeat("v", 1000)))
 	assert.Equal(t, fmt.Sprint(s.bulks), "[{2 2001}]")
 }
+
+func TestTwoBatchesOnOneIndexHaveTheirOwnSizes(t *testing.T) {
+	s := storeAfter(t)
+	s.bulks = make([]bulk, 0, 8)
+	first, _ := Evaluate(s.Index, Env{}, []any{&Inventory{Text: strings.Repeat("a", 1000)}})
+	Evaluate(s.Index, Env{}, []any{&Inventory{Text: strings.Repeat("b", 2000)}})
+	assert.Equal(t, fmt.Sprint(first.ix.bulks), "[{1 1002}]")
+}

@@ -43,7 +43,7 @@ func (c *sizeCommand) ask(ctx context.Context, conn grpc.ClientConnInterface, no
 		c.groups[string(row.GetGroup().GetPrefix())] = sizeOf(row.Amount)
 	}
 	c.other, c.otherGroups = *sizeOf(resp.Other), int(resp.OtherRows)
-	if kept := resp.GetRetained(); kept.GetBytes() > 0 {
+	if kept := resp.GetRetained(); kept.GetVersions() > 0 {
 		fmt.Fprintf(notes, "OLD leaves out %s in %s of the whole store. They are compacted, and kept for --history-retention or the continuous backup.\n",
 			display.Bytes(kept.Bytes), units.Count(int(kept.Versions), "version"))
 	}
