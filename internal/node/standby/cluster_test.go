@@ -92,6 +92,20 @@ func TestLeaderWithoutTheFlag(t *testing.T) {
 				t.Errorf("the watch gets %v and %v, although a copy skips events", resp, err)
 			}
 		},
+		"it ends that watch also if it sees only the owner's record": func(t *testing.T) {
+			s := newServer(t).start()
+			watch := s.watchStream("k")
+			s.do(&mvcc.Mirror{Next: &mvcc.Standby{Phase: mvcc.Owner}})
+			if resp, err := watch.Recv(); status.Code(err) != codes.Unavailable {
+				t.Errorf("the watch gets %v and %v, although a copy skips events", resp, err)
+			}
+			s.stop()
+			watch = s.start().watchStream("k")
+			s.put("k", "v")
+			if resp, err := watch.Recv(); len(resp.GetEvents()) != 1 {
+				t.Errorf("after a restart, a watch of the owner gets %v and %v", resp, err)
+			}
+		},
 		"it does not serve the empty store": func(t *testing.T) {
 			source := newServer(t).start()
 			leader, follower := newThree(t).withFlaglessLeader(source)

@@ -14,9 +14,14 @@ var errNowStandby = status.Error(codes.Unavailable, "keelson: the store has beco
 
 // tellWatchers passes an update to the hub.
 func (s *Store) tellWatchers(u sqllog.Update) {
-	// A copy skips events, so the hub serves no watch of a standby. A server without --standby-of may have some from before the first record.
-	if u.Index != nil && u.Index.Standby().Active() {
-		s.hub.Interrupt(errNowStandby)
+	// A copy skips events, so no watch from before the standby's first record may go on. A server without --standby-of can have such
+	// watches. If it has lagged, it may already be the owner.
+	if u.Index != nil {
+		record := u.Index.Standby()
+		if first := record.Phase != 0 && !s.hadStandbyRecord; first || record.Active() {
+			s.hub.Interrupt(errNowStandby)
+		}
+		s.hadStandbyRecord = record.Phase != 0
 	}
 	if u.AuthAt > 0 {
 		s.hub.Restrict(u.Index, u.AuthAt)

@@ -59,6 +59,8 @@ type Store struct {
 
 	overview *usage.Service // set before the store is ready
 
+	hadStandbyRecord bool // in the last index that the hub got; only the commit loop uses it
+
 	// One of these is the group. The other is nil.
 	raft   Replicated
 	equals Equals
@@ -143,6 +145,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	s.healer = s.newHealer()
 	s.hub.Attach(s.Data)
+	s.hadStandbyRecord = s.Data.Index().Standby().Phase != 0
 	s.Lessor.Attach(s.Data)
 	if s.backup != nil {
 		s.backup.attach()
