@@ -80,7 +80,8 @@ func TestTakeoverAndRelease(t *testing.T) {
 
 func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	args := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
-	kine := spawn(t, launch.Binary(t, "kine"), args...)
+	// On Postgres the takeover knows an idle kine only by a recent query. With one a second, a busy machine leaves gaps.
+	kine := spawn(t, launch.Binary(t, "kine"), append([]string{"--datastore-poll-interval=100ms"}, args...)...)
 	kine.await(ready)
 	spawn(t, link(t), args...).exits(1, "still in use")
 	compacted, current := write(t, kine.client())

@@ -163,6 +163,10 @@ func TestEtcdDir(t *testing.T) {
 	etcd = start(t, "etcd", dir, late...)
 	// Send a read, to wait until etcd has replayed its WAL.
 	must[*pb.RangeResponse](t)(etcd.Range(t.Context(), &pb.RangeRequest{Key: []byte("none")}))
+	// etcd serves before it handles signals. It logs this line afterwards.
+	if err := etcd.AwaitLog(await.Context(t), "successfully notified init daemon"); err != nil {
+		t.Fatal(err)
+	}
 	if err := etcd.Stop(); err != nil {
 		t.Fatal(err)
 	}

@@ -29,12 +29,17 @@ func testCutoverUnderLoad(t *testing.T, e etcd) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	clients, ctx := errgroup.WithContext(ctx)
+	// The idle watch begins before the writes. etcd would otherwise sync it later, and the compaction could come first.
+	idle := l.client.Watch(ctx, idleKey, clientv3.WithRev(first+1), clientv3.WithCreatedNotify())
+	if resp := <-idle; !resp.Created || resp.Err() != nil {
+		t.Fatalf("the idle watch was not created: %v", resp.Err())
+	}
 	for i := range 4 {
 		clients.Go(func() error { return l.write(ctx, fmt.Sprint("counter/", i)) })
 	}
 	clients.Go(func() error { return l.watch(ctx) })
 	clients.Go(func() error { return l.renew(ctx, lease) })
-	clients.Go(func() error { return l.watchIdle(ctx, first+1) })
+	clients.Go(func() error { return l.watchIdle(ctx, idle) })
 	awaitMore := func(what string, counter *atomic.Int64, more int64) {
 		t.Helper()
 		want := counter.Load() + more
@@ -131,8 +136,8 @@ func (l *load) watch(ctx context.Context) error {
 const idleKey = "idle"
 
 // watchIdle waits for the first event of idleKey. Its start revision gets compacted, so it can resume only after a progress notification.
-func (l *load) watchIdle(ctx context.Context, from int64) error {
-	for resp := range l.client.Watch(ctx, idleKey, clientv3.WithRev(from)) {
+func (l *load) watchIdle(ctx context.Context, idle clientv3.WatchChan) error {
+	for resp := range idle {
 		if err := resp.Err(); err != nil {
 			return failure(ctx, "watch the idle key: %w", err)
 		}
