@@ -44,7 +44,7 @@ func (c *sizeCommand) ask(ctx context.Context, conn grpc.ClientConnInterface, no
 	}
 	c.other, c.otherGroups = *sizeOf(resp.Other), int(resp.OtherRows)
 	if kept := resp.GetRetained(); kept.GetVersions() > 0 {
-		fmt.Fprintf(notes, "OLD leaves out %s in %s of the whole store. They are compacted, and kept for --history-retention or the continuous backup.\n",
+		fmt.Fprintf(notes, "OLD leaves out %s in %s and other entries of the whole store. They are compacted, and kept for --history-retention or the continuous backup.\n",
 			display.Bytes(kept.Bytes), units.Count(int(kept.Versions), "version"))
 	}
 	return true, nil
