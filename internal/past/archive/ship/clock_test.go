@@ -184,6 +184,16 @@ func TestOlderTimelineProvesNoAge(t *testing.T) {
 			next.skew.Store(0)
 			return s
 		},
+		"a server with a shorter retention follows": func(w *world) *server {
+			next := w.restored("")
+			next.opts.KeepFor = 30 * time.Minute
+			next.skew.Store(w.skew.Load())
+			s := next.start(true)
+			s.churn(1, 5*time.Minute)
+			next.skew.Store(0)
+			s.churn(2, 10*time.Minute)
+			return s
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {

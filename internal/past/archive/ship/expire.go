@@ -24,12 +24,13 @@ func (w window) has(o *archive.Object) bool { return w.cutoff < o.Latest && o.La
 // unknownKeepFor is the shortest retention for a timeline whose server has not noted its own.
 const unknownKeepFor = 30 * 24 * time.Hour
 
-// window returns the times that a retention wants. The retention is not shorter than Options.KeepFor.
-func (k *keeper) window(store *archive.Store, keepFor time.Duration) window {
+// window returns the times that a retention wants of the i-th timeline. The retention is not shorter than Options.KeepFor. If it is
+// longer, older timelines prove no age, because they may have times from the middle of a jump.
+func (k *keeper) window(store *archive.Store, i int, keepFor time.Duration) window {
 	wall := k.wall()
 	now := k.clock.now(wall)
 	if keepFor > k.opts.KeepFor {
-		now = min(now, provenTime(store.Timelines, wall, keepFor))
+		now = min(now, provenTime(store.Timelines[:i+1], wall, keepFor))
 	}
 	return window{now - keepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
 }
@@ -94,7 +95,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 	for i, t := range slices.Backward(store.Timelines) {
 		gone := false
 		if keepFor, ok := retentions[t]; ok {
-			wanted := k.window(store, keepFor)
+			wanted := k.window(store, i, keepFor)
 			within := window{min(wanted.cutoff, k.clock.nowIn(store.Timelines[i:i+1], k.wall(), keepFor)-keepFor.Milliseconds()), wanted.horizon}
 			if t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted) {
 				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
@@ -118,7 +119,7 @@ func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, rete
 	}
 	for i, other := range store.Timelines {
 		if other.ID.Number >= restored || other.Head() == nil || other.Noted(archive.Accepted) ||
-			k.replaced(ctx, store, i, k.window(store, max(retentions[other], k.opts.KeepFor))) {
+			k.replaced(ctx, store, i, k.window(store, i, max(retentions[other], k.opts.KeepFor))) {
 			continue
 		}
 		all = append(all, slices.DeleteFunc(store.Buried(other), func(t *archive.Timeline) bool { return t.ID.Number >= other.ID.Number })...)
