@@ -49,8 +49,11 @@ var helpers = []string{
 	"internal/service/budget", "internal/service/condition", "internal/service/fair", "internal/service/nameplate", "internal/service/origin",
 }
 
-func isHelper(pkg string) bool {
-	return slices.ContainsFunc(helpers, func(folder string) bool { return strings.HasPrefix(pkg+"/", folder+"/") })
+func isHelper(pkg string) bool { return within(pkg, helpers) }
+
+// within reports whether pkg is one of the folders, or lies below one.
+func within(pkg string, folders []string) bool {
+	return slices.ContainsFunc(folders, func(folder string) bool { return strings.HasPrefix(pkg+"/", folder+"/") })
 }
 
 // allowed narrows the layers. It maps each package to the project's packages that it may import, besides the helpers.
@@ -124,18 +127,20 @@ var allowed = map[string]string{
 	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
-	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
-		internal/client/etcdclient internal/node/raise internal/node/standby internal/protocol/standbypb internal/past/audit internal/past/heal
-		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/node/raise": "sqllog/mvcc",
+	// TestStoreKnowsNoFeature keeps the features out.
+	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
+		internal/node/raise server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
+	"internal/node/backups": "backup internal/node/raise internal/node/store internal/past/archive/ship internal/past/audit internal/protocol/usagepb sqllog sqllog/mvcc",
+	"internal/node/healing": "internal/node/store internal/past/heal",
+	"internal/node/raise":   "sqllog/mvcc",
 	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
-		server/history/historypb sqllog sqllog/mvcc`,
+		internal/node/store server/history/historypb sqllog sqllog/mvcc`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
-		internal/client/etcdclient internal/past/audit internal/past/heal
+		internal/client/etcdclient internal/past/audit internal/past/heal internal/node/backups internal/node/healing internal/node/standby
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/node/raise internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,

@@ -39,6 +39,23 @@ func TestOfflineDependencies(t *testing.T) {
 	}
 }
 
+// The process attaches the features to a store. The store must not link one, not even through another package.
+func TestStoreKnowsNoFeature(t *testing.T) {
+	const store = "internal/node/store"
+	out, err := exec.Command("go", "list", "-deps", module+store).Output()
+	packages := strings.Fields(string(out))
+	if err != nil || !slices.Contains(packages, module+"sqllog") {
+		t.Fatalf("go list returned %d packages, error %v; want a list with package sqllog", len(packages), err)
+	}
+	features := []string{"backup", "internal/client", "internal/node", "internal/past", "internal/rules/trust", "internal/service/pki"}
+	for _, name := range packages {
+		pkg, own := strings.CutPrefix(name, module)
+		if own && within(pkg, features) && pkg != store && pkg != "internal/node/raise" {
+			t.Errorf("the store links %s: let the process pass in a store.Attachment", pkg)
+		}
+	}
+}
+
 // If any reachable function looks up methods by reflection, the linker keeps all exported methods. That adds about 6 MB to the binary.
 // After make build, this test only links.
 func TestLinkerRemovesUnusedMethods(t *testing.T) {

@@ -69,9 +69,10 @@ type Cluster struct {
 	founders *mvcc.Bootstrap
 
 	// Start sets these parts of the store.
-	lessor *lessor.Lessor
-	tracer store.Tracer // nil without tracing
-	clock  *store.Clock
+	lessor      *lessor.Lessor
+	tracer      store.Tracer // nil without tracing
+	leadersPart func(method string) store.LeadersPart
+	clock       *store.Clock
 
 	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
 	noLeader atomic.Pointer[chan struct{}]
@@ -204,6 +205,7 @@ func (c *Cluster) Describe() *start.Store {
 func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	c.store = s.Data
 	c.guard = s.Guard
+	c.leadersPart = s.LeadersPart
 	c.lessor = s.Lessor
 	c.clock = &s.Clock
 	c.tracer = s.Tracer

@@ -205,7 +205,7 @@ func TestUnfinishedForceLeavesBackupAlone(t *testing.T) {
 		end := max(nodes[0].Data.Index().End.Position, nodes[1].Data.Index().End.Position)
 		await.Until(t, "the backup of the key", func() bool {
 			return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
-				covered, _ := n.Store().BackupCovers(end)
+				covered, _ := n.Backups().Covers(end)
 				return covered
 			})
 		})

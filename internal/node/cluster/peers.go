@@ -123,7 +123,7 @@ func (s service) Answer(ctx context.Context, c *peerpb.Call) (*peerpb.Answer, er
 		st := status.Convert(store.AddFirstRoot(ctx, s.store, c.GetRequest()))
 		return &peerpb.Answer{Code: uint32(st.Code()), Text: st.Message(), Position: s.store.Index().End.Position}, nil
 	}
-	if answer := store.LeadersPart(c.GetMethod()); answer != nil {
+	if answer := s.leadersPart(c.GetMethod()); answer != nil {
 		response, err := answer(ctx, s.store, c.GetRequest())
 		st := status.Convert(err)
 		return &peerpb.Answer{Response: response, Code: uint32(st.Code()), Text: st.Message(), Position: s.store.Index().End.Position}, nil

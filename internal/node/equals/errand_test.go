@@ -52,7 +52,7 @@ func TestKeeperDecidesAtTheQuota(t *testing.T) {
 			keeper, _ := nt.StartEqual(t, url, flags...)
 			await.Until(t, "the first server is the keeper", keeper.Store().Group.InCharge)
 			if c.backup {
-				await.Until(t, "the backup has begun", func() bool { covered, _ := keeper.Store().BackupCovers(1); return covered })
+				await.Until(t, "the backup has begun", func() bool { covered, _ := keeper.Backups().Covers(1); return covered })
 				assert.OK(t, os.Rename(disk, disk+".away")) // an early upload would free the versions
 			}
 			other, client := nt.StartEqual(t, url, quota, "--name=other", "--history-retention="+c.other)

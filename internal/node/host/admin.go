@@ -119,7 +119,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		s.Writes = traffic.Writes
 		s.ClientBytes = store.ClientBytes()
 		s.Slowed = t.hosted.Share().Slowed()
-		s.BackupFailing = store.BackupFailing()
+		s.BackupFailing = t.hosted.Backups().Failing()
 		for _, alarm := range store.Alarms() {
 			s.Alarms = append(s.Alarms, alarm.String())
 		}

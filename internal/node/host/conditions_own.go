@@ -149,7 +149,7 @@ func (h *Host) Health() admin.Health {
 	for name, e := range h.Listing().Stores {
 		switch t := h.tenants[name]; {
 		case t != nil && t.isLoaded():
-			scheduled, continuous := t.hosted.Store().Backups()
+			scheduled, continuous := t.hosted.Backups().States()
 			note("scheduled", scheduled)
 			note("continuous", continuous)
 		case e.Location != "" && h.pendingBackups[e.Location] == nil:

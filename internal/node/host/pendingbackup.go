@@ -61,7 +61,7 @@ func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *proce
 		h.logger.Error("after a crash the host would not know that this store's backup is behind; check --data-dir", "store", t.Name, "error", err)
 	}
 	defer func() {
-		backedUp := p.Store().StoppedBackedUp()
+		backedUp := p.Backups().StoppedComplete()
 		if backedUp {
 			h.receipts.issue(t.Location, p.Store().Data.Index().Rev)
 		}
@@ -131,7 +131,7 @@ func (t *tenant) awaitBackup(ctx context.Context) bool {
 	s := t.hosted.Store()
 	began := time.Now()
 	for end := s.Data.Index().End.Position; ; {
-		switch covered, failing := s.BackupCovers(end); {
+		switch covered, failing := t.hosted.Backups().Covers(end); {
 		case covered, failing:
 			return covered
 		case !s.Group.InCharge() && time.Since(began) > chargeTime:

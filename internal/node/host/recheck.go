@@ -85,7 +85,7 @@ func (h *Host) recheck(ctx context.Context, name string) {
 	}
 	defer leave()
 	if t.watch.check(ctx) {
-		for !t.watch.settled() && !t.hosted.Store().BackupFailing() && wait.Sleep(ctx, visitCheck) {
+		for !t.watch.settled() && !t.hosted.Backups().Failing() && wait.Sleep(ctx, visitCheck) {
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (h *Host) newStoreWatch(location string, p *process.HostedStore) *storeWatc
 
 func (w *storeWatch) hasChecked() bool { return w.checked }
 
-func (w *storeWatch) hasSearched() bool { return w.checked && !w.hosted.Store().Healing() }
+func (w *storeWatch) hasSearched() bool { return w.checked && !w.hosted.Healing() }
 
 // hasCompacted stands in for the store's own check, which counts the time from the load.
 func (w *storeWatch) hasCompacted() bool {
@@ -95,12 +95,8 @@ func (w *storeWatch) hasBackedUp() bool {
 
 // owesSnapshot reports whether a scheduled backup has failed, or has been due since the load.
 func (w *storeWatch) owesSnapshot() bool {
-	state := w.hosted.Store().ScheduledBackup
-	if state == nil {
-		return false
-	}
-	s := state()
-	return s.Failing || s.LastUnixMs+s.IntervalMs <= w.began.UnixMilli()
+	s := w.hosted.Backups().Scheduled()
+	return s != nil && (s.Failing || s.LastUnixMs+s.IntervalMs <= w.began.UnixMilli())
 }
 
 func (w *storeWatch) hasAwaitedRival() bool {
@@ -119,13 +115,13 @@ func (w *storeWatch) hasListedBackup() bool {
 	if w.host.settings.backup.continuous == 0 {
 		return true
 	}
-	covered, _ := w.hosted.Store().BackupCovers(w.end)
+	covered, _ := w.hosted.Backups().Covers(w.end)
 	return covered || w.relieved()
 }
 
 func (w *storeWatch) hasListedSnapshots() bool {
-	state := w.hosted.Store().ScheduledBackup
-	return state == nil || state().LastUnixMs > 0 && time.Since(w.began) > chargeTime || w.relieved()
+	state := w.hosted.Backups().Scheduled()
+	return state == nil || state.LastUnixMs > 0 && time.Since(w.began) > chargeTime || w.relieved()
 }
 
 // conditions returns what the store reports, and what it has inherited.
@@ -165,7 +161,7 @@ func (w *storeWatch) settled() bool {
 	w.conditions()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.ended || !w.hosted.Store().Healing() && !slices.ContainsFunc(w.inherited, func(c condition.Condition) bool {
+	return w.ended || !w.hosted.Healing() && !slices.ContainsFunc(w.inherited, func(c condition.Condition) bool {
 		return c.Name != condition.NoCompaction && c.Name != condition.BackupRival
 	})
 }
@@ -173,11 +169,11 @@ func (w *storeWatch) settled() bool {
 // mustStay reports whether an idle store has the only copy of its data, or works to end a condition. After an unload that work would
 // begin anew, and might never finish.
 func (w *storeWatch) mustStay() bool {
-	s, all := w.hosted.Store(), w.conditions()
-	if slices.ContainsFunc(all, hasOnlyCopy) || hasCondition(all, condition.DamagedValue) && s.Healing() {
+	all := w.conditions()
+	if slices.ContainsFunc(all, hasOnlyCopy) || hasCondition(all, condition.DamagedValue) && w.hosted.Healing() {
 		return true
 	}
-	return !s.BackupFailing() && (hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && !w.hasBackedUp())
+	return !w.hosted.Backups().Failing() && (hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && !w.hasBackedUp())
 }
 
 // check makes the store look for its conditions now. It reports whether that has worked.
@@ -244,7 +240,7 @@ func (w *storeWatch) finish() {
 			w.host.findings.add(w.location, c)
 		}
 	}
-	if w.hosted.Store().StoppedBackedUp() && !w.owesSnapshot() {
+	if w.hosted.Backups().StoppedComplete() && !w.owesSnapshot() {
 		w.host.findings.remove(w.location, condition.BackupFailing)
 	}
 }

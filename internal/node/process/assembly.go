@@ -9,6 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/keelson-io/keelson/internal/node/backups"
+	"github.com/keelson-io/keelson/internal/node/healing"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -52,9 +54,14 @@ type assembly struct {
 	// clusterOptions sets this field.
 	peerTLS peerTLS
 
+	// storeOptions sets this field.
+	features features
+
 	// openStore sets these fields.
-	store *store.Store
-	front *front
+	healer  *healing.Healer
+	backups *backups.Set
+	store   *store.Store
+	front   *front
 
 	closed bool
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 	"os"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
@@ -24,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// storeOptions translates the flags for the store. The role adds to the result, and passes it to openStore.
+// storeOptions translates the flags for the store and its features. The role adds to the result, and passes it to openStore.
 func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	f := &a.opts
 	auto, err := f.AutoCompaction()
@@ -53,19 +52,14 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		},
 		ProgressInterval: f.WatchProgressNotifyInterval,
 		SnapshotDir:      snapshotDirsOf(f, a.logger).choose,
-		StandbyOf:        standbyOf(f),
 		Tracer:           a.tracer,
 		GRPC:             a.grpcOptions(shared.Answers),
 	}
-	if o.Continuous, err = continuousOptionsOf(f, a.host); err != nil {
+	if err := a.configureFeatures(); err != nil {
 		return store.Options{}, err
 	}
-	setRelaxed(&o, f)
-	o.Healing = a.healingOptions(o.Continuous)
-	if o.Continuous != nil {
-		o.Continuous.Conditions, o.Continuous.Remedy = a.conditions, a.remedies.Timeline
-		place := o.Continuous.Place
-		o.Continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, place, a.logger) }
+	if f.Relaxed() {
+		o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
 	}
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
@@ -78,8 +72,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if hasFiles(f) && f.WALDir != "" {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))
 	}
-	a.watchCertificates(&o)
-	a.watchKeeper(&o)
+	a.watchCertificates()
+	a.watchKeeper()
 	if !f.InMemory() {
 		o.PatrolInterval = f.PatrolInterval
 	}
@@ -93,8 +87,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 func (a *assembly) watchFiles(o *store.Options) {
 	dir := directoryProof{datastore.Dirs(&a.opts)}
 	o.Files = a.logFiles
-	o.Checks = append(o.Checks, dir.checkLoss)
-	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the data directory", Run: dir.prove})
+	a.check(dir.checkLoss)
+	a.prove(condition.Restart, "the data directory", dir.prove)
 }
 
 func (a *assembly) grpcOptions(answers *budget.Budget) []grpc.ServerOption {
@@ -117,16 +111,15 @@ func minLeaseTTL(opts config.Options) int64 {
 	return int64((ms + 999) / 1000)
 }
 
-// openStore loads the store, and makes its front.
+// openStore loads the store with its features, and makes its front.
 func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 	if err := defragAtStart(ctx, a.log, a.opts.BootstrapDefragThreshold, a.logger); err != nil {
 		return err
 	}
-	began := time.Now()
+	a.attachFeatures(&o)
 	if a.store, err = store.Open(ctx, o); err != nil {
 		return err
 	}
-	a.store.Audit = backupPlaceOf(&a.opts, a.host).auditSettings(a.remedies, a.opts.BackupIdentityFile, a.opts.BackupRecipients)
 	a.front = &front{
 		store:           a.store,
 		metrics:         a.metrics,
@@ -135,16 +128,6 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		enableGateway:   a.opts.EnableGRPCGateway,
 		maxRequestBytes: int(min(a.opts.MaxRequestBytes, math.MaxInt)),
 		bugReport:       a.bugReport(&o),
-	}
-	if a.keeper != nil {
-		a.front.tasks = append(a.front.tasks, a.followRecord)
-	}
-	if a.schedule != nil {
-		a.front.backups = &scheduledBackups{
-			scheduleSettings: *a.schedule, store: a.store, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,
-			loadedAt: began, loaded: a.store.Data.Index().Rev, hasFiles: hasFiles(&a.opts),
-		}
-		a.store.Guard.AddBackup(a.front.backups.recall)
 	}
 	return nil
 }
@@ -162,14 +145,4 @@ func (a *assembly) webOptions(answers *budget.Budget) httpapi.Options {
 		o.CommandLine = config.ShownArguments(os.Args)
 	}
 	return o
-}
-
-func setRelaxed(o *store.Options, f *config.Options) {
-	if !f.Relaxed() {
-		return
-	}
-	o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
-	if o.Continuous != nil || f.BackupSchedule != "" {
-		o.BackedUpNote = restore.Absolute(datadir.BackedUp.In(f.DataDir))
-	}
 }

@@ -8,7 +8,7 @@
 //   - Hosting has what the stores of "keelson host" share, and HostedStore is one of those stores.
 //
 // A starter carries out the steps of package start, until the store is loaded. An assembly builds the store for a role, and does not
-// know for which. A standalone adds sockets to it.
+// know for which. assembly_features.go lists what it attaches to the store. A standalone adds sockets to it.
 //
 // Only this wiring sees config.Options. settings.go and restorer.go translate the flags for the parts, such as front, probeServer,
 // scheduledBackups and restoreIfEmpty. No part refers to a role.

@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -25,7 +24,7 @@ import (
 const expiryNotice, expiryPart = 30 * 24 * time.Hour, 5
 
 // watchCertificates adds the checks and proofs of certificates and connections.
-func (a *assembly) watchCertificates(o *store.Options) {
+func (a *assembly) watchCertificates() {
 	if a.hosted {
 		return
 	}
@@ -33,7 +32,7 @@ func (a *assembly) watchCertificates(o *store.Options) {
 	all := certificateFiles{reload: a.reloadTLS}
 	all.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
 	all.add(f.PeerTLS, f.ListenPeerURLs)
-	o.Checks = append(o.Checks, all.check)
+	a.check(all.check)
 
 	// An expired peer certificate matters only if there are peers, and the proof of the peer URLs then finds it.
 	var clients certificateFiles
@@ -45,19 +44,16 @@ func (a *assembly) watchCertificates(o *store.Options) {
 		}
 		return condition.KeptUnless()
 	}
-	add := func(promise condition.Promise, subject string, proof condition.Proof) {
-		o.Proofs = append(o.Proofs, store.Proof{Promise: promise, Subject: subject, Run: proof})
-	}
-	add(condition.Serves, "the client URLs", a.proveClientURLs())
-	add(condition.Restart, "the TLS files", func(context.Context, condition.Effort) condition.Evidence {
+	a.prove(condition.Serves, "the client URLs", a.proveClientURLs())
+	a.prove(condition.Restart, "the TLS files", func(context.Context, condition.Effort) condition.Evidence {
 		return condition.KeptUnless(all.unusable()...)
 	})
 	for _, promise := range []condition.Promise{condition.Serves, condition.Restart} {
 		if len(clients.chains) > 0 {
-			add(promise, "the TLS files", unexpired)
+			a.prove(promise, "the TLS files", unexpired)
 		}
 		if c, ok := a.group.(*cluster.Cluster); ok {
-			add(promise, "the peer URLs", a.provePeerURLs(c, promise))
+			a.prove(promise, "the peer URLs", a.provePeerURLs(c, promise))
 		}
 	}
 }

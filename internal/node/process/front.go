@@ -12,7 +12,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
-	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -21,13 +20,11 @@ import (
 type front struct {
 	store           *store.Store
 	metrics         *prometheus.Registry
-	backups         *scheduledBackups    // nil without a schedule
 	server          listen.ServerOptions // for each endpoint
 	web             httpapi.Options      // without the gateway
 	enableGateway   bool
 	maxRequestBytes int
 	bugReport       bugreportpb.BugReportServer
-	tasks           []store.Task // run while the store serves
 
 	// The role sets these fields. Only the first is required.
 	endpoints endpoints
@@ -54,16 +51,6 @@ func (f *front) run(ctx context.Context) error {
 
 func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 	bugreportpb.RegisterBugReportServer(g, f.bugReport)
-	tasks = f.tasks
-	if f.backups != nil {
-		runner := f.backups.newRunner()
-		if err := f.metrics.Register(runner); err != nil {
-			return nil, fmt.Errorf("register metrics: %w", err)
-		}
-		tasks = append(tasks, runner.Run)
-		f.store.ScheduledBackup = func() *usagepb.BackupState { return f.backups.state(runner.Stats()) }
-		f.store.SetSnapshotRevision(func() int64 { return runner.Stats().Last.Revision })
-	}
 	if f.mayWait {
 		if err := f.metrics.Register(waitingGauge(0)); err != nil {
 			return nil, fmt.Errorf("register metrics: %w", err)

@@ -98,9 +98,6 @@ func (s *HostedStore) prepare(ctx context.Context) error {
 	s.front.endpoints = endpoints{{name: clientEndpoint, grpc: true, http: true}}
 	s.front.server.Share = s.share
 	s.front.wrapPages = s.guardPages
-	if s.front.backups != nil {
-		s.front.backups.slots = s.hosting.shared.Snapshots
-	}
 	return nil
 }
 
@@ -127,12 +124,12 @@ func (s *HostedStore) hostedOptions() (store.Options, error) {
 		return o, err
 	}
 	o.Hosted = true
-	o.Healing.Slots = s.hosting.healing
+	s.features.healing.Slots = s.hosting.healing
 	o.Dirs = nil // the disk is the host's concern
 	o.Dormant = s.tenant.Dormant
 	o.GRPC = append(o.GRPC, grpc.ReadBufferSize(hostedReadBuffer), grpc.ChainUnaryInterceptor(s.tenant.Intercept...))
-	if o.Continuous != nil {
-		o.Continuous.NewStore = s.tenant.BackupStore()
+	if c := s.features.backups.Continuous; c != nil {
+		c.NewStore = s.tenant.BackupStore()
 	}
 	return o, nil
 }

@@ -89,30 +89,42 @@ func (a *assembly) socketSettings() socketSettings {
 	return s
 }
 
-// watchKeeper lets the keeper hear of changes in the log, and adds its evidence for a restart.
-func (a *assembly) watchKeeper(o *store.Options) {
+// trustAttachment lets the keeper follow the record in the log. A server without a keeper may still lead those that have one.
+func (a *assembly) trustAttachment() store.Attachment {
+	attachment := store.Attachment{AtLeader: map[string]store.LeadersPart{swapTrustMethod: answerSwapTrust}}
 	k := a.keeper
 	if k == nil {
-		return
+		return attachment
 	}
 	var last string
-	o.Observer = func(u sqllog.Update) {
+	attachment.Observe = func(u sqllog.Update) {
 		if u.Index != nil && (u.Members || u.Index.Trust() != last) {
 			last = u.Index.Trust()
 			k.Changed()
 		}
 	}
-	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the --pki-dir", Run: func(context.Context, condition.Effort) condition.Evidence {
-		if c, failing := k.Failure(); failing {
+	attachment.Run = a.followRecord
+	attachment.Span = store.WithFront
+	return attachment
+}
+
+// watchKeeper adds the keeper's evidence for a restart.
+func (a *assembly) watchKeeper() {
+	if a.keeper == nil {
+		return
+	}
+	a.prove(condition.Restart, "the --pki-dir", func(context.Context, condition.Effort) condition.Evidence {
+		if c, failing := a.keeper.Failure(); failing {
 			return condition.KeptUnless(c)
 		}
 		return condition.KeptUnless()
-	}})
+	})
 }
 
 // followRecord is a task of the store. An evicted server begins again, and then waits.
 func (a *assembly) followRecord(ctx context.Context) error {
-	err := a.keeper.Follow(ctx, store.TrustLog{Store: a.store})
+	raft, _ := a.group.(store.Replicated)
+	err := a.keeper.Follow(ctx, trustLog{a.store, raft})
 	if errors.Is(err, pki.ErrEvicted) {
 		return &start.Transition{To: start.Member, Why: err.Error()}
 	}

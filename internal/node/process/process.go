@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
@@ -98,7 +97,7 @@ func (p *Process) prepare(ctx context.Context) error {
 		return err
 	}
 	o.Ready = p.attempt.ready
-	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the settings", Run: settings.prove})
+	p.prove(condition.Restart, "the settings", settings.prove)
 	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
 	}

@@ -38,7 +38,7 @@ type scheduleSettings struct {
 	machine machine.Machine
 }
 
-// scheduledBackups makes the scheduled backups of a store.
+// scheduledBackups makes the scheduled backups of a store. It implements backups.Schedule.
 type scheduledBackups struct {
 	scheduleSettings
 	store          *store.Store
@@ -50,13 +50,20 @@ type scheduledBackups struct {
 	conditions     *condition.List
 	remedies       restore.Remedies
 	logger         *slog.Logger
-	runner         *backup.Runner // set by newRunner
+	runner         *backup.Runner // set by NewRunner
 	mayBeUnmounted atomic.Bool    // recall has found no snapshot from before the start, although the store is not new
 }
 
-// state describes the backups for the service Usage. The interval is the time from the newest backup until the next is due.
-func (b *scheduledBackups) state(s backup.Stats) *usagepb.BackupState {
-	state := &usagepb.BackupState{Failing: s.Failed, Failure: audit.Cause(b.runner.Failure())}
+func (b *scheduledBackups) Open(s *store.Store) error {
+	b.store = s
+	b.loaded = s.Data.Index().Rev
+	s.Guard.AddBackup(b.recall)
+	return nil
+}
+
+// State gives the time from the newest backup until the next is due as the interval.
+func (b *scheduledBackups) State() *usagepb.BackupState {
+	state := &usagepb.BackupState{Failing: b.runner.Stats().Failed, Failure: audit.Cause(b.runner.Failure())}
 	from := b.schedule.Next(b.machine.Now())
 	if last, age := b.runner.Last(); !last.Time.IsZero() {
 		from = last.Time
@@ -69,26 +76,10 @@ func (b *scheduledBackups) state(s backup.Stats) *usagepb.BackupState {
 	return state
 }
 
-// auditedRunner runs a Runner with its audit.
-type auditedRunner struct {
-	*backup.Runner
-	auditor *audit.Auditor // nil for an embedder's target that holds only snapshots
-}
-
-func (r auditedRunner) Run(ctx context.Context) error {
-	if r.auditor != nil {
-		defer r.auditor.Start(ctx)()
-	}
-	return r.Runner.Run(ctx)
-}
-
-func (b *scheduledBackups) newRunner() auditedRunner {
+func (b *scheduledBackups) NewRunner() audit.Schedule {
 	b.runner = backup.NewRunner(b.runnerOptions())
-	r := auditedRunner{Runner: b.runner}
-	if place, ok := b.target.(source.Place); ok {
-		r.auditor = b.store.AuditSnapshots(audit.Schedule{Runner: b.runner, Place: place, Keep: b.keep})
-	}
-	return r
+	place, _ := b.target.(source.Place)
+	return audit.Schedule{Runner: b.runner, Place: place, Keep: b.keep}
 }
 
 func (b *scheduledBackups) runnerOptions() backup.Options {

@@ -49,7 +49,7 @@ type Options struct {
 // Standby is one server's part of a standby. Every store has one, because another server may make the store a standby.
 type Standby struct {
 	opts    Options
-	store   *sqllog.Store // set by Attach
+	store   *sqllog.Store // set when the store opens
 	source  *source       // nil without Options.Source
 	started time.Time
 
@@ -76,7 +76,7 @@ type failure struct {
 	since time.Time
 }
 
-// New returns a Standby. Pass its method Observe to the store, after the lessor's observer, and then call Attach and, at the end, Close.
+// New returns a Standby without a store. Servers use Attach.
 func New(o Options) *Standby {
 	s := &Standby{opts: o, started: time.Now()}
 	s.owned, s.noteOwned = context.WithCancel(context.Background())
@@ -84,13 +84,6 @@ func New(o Options) *Standby {
 		s.source = newSource(*o.Source, o.Logger)
 	}
 	return s
-}
-
-// Attach sets the store. It fails if the store cannot be a standby.
-func (s *Standby) Attach(store *sqllog.Store) error {
-	s.store = store
-	s.Observe(sqllog.Update{Index: store.Index(), Standby: true})
-	return s.refuseData(store.Index())
 }
 
 var errHasData = errors.New("--standby-of needs an empty store, but this one has data of its own, or was restored from a backup. " +
@@ -105,7 +98,7 @@ func (s *Standby) refuseData(ix *mvcc.Index) error {
 	return nil
 }
 
-// Observe is an sqllog.Observer.
+// Observe is an sqllog.Observer. It must come after the lessor's.
 func (s *Standby) Observe(u sqllog.Update) {
 	if u.Standby {
 		if u.Index.Standby().Phase == mvcc.Owner {

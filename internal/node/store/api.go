@@ -46,7 +46,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 		Answers:              o.Shared.Answers,
 		Observe:              s.counted,
 		Usage:                s.usage,
-		Relay:                s.standby,
+		Relay:                o.Relay,
 		Failure:              s.failure,
 		Healthy:              s.healthy,
 		Tokens:               o.Auth.Tokens,

@@ -9,37 +9,33 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// These methods change the log. Any server may call them, and a follower sends them to the leader.
-const (
-	swapTrustMethod   = "/keelson.peer.v1.Peer/SwapTrust"
-	swapStandbyMethod = "/keelson.peer.v1.Peer/SwapStandby"
-	bumpMethod        = "/keelson.peer.v1.Peer/Bump"
-)
+// LeadersPart is what the leader does for a method that changes the log. Any server may call such a method through Store.AtLeader.
+type LeadersPart func(_ context.Context, _ *sqllog.Store, request []byte) (response []byte, _ error)
 
-// LeadersPart returns what the leader does for such a method, or nil for any other method.
-func LeadersPart(method string) func(_ context.Context, _ *sqllog.Store, request []byte) (response []byte, _ error) {
-	switch method {
-	case swapTrustMethod:
-		return answerSwapTrust
-	case swapStandbyMethod:
-		return answerSwapStandby
-	case bumpMethod:
+// LeadersPart returns the leader's part of a method, or nil if neither the store nor an attachment has one.
+func (s *Store) LeadersPart(method string) LeadersPart {
+	if method == bumpMethod {
 		return answerBump
+	}
+	for _, a := range s.attached {
+		if part := a.AtLeader[method]; part != nil {
+			return part
+		}
 	}
 	return nil
 }
 
-// atLeader runs a method where the log can be written, and waits until this server has the result. After an error the outcome is unknown.
-func (s *Store) atLeader(ctx context.Context, method string, request []byte) (response []byte, _ error) {
+// AtLeader runs a method where the log can be written, and waits until this server has the result. After an error the outcome is unknown.
+func (s *Store) AtLeader(ctx context.Context, method string, request []byte) (response []byte, _ error) {
 	if s.raft == nil {
-		return LeadersPart(method)(ctx, s.Data, request)
+		return s.LeadersPart(method)(ctx, s.Data, request)
 	}
 	leader, err := s.raft.Leader(ctx)
 	switch {
 	case err != nil:
 		return nil, err
 	case leader == nil:
-		return LeadersPart(method)(ctx, s.Data, request)
+		return s.LeadersPart(method)(ctx, s.Data, request)
 	}
 	switch a, err := leader.Answer(ctx, method, request); {
 	case err != nil:

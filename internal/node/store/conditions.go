@@ -41,10 +41,14 @@ const (
 	hangRemedy     = "Check that disk. The server resumes when the disk responds again"
 )
 
-// watchConditions registers the checks. The result ends their conditions.
-func (s *Store) watchConditions(ctx context.Context) (stop func()) {
-	stops := s.registerProofs(ctx)
-	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check, s.standby.Check}, s.opts.Checks...) {
+// watchConditions registers the store's own checks and proofs, and the given ones. The result ends their conditions.
+// It is called before the first client is served. So no promise is made on a part of its evidence.
+func (s *Store) watchConditions(ctx context.Context, checks []condition.Check, proofs []Proof) (stop func()) {
+	var stops []func()
+	for _, p := range append(s.ownProofs(), proofs...) {
+		stops = append(stops, s.opts.Conditions.Prove(ctx, p.Promise, p.Subject, p.Run))
+	}
+	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas}, checks...) {
 		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
 	}
 	return func() {
@@ -156,6 +160,9 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 	}
 	return nil
 }
+
+// MembersAway reports whether a member with a copy of its own is missing, or not connected.
+func (s *Store) MembersAway() bool { return len(s.checkMembers(context.Background())) > 0 }
 
 // tooFewMembers is for a cluster with --peers, as during its founding or after a recovery.
 func (s *Store) tooFewMembers() []condition.Condition {

@@ -4,6 +4,31 @@
 // process may run many. Read store.go first: it opens the parts. run.go runs and stops them. group.go describes the other servers
 // of the store.
 //
+// # Features
+//
+// A store knows no feature beyond etcd's, such as a backup or a standby. A feature brings an [Attachment] from its own package, and the
+// process passes it in (process/assembly_features.go). A feature can also have a say in three decisions: see the end of [Options].
+//
+// # The order of starting and stopping
+//
+// TestOrderOfAttachments holds the store to these steps. Within a step the attachments come in the order of Options.Attachments.
+//
+//  1. [Open] loads the log, calls Attachment.Open, and then starts the group. So no attachment observes an update before it is open,
+//     and the Guard knows all that it must ask before it lets a write pass.
+//  2. [Store.Run] starts the log and the commit loop, and has the group find the IDs.
+//  3. The hub, the lessor, the compactor and the tasks of [WithEngine] start.
+//  4. The group launches. If it gives the start up, no other task starts, and no Offer is called.
+//  5. The Guard and the tasks of [AfterLaunch] and [PastLastWrite] start.
+//  6. The store calls Attachment.Offer and then Front.Attach. The front's tasks and those of [WithFront] start.
+//
+// A stop begins when the context of Run ends, or a task fails. Each step waits for the one before.
+//
+//  7. The front and all tasks but those of PastLastWrite end.
+//  8. The store makes its last writes: it records the leases, and syncs the relaxed writes.
+//  9. The tasks of PastLastWrite end.
+//  10. The Guard, the group's tasks, the commit loop and the log end, and Run returns.
+//  11. [Store.Close] calls Attachment.Close, in the reverse order.
+//
 // # The path of a write
 //
 //  1. In package etcdv3, Server.unary receives the call. Server.route (etcdv3/forward.go) asks the cluster for the leader.

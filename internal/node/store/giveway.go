@@ -11,14 +11,14 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file makes compacted history give way to free disk (FS1 in package mounts). It is kept for --history-retention or for a backup.
+// This file makes compacted history give way to free disk (FS1 in package mounts). It is kept for --history-retention or for a Hold.
 
 // rowBytes is the approximate size of an entry without its key and value.
 const rowBytes = 96
 
 // updateSignal returns the value of Store.updated.
 func (o *Options) updateSignal() chan struct{} {
-	if o.Database == "" || o.History.Retention <= 0 && o.Continuous == nil {
+	if o.Database == "" || o.History.Retention <= 0 && o.Hold == nil {
 		return nil
 	}
 	return make(chan struct{}, 1)

@@ -33,7 +33,7 @@ type Lifecycle interface {
 	// Identify returns this server's member record. It is called after the commit loop has started.
 	Identify(ctx context.Context) (*mvcc.Member, error)
 	// Launch starts the group's background tasks by calling spawn. It returns when clients may be served, or when ctx ends.
-	// It returns false if ctx has ended a start that the operator may still give up. Neither a client nor the backup must see its changes.
+	// It returns false if ctx has ended a start that the operator may still give up. Neither a client nor a backup must see its changes.
 	Launch(ctx context.Context, api etcdv3.Options, spawn func(Task)) (started bool)
 	// Announce calls the callback once the other servers can see this server's client URLs. It may keep running until ctx ends.
 	Announce(ctx context.Context, ready func()) error
@@ -166,8 +166,8 @@ func (s *Store) term() uint64 {
 	return s.raft.Term()
 }
 
-// tenure implements ship.Source.Tenure.
-func (s *Store) tenure() uint64 {
+// Tenure returns a number that changes if this server loses the charge and gets it back.
+func (s *Store) Tenure() uint64 {
 	if s.raft == nil {
 		return s.equals.Tenure()
 	}

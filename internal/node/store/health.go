@@ -20,7 +20,7 @@ func (s *Store) Alarms() []pb.AlarmType {
 	var types []pb.AlarmType
 	ix := s.Data.Index()
 	for _, a := range ix.Alarms() {
-		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || s.corrupt(ix) || ix.Fenced() {
+		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || s.Corrupt(ix) || ix.Fenced() {
 			types = append(types, t)
 		}
 	}
@@ -50,8 +50,8 @@ func (s *Store) LinearizableRead(ctx context.Context) error {
 	if err == nil {
 		err = s.healthy(ctx)
 	}
-	if err == nil {
-		return s.standby.Serves()
+	if err == nil && s.opts.Relay != nil {
+		return s.opts.Relay.Serves()
 	}
 	return explainForOperator(err)
 }
@@ -115,8 +115,8 @@ func (s *Store) diskFailure() error {
 // quorate reports whether enough servers are connected for a write.
 func (s *Store) quorate() bool { return s.raft == nil || s.raft.Quorate() }
 
-// corrupt reports whether a CORRUPT alarm applies to this server.
-func (s *Store) corrupt(ix *mvcc.Index) bool {
+// Corrupt reports whether a CORRUPT alarm applies to this server.
+func (s *Store) Corrupt(ix *mvcc.Index) bool {
 	if s.raft == nil {
 		return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
 	}

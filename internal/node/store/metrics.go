@@ -44,16 +44,6 @@ func (s *Store) registerMetrics() error {
 	if err := s.registerRelaxedMetrics(r.Registry); err != nil {
 		return err
 	}
-	if s.opts.StandbyOf != nil {
-		if err := r.Registry.Register(s.standby); err != nil {
-			return err
-		}
-	}
-	if s.backup != nil {
-		if err := r.Registry.Register(s.backup); err != nil {
-			return err
-		}
-	}
 	if err := r.Registry.Register(&usage.Collector{Counters: s.usage, Index: s.Data.Index, NamePrefixes: r.NamePrefixes}); err != nil {
 		return err
 	}

@@ -15,14 +15,13 @@ import (
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/past/archive/ship"
-	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/budget"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/fair"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/watch"
@@ -46,14 +45,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Conditions gets the states that need an operator, and is exported as a metric. Default: a new list.
 	Conditions *condition.List
-	// Checks look for the conditions that the store cannot see itself. Optional.
-	Checks []condition.Check
-	// Proofs have the evidence that the store cannot gather itself. Optional.
-	Proofs []Proof
 	// Ready becomes the result of Store.Ready, and must be open. Optional.
 	Ready chan struct{}
-	// Observer hears of each commit. Optional.
-	Observer sqllog.Observer
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.
@@ -85,20 +78,34 @@ type Options struct {
 	Past bool
 	// Relaxed is sqllog.Options.Relaxed. The server must be the only member, and Limits.CannotGrow must be set.
 	Relaxed *sqllog.Relaxed
-	// BackedUpNote is the file in which a relaxed store notes how far its backup reaches. Set it if there is a backup of either kind.
-	BackedUpNote string
-	// Continuous configures the continuous backup. Default: none.
-	Continuous *ship.Options
-	// StandbyOf says how the source of a standby is reached. Default: there is none.
-	StandbyOf *etcdclient.Options
-	// Healing says where damaged values can be found, and where damage is noted.
-	Healing heal.Options
 	// Tracer makes the spans of requests. Default: no tracing.
 	Tracer Tracer
 	// GRPC has more options for the gRPC server, such as its credentials.
 	GRPC []grpc.ServerOption
 	// Machine has the wall clock. Only tests set it.
 	Machine machine.Machine
+
+	// Attachments are the features of the store.
+	Attachments []Attachment
+	// The next fields are the three decisions in which a feature can have a say. Each is optional, and is used only after the
+	// attachments have been opened.
+
+	// Relay may answer the clients in the store's place. A store needs one if any server of its group may copy another store.
+	Relay Relay
+	// Hold holds the scrubber back, as far as the quota and the disk allow.
+	Hold Hold
+	// CheckRelax returns an error if a store at this revision must not begin with relaxed writes. It may also say what ends that.
+	// A store with Relaxed calls it every few seconds, from one goroutine at a time.
+	CheckRelax func(revision int64) (until string, _ error)
+}
+
+// A Relay passes the calls of clients to another store, while this one is a copy of it.
+type Relay interface {
+	etcdv3.Relay
+	// Serves returns why the calls cannot be passed on, or nil. The health checks fail meanwhile.
+	Serves() error
+	// Copies is raise.Store.Copies.
+	Copies() bool
 }
 
 // Limits bounds what clients may ask.
@@ -156,6 +163,8 @@ type Reporting struct {
 	Version string
 	// SlowRequest and SlowApply are the durations above which a call and a request to the log are logged as slow.
 	SlowRequest, SlowApply time.Duration
+	// Backups is usage.Options.Backups. Default: there are none.
+	Backups func() (scheduled, continuous *usagepb.BackupState)
 }
 
 // Shared has what the stores of one process can share. Every field is optional.
@@ -206,6 +215,9 @@ func (o *Options) ensureDefaults() {
 	r.Version = cmp.Or(r.Version, version.Version)
 	if r.Counted == nil {
 		r.Counted = metrics.New(metrics.Options{SlowApply: r.SlowApply})
+	}
+	if r.Backups == nil {
+		r.Backups = func() (_, _ *usagepb.BackupState) { return nil, nil }
 	}
 	if r.Registry == nil {
 		r.Registry = prometheus.NewRegistry()

@@ -23,8 +23,8 @@ const (
 // underSpacePressure implements sqllog.Options.Pressed.
 func (s *Store) underSpacePressure(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	underSpacePressure := s.nearQuota(ctx, s.Data.Index(), needed) || s.crowdsDisk(ctx)
-	if underSpacePressure && s.backup != nil {
-		s.backup.Overruled() // the scrubber asks only if a limit holds it back
+	if underSpacePressure && s.opts.Hold != nil {
+		s.opts.Hold.Overruled() // the scrubber asks only if a limit holds it back
 	}
 	return underSpacePressure
 }

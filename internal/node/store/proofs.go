@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -16,14 +15,6 @@ type Proof struct {
 	Run     condition.Proof
 }
 
-// registerProofs is called before the first client is served. So no promise is made on a part of its evidence.
-func (s *Store) registerProofs(ctx context.Context) (stops []func()) {
-	for _, p := range append(s.ownProofs(), s.opts.Proofs...) {
-		stops = append(stops, s.opts.Conditions.Prove(ctx, p.Promise, p.Subject, p.Run))
-	}
-	return stops
-}
-
 func (s *Store) ownProofs() []Proof {
 	all := []Proof{{condition.Serves, "a commit", s.proveCommit}}
 	switch {
@@ -34,7 +25,7 @@ func (s *Store) ownProofs() []Proof {
 	default:
 		all = append(all, Proof{condition.Failover, "the members", condition.Always(condition.NotSetUp, "it has one server")})
 	}
-	return slices.Concat(all, s.fileProofs(), s.backupProofs())
+	return append(all, s.fileProofs()...)
 }
 
 // proveCommit shows that this server is up to date with a majority. With full effort, a server that may append also commits an entry.

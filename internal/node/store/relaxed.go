@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file connects --sync=relaxed to the other parts of a store. See sqllog/RELAXED.md.
@@ -55,34 +55,31 @@ func (s *Store) relax(ctx context.Context) Task {
 		return func(context.Context) error { return nil }
 	}
 	r := &relaxer{store: s}
-	if s.opts.BackedUpNote != "" {
-		r.note = readBackedUpNote(s.opts.BackedUpNote)
-	}
 	r.step(ctx)
 	return func(ctx context.Context) error {
-		for pause := time.Second; (!r.relaxed || r.note != nil) && wait.Sleep(ctx, pause); pause = min(2*pause, relaxAgain) {
+		for pause := time.Second; (!r.relaxed || s.opts.CheckRelax != nil) && wait.Sleep(ctx, pause); pause = min(2*pause, relaxAgain) {
 			r.step(ctx)
 		}
 		return nil
 	}
 }
 
-// relaxer turns relaxed writes on as soon as that is safe, and keeps the note for the next start up to date.
+// relaxer turns relaxed writes on as soon as that is safe, and goes on calling Options.CheckRelax.
 type relaxer struct {
 	store   *Store
-	note    *backedUpNote // nil without backups
 	relaxed bool
 	failing reminder.Reminder
 }
 
 func (r *relaxer) step(ctx context.Context) {
 	s := r.store
+	var until string
 	var err error
-	if r.note != nil {
-		err = r.note.check(s.Data.Index().Rev, s.backedUpRevision())
+	if check := s.opts.CheckRelax; check != nil {
+		until, err = check(s.Data.Index().Rev)
 	}
 	switch {
-	case r.relaxed: // an old note only makes the next start more careful
+	case r.relaxed: // a failed check only makes the next start more careful
 		return
 	case err == nil:
 		err = s.Data.Relax(ctx)
@@ -96,10 +93,7 @@ func (r *relaxer) step(ctx context.Context) {
 		s.logger.Info("heartbeats and events are acknowledged before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
 		return
 	}
-	until := "the database can be written"
-	if errors.Is(err, errAboveBackup) {
-		until = "the next backup succeeds"
-	}
+	until = cmp.Or(until, "the database can be written")
 	s.strictUntil.Store(&until)
 	if ctx.Err() == nil && r.failing.Due(err.Error()) {
 		s.logger.Warn("all writes are strict until "+until, "error", err)
@@ -146,14 +140,4 @@ func (s *Store) registerRelaxedMetrics(r prometheus.Registerer) error {
 		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "keelson_unsynced_bytes", Help: "The memory used by the writes that are not on the disk yet (--sync=relaxed).",
 		}, func() float64 { return float64(s.Data.Durability().Bytes) })))
-}
-
-// durableStore shows the continuous backup only what is on the disk (X7).
-type durableStore struct{ *sqllog.Store }
-
-func (d durableStore) Index() *mvcc.Index { return d.Durability().Index }
-
-func (d durableStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
-	_, err := d.Store.Linearizable(ctx)
-	return d.Index(), err
 }

@@ -50,9 +50,16 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	spawn(s.log.Run)
 	spawn(s.Data.Run)
 	spawn(s.Data.Follow)
-	stopBackup := func() {}
-	if s.backup != nil {
-		stopBackup = s.backup.start(storeCtx)
+	// The tasks of PastLastWrite also outlast a failed background task, to finish what they still can.
+	lasting, stopLasting := context.WithCancel(storeCtx)
+	defer stopLasting()
+	var lasted sync.WaitGroup
+	outlast := func(task Task) {
+		lasted.Add(1)
+		spawn(func(context.Context) error {
+			defer lasted.Done()
+			return task(lasting)
+		})
 	}
 
 	serving, stopServing := context.WithCancel(bctx) // a failed background task stops the store, so it must stop the serving too
@@ -61,14 +68,15 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 		defer stopServing()
 		reason <- s.awaitStop(serving, ctx.Done())
 	}()
-	served := contain.Call(ctx, func() error { return s.serve(serving, front, spawn) })
+	served := contain.Call(ctx, func() error { return s.serve(serving, front, spawners{spawn, outlast}) })
 	stopServing()
 
 	if s.quorate() && !s.opts.Dormant {
 		s.stopLeases(storeCtx, context.Cause(ctx))
 	}
 	unsynced := s.Data.End(storeCtx)
-	stopBackup()
+	stopLasting()
+	lasted.Wait()
 	stopStore()
 	// The reason for a stop comes before what the stop has done to the serving.
 	for _, err := range []error{background.Wait(), <-reason, served} {
@@ -95,8 +103,11 @@ func StalledStart() condition.Condition {
 	return condition.Condition{Name: condition.StorageFailing, Text: "the first write to the disk has timed out, so the server cannot start yet", Remedy: hangRemedy}
 }
 
+// spawners start the tasks that do not end with the serving.
+type spawners struct{ background, pastLastWrite func(Task) }
+
 // serve answers clients until ctx ends.
-func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error {
+func (s *Store) serve(ctx context.Context, front Front, spawn spawners) error {
 	if err := s.begin(ctx); err != nil {
 		return err
 	}
@@ -108,7 +119,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	s.member.Store(member.ID)
 	s.logger.Info("this server is a member", "cluster_id", fmt.Sprintf("%x", member.ClusterID), "member_id", fmt.Sprintf("%x", member.ID), "revision", s.Data.Index().Rev)
 	// The Guard normally waits for the end of a forced start. But the expiries of wakeLeases cannot be written without it.
-	startGuard := sync.OnceFunc(func() { spawn(s.Guard.Run) })
+	startGuard := sync.OnceFunc(func() { spawn.background(s.Guard.Run) })
 	if s.Data.Index().Rest() != nil {
 		startGuard()
 	}
@@ -125,25 +136,23 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 		return err
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	relaxLater := s.relax(gctx)
-	g.Go(contain.Task(ctx, func() error { return relaxLater(gctx) }))
-	g.Go(contain.Task(ctx, func() error { return s.hub.Run(gctx) }))
-	g.Go(contain.Task(ctx, func() error { return s.healer.Run(gctx) }))
+	run := func(task Task) { g.Go(contain.Task(ctx, func() error { return task(gctx) })) }
+	run(s.relax(gctx))
+	run(s.hub.Run)
+	s.startAttachments(WithEngine, run)
 	if !s.opts.Dormant {
-		g.Go(contain.Task(ctx, func() error { return s.Lessor.Run(gctx) }))
-		g.Go(contain.Task(ctx, func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) }))
-		g.Go(contain.Task(ctx, func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) }))
-		g.Go(contain.Task(ctx, func() error { return s.giveWay(gctx) }))
+		run(s.Lessor.Run)
+		run(func(ctx context.Context) error { return s.Compactor.Run(sqllog.WithCaller(ctx, mvcc.ServerItself)) })
+		run(func(ctx context.Context) error { return s.Data.Patrol(ctx, s.opts.PatrolInterval) })
+		run(s.giveWay)
 	}
-	if !s.Group.Launch(gctx, api, spawn) {
+	if !s.Group.Launch(gctx, api, spawn.background) {
 		return g.Wait()
 	}
 	startGuard()
-	g.Go(contain.Task(ctx, func() error { return s.standby.Run(gctx) }))
-	if s.backup != nil {
-		s.launchBackup(gctx, g)
-	}
-	g.Go(contain.Task(ctx, func() error { return s.serveClients(gctx, api, front) }))
+	s.startAttachments(AfterLaunch, run)
+	s.startAttachments(PastLastWrite, spawn.pastLastWrite)
+	run(func(ctx context.Context) error { return s.serveClients(ctx, api, front) })
 	return g.Wait()
 }
 
@@ -155,8 +164,6 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	api.Stopping = streams.Done()
 	g := etcdv3.Register(api, s.grpcOptions()...)
 	defer g.Stop() // the front never serves g if the store stops before it admits clients
-	s.healer.Register(g)
-	s.standby.Register(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
 	usageOptions := s.usageOptions()
@@ -171,10 +178,15 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 		return err
 	}
 	defer lockService.Stop()
+	checks, proofs, err := s.takeOffers(g)
+	if err != nil {
+		return err
+	}
 	tasks, err := front.Attach(g)
 	if err != nil {
 		return err
 	}
+	s.startAttachments(WithFront, func(task Task) { tasks = append(tasks, task) })
 	eg, ctx := errgroup.WithContext(ctx)
 	// When the server stops, first cancel the calls that wait for a lock. After that, end the streams and stop serving.
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
@@ -184,7 +196,7 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 		endStreams()
 		stopServing()
 	})
-	defer s.watchConditions(ctx)()
+	defer s.watchConditions(ctx, checks, proofs)()
 	eg.Go(contain.Task(ctx, func() error { return s.checkRegularly(ctx, overview) }))
 	for _, task := range tasks {
 		eg.Go(contain.Task(ctx, func() error { return task(serving) }))

@@ -10,9 +10,6 @@ import (
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/node/raise"
-	"github.com/keelson-io/keelson/internal/node/standby"
-	"github.com/keelson-io/keelson/internal/past/audit"
-	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/service/usage"
@@ -25,7 +22,7 @@ import (
 
 // Store is one etcd: a log, its index, and the services in front of them.
 type Store struct {
-	// These parts are set by Open, for the group and the process. They must not change them.
+	// These parts are set by Open, for the group, the attachments and the process. They must not change them.
 	Group     Group
 	Data      *sqllog.Store
 	Lessor    *lessor.Lessor
@@ -34,16 +31,10 @@ type Store struct {
 	Limits    Limits
 	Clock     Clock
 	Tracer    Tracer // nil without tracing
-	// Snapshots is set by Run, before it calls Front.Attach.
+	// Snapshots is set by Run, before it starts any attachment.
 	Snapshots *snapshot.Maker
-	// ScheduledBackup returns the state of the scheduled backups. Front.Attach sets it if there are any.
-	ScheduledBackup func() *usagepb.BackupState
-	// Audit has the settings for the promise of a restore. If there are backups, the process sets it before Run.
-	Audit audit.Settings
 
-	snapshotAudit    *audit.Auditor // see AuditSnapshots
-	snapshotRevision atomic.Pointer[func() int64]
-	strictUntil      atomic.Pointer[string] // what Options.Relaxed waits for, or nil
+	strictUntil atomic.Pointer[string] // what Options.Relaxed waits for, or nil
 
 	opts    Options
 	logger  *slog.Logger
@@ -51,12 +42,10 @@ type Store struct {
 	usage   *usage.Counters
 	log     Log
 	hub     *watch.Hub
-	healer  *heal.Healer
-	standby *standby.Standby
 	passes  token.Passes
-	backup  *continuous // nil without Options.Continuous
-	root    *firstRoot  // nil without Auth.InitialRootPassword
+	root    *firstRoot // nil without Auth.InitialRootPassword
 
+	attached []Attachment   // those that have been opened
 	overview *usage.Service // set before the store is ready
 
 	hadStandbyRecord bool // in the last index that the hub got; only the commit loop uses it
@@ -86,17 +75,16 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine
 	s.Guard = raise.NewGuard(guarded{s}, s.logger)
-	s.standby = s.newStandby()
 	leases := lessor.Options{Logger: s.logger, Frozen: o.Past}
 	data := sqllog.Options{
 		Log: s.log, Logger: s.logger, Server: s.member.Load, MinLeaseTTL: o.Limits.MinLeaseTTL, Timeout: o.Limits.Timeout,
-		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
+		Cache: o.Shared.Cache, Corrupt: s.Corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
 		CertificateInPuts: o.History.CertificateInPuts,
 		Now:               o.Machine.Now,
 		Machine:           o.Machine,
 		Relaxed:           o.Relaxed,
 		BeforeRevision:    s.beforeRevision,
-		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks, s.standby.Observe},
+		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
 	}
 	switch g := o.Group.(type) {
 	case Replicated:
@@ -116,40 +104,35 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	default:
 		panic(fmt.Sprintf("store: a group of type %T is neither Replicated nor Equals", g))
 	}
-	if o.Continuous != nil {
-		s.backup = s.newContinuous()
-		data.Backup = s.backup.limit
-		data.Observers = append(data.Observers, s.backup.observe)
+	if o.Hold != nil {
+		data.Backup = (&boundedHold{store: s}).limit
 	}
 	if o.Auth.InitialRootPassword != "" {
 		s.root = s.newFirstRoot()
 		data.Observers = append(data.Observers, s.root.observe)
 	}
-	if o.Observer != nil {
-		data.Observers = append(data.Observers, o.Observer)
+	for _, a := range o.Attachments {
+		if a.Observe != nil {
+			data.Observers = append(data.Observers, a.Observe)
+		}
 	}
 	data.Lineage, data.PendingLineage = true, o.PendingLineage
 	s.Lessor = lessor.New(leases)
 	var err error
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {
-		s.standby.Close()
 		return nil, err
 	}
 	if o.Relaxed != nil && len(s.Data.Index().Members()) > 1 {
 		s.Close()
 		return nil, errRelaxedMember
 	}
-	if err := s.standby.Attach(s.Data); err != nil {
+	if err := s.openAttachments(); err != nil {
 		s.Close()
 		return nil, err
 	}
-	s.healer = s.newHealer()
 	s.hub.Attach(s.Data)
 	s.hadStandbyRecord = s.Data.Index().Standby().Phase != 0
 	s.Lessor.Attach(s.Data)
-	if s.backup != nil {
-		s.backup.attach()
-	}
 	if s.root != nil {
 		s.root.attach()
 	}
@@ -183,6 +166,9 @@ func (s *Store) leadingTerm() uint64 {
 	return 0
 }
 
+// Options returns the options of the store, with their defaults.
+func (s *Store) Options() Options { return s.opts }
+
 // ClusterID returns the ID of the store. The result is 0 until Run has found it.
 func (s *Store) ClusterID() uint64 { return s.cluster.Load() }
 
@@ -197,9 +183,9 @@ func (s *Store) Ready() <-chan struct{} { return s.ready }
 // running, and refuses all requests. On Postgres the error comes after the loss is recorded in the database.
 func (s *Store) Diverged() <-chan error { return s.diverged }
 
-// Close returns the store's part of the shared cache. Run must have returned.
+// Close closes the attachments, and returns the store's part of the shared cache. Run must have returned.
 func (s *Store) Close() {
-	s.standby.Close()
+	s.closeAttachments()
 	s.usage.Close()
 	s.Data.Close()
 }

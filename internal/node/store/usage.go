@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
-	"github.com/keelson-io/keelson/internal/past/audit"
-	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/usage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -18,7 +16,7 @@ func (s *Store) usageOptions() usage.Options {
 	h := s.opts.History
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
-		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.Backups,
+		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.opts.Reporting.Backups,
 		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
@@ -35,32 +33,8 @@ func (s *Store) usageOptions() usage.Options {
 	return o
 }
 
-// Backups returns the states of the two backups. One that is off is nil.
-func (s *Store) Backups() (scheduled, continuous *usagepb.BackupState) {
-	if s.ScheduledBackup != nil {
-		scheduled = s.ScheduledBackup()
-		scheduled.InCharge = s.Group.InCharge()
-	}
-	if s.backup != nil {
-		continuous = &usagepb.BackupState{IntervalMs: s.opts.Continuous.Interval.Milliseconds(), InCharge: s.Group.InCharge()}
-		if continuous.InCharge {
-			safeAt, failing := s.backup.Progress()
-			continuous.LastUnixMs = max(safeAt.UnixMilli(), 0)
-			continuous.Failing = failing
-			continuous.Failure = audit.Cause(s.backup.Failure())
-		}
-	}
-	return scheduled, continuous
-}
-
 // CompactsItself reports whether automatic compaction is on.
 func (s *Store) CompactsItself() bool { return s.usageOptions().CompactEvery > 0 }
-
-// BackupFailing reports whether this server's last attempt at a backup has failed.
-func (s *Store) BackupFailing() bool {
-	scheduled, continuous := s.Backups()
-	return scheduled.GetFailing() || continuous.GetFailing()
-}
 
 // Traffic returns what the clients of this server have asked for since Open.
 func (s *Store) Traffic() usage.Traffic { return s.usage.Total() }

@@ -4,9 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"slices"
 
-	"github.com/keelson-io/keelson/internal/node/raise"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -18,15 +16,10 @@ type guarded struct{ s *Store }
 
 func (g guarded) Index() *mvcc.Index { return g.s.Data.Index() }
 func (g guarded) HasLeader() bool    { return g.s.Group.HasLeader() }
+func (g guarded) Copies() bool       { return g.s.opts.Relay != nil && g.s.opts.Relay.Copies() }
 
 func (g guarded) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	return g.s.Data.Linearizable(ctx)
-}
-
-// Copies also holds for an empty store that is about to become a standby.
-func (g guarded) Copies() bool {
-	record := g.Index().Standby()
-	return record.Active() || record.Phase == 0 && g.s.opts.StandbyOf != nil
 }
 
 // SkipTerms leaves a relaxed store alone, because its term could not last beyond this run.
@@ -36,9 +29,11 @@ func (g guarded) SkipTerms(n uint64) {
 	}
 }
 
+const bumpMethod = "/keelson.peer.v1.Peer/Bump"
+
 func (g guarded) Bump(ctx context.Context, r *mvcc.Bump) error {
 	request, _ := json.Marshal(r) // it has only numbers
-	_, err := g.s.atLeader(ctx, bumpMethod, request)
+	_, err := g.s.AtLeader(ctx, bumpMethod, request)
 	return err
 }
 
@@ -63,21 +58,4 @@ func (s *Store) beforeRevision(ctx context.Context) error {
 		return sqllog.ErrTimeout
 	}
 	return err
-}
-
-// recall lists the continuous backup for the Guard.
-func (c *continuous) recall(ctx context.Context) (raise.Evidence, error) {
-	catalog, err := c.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context, ix *mvcc.Index) (all []raise.History) {
-		newer, older := c.Timelines(ctx, catalog, ix)
-		for i, t := range slices.Concat(newer, older) {
-			all = append(all, raise.History{
-				Name: "timeline " + t.ID.String() + " of the backup", Revision: t.Reached.Revision, Lineage: t.Lineage, Outlasted: i >= len(newer),
-			})
-		}
-		return all
-	}, nil
 }

@@ -1,4 +1,4 @@
-package store
+package backups
 
 import (
 	"errors"
@@ -29,16 +29,16 @@ type backedUpNote struct {
 	revision int64
 }
 
-// readBackedUpNote takes a note that cannot be read for revision 0.
-func readBackedUpNote(path string) *backedUpNote {
+// readNote takes a note that cannot be read for revision 0.
+func readNote(path string) *backedUpNote {
 	text, err := os.ReadFile(path)
 	n := &backedUpNote{path: path, missing: errors.Is(err, fs.ErrNotExist)}
 	_, _ = fmt.Sscanf(string(text), backedUpFormat, &n.revision)
 	return n
 }
 
-// check updates the note, and returns errAboveBackup if the store must stay strict.
-func (n *backedUpNote) check(current, backedUp int64) (err error) {
+// check updates the note, and implements store.Options.CheckRelax.
+func (n *backedUpNote) check(current, backedUp int64) (until string, err error) {
 	switch {
 	case n.missing: // a new or restored store need not wait for its first backup
 		err = n.write(current)
@@ -46,9 +46,9 @@ func (n *backedUpNote) check(current, backedUp int64) (err error) {
 		err = n.write(backedUp)
 	}
 	if err == nil && current-max(n.revision, backedUp) >= maxAboveBackup {
-		return errAboveBackup
+		return "the next backup succeeds", errAboveBackup
 	}
-	return err
+	return "", err
 }
 
 func (n *backedUpNote) write(revision int64) error {
@@ -58,18 +58,4 @@ func (n *backedUpNote) write(revision int64) error {
 	n.missing = false
 	n.revision = revision
 	return nil
-}
-
-// SetSnapshotRevision tells the store how to find the revision of the last scheduled backup.
-func (s *Store) SetSnapshotRevision(last func() int64) { s.snapshotRevision.Store(&last) }
-
-// backedUpRevision returns the revision from which a restore would count, or 0 if it is unknown.
-func (s *Store) backedUpRevision() int64 {
-	if s.backup != nil {
-		return s.backup.Revision()
-	}
-	if last := s.snapshotRevision.Load(); last != nil {
-		return (*last)()
-	}
-	return 0
 }

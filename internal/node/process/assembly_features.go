@@ -1,0 +1,77 @@
+package process
+
+import (
+	"context"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/node/backups"
+	"github.com/keelson-io/keelson/internal/node/healing"
+	"github.com/keelson-io/keelson/internal/node/standby"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+)
+
+// features has the settings of what an assembly attaches to its store. A role may change them before openStore.
+type features struct {
+	healing heal.Options
+	backups backups.Options
+	// evidence has the checks and proofs of the process itself: of its settings, files, certificates and connections.
+	evidence store.Offer
+}
+
+// configureFeatures translates the flags for the features.
+func (a *assembly) configureFeatures() error {
+	f := &a.opts
+	continuous, err := continuousOptionsOf(f, a.host)
+	if err != nil {
+		return err
+	}
+	if continuous != nil {
+		continuous.Conditions, continuous.Remedy = a.conditions, a.remedies.Timeline
+		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place, a.logger) }
+	}
+	a.features.healing = a.healingOptions(continuous)
+	a.features.backups = backups.Options{
+		Continuous: continuous,
+		Audit:      backupPlaceOf(f, a.host).auditSettings(a.remedies, f.BackupIdentityFile, f.BackupRecipients),
+		Note:       restore.Absolute(datadir.BackedUp.In(f.DataDir)),
+	}
+	return nil
+}
+
+// check adds a check to the evidence.
+func (a *assembly) check(c condition.Check) {
+	a.features.evidence.Checks = append(a.features.evidence.Checks, c)
+}
+
+// prove adds a proof to the evidence.
+func (a *assembly) prove(promise condition.Promise, subject string, proof condition.Proof) {
+	a.features.evidence.Proofs = append(a.features.evidence.Proofs, store.Proof{Promise: promise, Subject: subject, Run: proof})
+}
+
+// attachFeatures is the one list of what a store gets beyond etcd. It is called right before the store is loaded.
+func (a *assembly) attachFeatures(o *store.Options) {
+	a.healer = healing.Attach(o, a.features.healing)
+
+	b := a.features.backups
+	b.AwaitData = standby.Attach(o, standbyOf(&a.opts)) // no moment before a standby's first whole copy could be restored
+	if a.schedule != nil {
+		b.Schedule = &scheduledBackups{
+			scheduleSettings: *a.schedule, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,
+			loadedAt: time.Now(), hasFiles: hasFiles(&a.opts), slots: o.Shared.Snapshots,
+		}
+	}
+	a.backups = backups.Attach(o, b)
+
+	o.Attach(a.trustAttachment())
+	o.Attach(store.Attachment{Offer: func() store.Offer { return a.features.evidence }})
+}
+
+// Backups returns the backups of the store.
+func (a *assembly) Backups() *backups.Set { return a.backups }
+
+// Healing reports whether the store is still looking for its damage, or for a sound copy.
+func (a *assembly) Healing() bool { return a.healer.Busy() }
