@@ -6,9 +6,10 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
-// This file compares a store with the backups in a target (invariant 6).
+// This file keeps the marks in line with the standing of the backups (invariant 6).
 
 // State is a store at one moment.
 type State struct {
@@ -18,89 +19,113 @@ type State struct {
 	Lineage *lineage.Lineage
 }
 
-// markOf returns the mark that a backup of the store's cluster should have. guess says that an unknown backup seems to be ahead.
-func (s State) markOf(b Backup, guess bool) Mark {
-	switch v := s.Lineage.Judge(b.Point); {
-	case b.Mark == Accepted:
-	case v.Settled():
-		return ""
-	case v.Lost(), v == lineage.Unknown && (guess || lineage.GuessLacks(s.Revision, b.Revision)):
-		return Buried
+// Copy describes the backup to package standing.
+func (b Backup) Copy() standing.Copy {
+	c := standing.Copy{Cluster: b.Cluster, Revision: b.Revision, Point: b.Point, Accepted: b.Mark == Accepted}
+	if b.Mark == Buried {
+		c.Seen = standing.Missing
 	}
-	return b.Mark
+	return c
+}
+
+// Standings returns how each backup stands to the store.
+func (s State) Standings(all []Backup) []standing.Standing {
+	return s.standingsSeen(all, func(Backup) standing.Sighting { return 0 })
+}
+
+// standingsSeen is like Standings, for a caller that knows more than the marks.
+func (s State) standingsSeen(all []Backup, seen func(Backup) standing.Sighting) []standing.Standing {
+	copies := make([]standing.Copy, len(all))
+	for i, b := range all {
+		copies[i] = b.Copy()
+		copies[i].Seen = cmp.Or(seen(b), copies[i].Seen)
+	}
+	return standing.Of(standing.Store{Cluster: s.Cluster, Revision: s.Revision, Lineage: s.Lineage}, copies)
+}
+
+// Standings returns how each backup stands to a store that is restored from b. The lineage is that of b, and may be nil.
+func (b Backup) Standings(l *lineage.Lineage, all []Backup) []standing.Standing {
+	all = slices.Clone(all)
+	for i := range all {
+		if b.Mark == Buried && all[i].Mark == Buried { // the marks are those of a store that lacks both
+			all[i].Mark = ""
+		}
+	}
+	return State{b.Cluster, b.Revision, l}.Standings(all)
 }
 
 // Review corrects the marks of the cluster's backups in a listing, which must be older than s. If the target is not nil, Review also
 // stores the changes there. It returns the first error of a new mark.
 func (s State) Review(ctx context.Context, t Target, all []Backup) error {
-	return s.review(ctx, t, all, func(Backup) bool { return false })
+	return s.review(ctx, t, all, s.Standings(all))
 }
 
-func (s State) review(ctx context.Context, t Target, all []Backup, seemsAhead func(Backup) bool) (failed error) {
+func (s State) review(ctx context.Context, t Target, all []Backup, standings []standing.Standing) (failed error) {
 	for i, b := range all {
-		if b.Cluster != s.Cluster {
-			continue
+		found := standings[i]
+		switch {
+		case b.Cluster != s.Cluster, found == standing.Accepted:
+		case found.Lacked():
+			all[i].Mark = Buried
+		default:
+			all[i].Mark = ""
 		}
-		switch all[i].Mark = s.markOf(b, seemsAhead(b)); {
+		switch {
 		case all[i].Mark == b.Mark || t == nil || failed != nil:
-		case all[i].Mark == Buried:
+		case found.Lacked():
 			failed = PutMark(ctx, t, b, Buried)
-		case s.Lineage.Judge(b.Point) == lineage.Has:
+		case found.Proven():
 			_ = t.Remove(ctx, b.Name()+string(Buried)) // only the listings of commands show a mark that stays
 		}
 	}
 	return failed
 }
 
-// forgive is like Review without a target, but marks nothing. The listing may be newer than s.
-func (s State) forgive(all []Backup) {
-	for i, b := range all {
-		if b.Mark == Buried {
-			all[i].Mark = s.markOf(b, false)
-		}
-	}
-}
-
-// FindBuried returns the loss that a reviewed listing shows, or nil. The backups of another cluster count if they are of a relative of
-// the store, because a restore may change the cluster's ID. That may be a clone which goes on, so one accepted backup settles its later ones.
+// FindBuried returns the loss that a reviewed listing shows, or nil. A backup of the store's own cluster goes before one of a relative.
 func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedError {
-	b, ok := furthestBuried(ofCluster(s.Cluster, all))
-	if !ok {
-		lacked := slices.DeleteFunc(slices.Clone(all), func(b Backup) bool {
-			return b.Cluster == s.Cluster || s.Lineage.Judge(b.Point) != lineage.Lacks
-		})
-		accepted := withMark(lacked, Accepted)
-		lacked = slices.DeleteFunc(lacked, func(b Backup) bool {
-			return slices.ContainsFunc(accepted, func(a Backup) bool { return a.Cluster == b.Cluster && a.Point.Restored == b.Point.Restored })
-		})
+	b, own := furthestBuried(ofCluster(s.Cluster, all))
+	if !own {
+		var lacked []Backup
+		for i, found := range s.Standings(all) {
+			if found.Lacked() && all[i].Cluster != s.Cluster {
+				lacked = append(lacked, all[i])
+			}
+		}
 		if len(lacked) == 0 {
 			return nil
 		}
 		b = slices.MaxFunc(lacked, byRevision)
 	}
-	e := &BuriedError{Backup: b, ofOther: !ok}
-	if s.Lineage.Judge(b.Point).Lost() {
+	e := &BuriedError{Backup: b, ofOther: !own}
+	if s.Standings([]Backup{b})[0] == standing.Buried {
 		theirs, _ := ReadLineage(ctx, t, b) // the point alone proves the loss
 		e.Loss = cmp.Or(s.Lineage.LossTo(theirs), lineage.Loss{Last: b.Point.Tally.Revision, Settings: b.Point.Tally.Revision == 0})
 	}
 	return e
 }
 
-// recall returns the names of the backups that the store has, although its list has dropped their generations. The list of a later
-// backup that the store has may still know them.
-func (s State) recall(ctx context.Context, t Target, own []Backup) map[string]bool {
+// recall finds the backups that the store has, although its list has dropped their generations. The list of a later backup that the
+// store has may still know them.
+func (s State) recall(ctx context.Context, t Target, own []Backup) map[string]standing.Sighting {
 	own = slices.DeleteFunc(slices.Clone(own), func(b Backup) bool { return !s.Lineage.Related(b.Point) })
 	slices.SortFunc(own, func(a, b Backup) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
-	recalled := map[string]bool{}
+	recalled := map[string]standing.Sighting{}
 	var next Backup // the oldest so far that the store has
 	var older *lineage.Lineage
 	for _, b := range own {
-		v := s.Lineage.Judge(b.Point)
-		if v == lineage.Forgotten && older.Judge(b.Point) != lineage.Has {
-			older, _ = ReadLineage(ctx, t, next) // the backup stays, and the next one tries again
+		by := func(l *lineage.Lineage) standing.Standing {
+			return standing.OfOne(standing.Store{Revision: s.Revision, Lineage: l}, standing.Copy{Revision: b.Revision, Point: b.Point})
 		}
-		if recalled[b.Name()] = v == lineage.Forgotten && older.Judge(b.Point) == lineage.Has; v == lineage.Has || recalled[b.Name()] {
+		switch by(s.Lineage) {
+		case standing.Held, standing.Inherited:
 			next = b
+		case standing.Forgotten, standing.Raised:
+			if !by(older).Proven() {
+				older, _ = ReadLineage(ctx, t, next) // the backup stays, and the next one tries again
+			}
+			if by(older).Proven() {
+				recalled[b.Name()], next = standing.InStore, b
+			}
 		}
 	}
 	return recalled

@@ -15,8 +15,8 @@
 //     Only one attempt runs at a time.
 //  5. The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
 //  6. A backup with writes that the store lacks gets the [Mark] Buried. No backup of that cluster is removed until an operator
-//     has accepted the loss. Backups from before a restore are not removed without an operator either. The lineage decides both,
-//     and is stored before its backup. The revisions decide only for a backup or a store that has none.
+//     has accepted the loss. Backups from before a restore are not removed without an operator either. Package standing decides
+//     both by the lineage, which is stored before its backup.
 //  7. With Options.KeepEncrypted, no plain backup follows an encrypted one.
 //
 // # Encryption

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
@@ -37,28 +38,23 @@ func (v verdict) aheadError() error {
 // judge applies the policy after a new backup with the given lineage was made. It returns a *BuriedError if nothing may be removed.
 func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
 	own := ofCluster(m.Cluster, listed)
+	slices.SortFunc(own, func(a, b Backup) int { return byRevision(b, a) })
 	store := State{m.Cluster, made.Revision, l}
-	store.forgive(own)
-	if b, ok := furthestBuried(own); ok {
-		return v, &BuriedError{Backup: b}
-	}
-	k, recalled := m.Keep, store.recall(ctx, m.Target, own)
-	line := []Backup{made}
-	for _, old := range withMark(own, "") {
-		var ahead, former bool
-		switch found := l.Judge(old.Point); {
-		case found == lineage.Unknown:
-			ahead, former = lineage.GuessLacks(made.Revision, old.Revision), lineage.GuessRaised(old.Revision, line[len(line)-1].Revision)
-		case found.Lost():
-			ahead = true
-		default:
-			former = found != lineage.Has && !recalled[old.Name()] || old.Point.Restored != l.Restored
+	for i, found := range store.Standings(own) {
+		if found.Lacked() && own[i].Mark == Buried { // without the mark, the backup may merely be newer than the one that was made
+			return v, &BuriedError{Backup: own[i]}
 		}
-		switch {
+	}
+	recalled := store.recall(ctx, m.Target, own)
+	line, accepted := []Backup{made}, []Backup(nil)
+	for i, found := range store.standingsSeen(own, func(b Backup) standing.Sighting { return recalled[b.Name()] }) {
+		switch old := own[i]; {
+		case found == standing.Accepted:
+			accepted = append(accepted, old)
 		case old.Name() == made.Name():
-		case ahead, old.Time.After(made.Time.Add(maxClockSkew)):
+		case found.Lacked(), old.Time.After(made.Time.Add(maxClockSkew)):
 			v.ahead++
-		case former:
+		case found != standing.Held && found != standing.Assumed:
 			v.former = append(v.former, old)
 		case slices.Contains(m.Altered, old.Name()):
 			v.surplus = append(v.surplus, old)
@@ -66,7 +62,8 @@ func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, list
 			line = append(line, old)
 		}
 	}
-	line = append(line, withMark(own, Accepted)...) // these displace no backup of the present history
+	line = append(line, accepted...) // these displace no backup of the present history
+	k := m.Keep
 	for i, age := range k.ages(line, m.Interval) {
 		if i >= max(k.Count, 1) && (k.For == 0 || age > k.For) {
 			v.surplus = append(v.surplus, line[i])

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // This file has what a Runner makes of the backups that it finds (invariants 6 and 7).
@@ -82,7 +84,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	if r.o.Lineage != nil {
 		s.Lineage = r.o.Lineage()
 	}
-	failed := s.review(ctx, r.o.Target, all, func(b Backup) bool { return r.lackedAtStart(b) || r.buried[b.Name()] })
+	failed := s.review(ctx, r.o.Target, all, s.standingsSeen(all, r.seen))
 	for _, b := range withMark(all, Buried) {
 		r.buried[b.Name()] = true
 	}
@@ -94,9 +96,14 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	return s.FindBuried(ctx, r.o.Target, all), nil
 }
 
-// lackedAtStart reports whether a backup is older than this Runner, and was ahead of the store then.
-func (r *Runner) lackedAtStart(b Backup) bool {
-	return r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
+// seen returns what the Runner knows of a backup besides its mark: that it could not store the mark, or that the backup is older than the
+// Runner and was ahead of the store at the start.
+func (r *Runner) seen(b Backup) standing.Sighting {
+	aheadAtStart := r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
+	if aheadAtStart || r.buried[b.Name()] {
+		return standing.Missing
+	}
+	return 0
 }
 
 // review returns the findings of a listing.

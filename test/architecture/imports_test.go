@@ -46,6 +46,7 @@ func layerOf(pkg string) int {
 var helpers = []string{
 	"internal/base", "internal/credential", "internal/kube", "internal/testing",
 	"internal/storage/damage", "internal/storage/datadir", "internal/storage/headroom", "internal/storage/lineage", "internal/storage/pgclient",
+	"internal/storage/standing",
 	"internal/service/budget", "internal/service/condition", "internal/service/fair", "internal/service/nameplate", "internal/service/origin",
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It needs no key, and compares no clocks.
@@ -49,9 +49,13 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		return nil, err
 	}
 	found := new(peerspb.Backup)
-	newest := own.Revision
-	if t := furthestNewer(s, own); t != nil {
-		newest = t.Head().Last.Revision
+	t, b := furthestLacked(own, s, snapshots)
+	switch {
+	case b != nil:
+		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
+		found.Steps = c.restoreSteps("--from that snapshot")
+	case t != nil:
+		newest := t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
 		if newest == own.Revision {
 			found.Newer += " and later changes, such as of users or leases"
@@ -62,12 +66,6 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		if c.restoreIfEmpty && !c.installed && t == s.Timelines[0] && lacked == "" {
 			found.Steps = stopForBackup + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
-	}
-	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool { return !isNewerSnapshot(b, s, own, newest) })
-	if len(snapshots) > 0 {
-		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
-		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		found.Steps = c.restoreSteps("--from that snapshot")
 	}
 	return found, nil
 }
@@ -101,53 +99,35 @@ func (c backupComparer) ownStore(ctx context.Context, target backup.Target, own 
 	return s, nil
 }
 
-// isNewer reports whether a timeline has writes that the member lacks.
-func isNewer(s *archive.Store, t *archive.Timeline, own cluster.DataExtent) bool {
-	head := t.Head()
-	if head == nil || t.Noted(archive.Accepted) || slices.Contains(own.Unapplied, head.End) {
-		return false
-	}
-	if v := own.Lineage.Judge(t.Lineage.Point()); v.Settled() || v.Lost() {
-		return v.Lost() && !slices.ContainsFunc(s.Timelines, func(other *archive.Timeline) bool {
-			return other.Noted(archive.Accepted) && other.Lineage.Judge(t.Lineage.Point()) == lineage.Has
-		})
-	}
-	// A restore without writes, such as a drill, does not count if another timeline has gone on.
-	onlyCopy := t.Reason == archive.Restored && t.Reached.Revision == t.Began.Revision && len(s.Buried(t)) > 0
-	return !onlyCopy && (lineage.GuessLacks(own.Revision, head.Last.Revision) || head.Last.Revision == own.Revision && head.End.Position > own.Position)
-}
-
-// isNewerSnapshot reports whether a snapshot has writes that the member lacks, and that no timeline stands for. newest is the highest
-// revision of the member and the newer timelines. The store may be nil.
-func isNewerSnapshot(b backup.Backup, s *archive.Store, own cluster.DataExtent, newest int64) bool {
-	v := own.Lineage.Judge(b.Point)
-	switch {
-	case b.Mark == backup.Accepted, v.Settled():
-		return false
-	case b.Cluster != own.Cluster && (v != lineage.Lacks || b.Point.Restored > own.Lineage.Restored): // another store, or a drill
-		return false
-	case !v.Lost():
-		return lineage.GuessLacks(newest, b.Revision)
-	case s == nil:
-		return true
-	}
-	return !slices.ContainsFunc(s.Timelines, func(t *archive.Timeline) bool {
-		v := t.Lineage.Judge(b.Point)
-		return v == lineage.Has || !v.Lost() && isNewer(s, t, own) && !lineage.GuessLacks(t.Head().Last.Revision, b.Revision)
-	})
-}
-
-// furthestNewer returns the newer timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest one.
-func furthestNewer(s *archive.Store, own cluster.DataExtent) (best *archive.Timeline) {
-	if s == nil {
-		return nil
-	}
-	for _, t := range s.Timelines {
-		if isNewer(s, t, own) && (best == nil || t.Head().Last.Revision > best.Head().Last.Revision) {
-			best = t
+// furthestLacked returns the timeline and the snapshot with the highest revision, among those with writes that the member lacks. In a
+// tie it is the newest timeline. The store and both results may be nil.
+func furthestLacked(own cluster.DataExtent, s *archive.Store, snapshots []backup.Backup) (t *archive.Timeline, b *backup.Backup) {
+	s = cmp.Or(s, new(archive.Store))
+	copies := s.Copies()
+	for i, t := range s.Timelines {
+		switch head := t.Head(); {
+		case head == nil:
+		case slices.Contains(own.Unapplied, head.End):
+			copies[i].Seen = standing.InStore
+		case head.Last.Revision == own.Revision && head.End.Position > own.Position:
+			copies[i].Seen = standing.Missing
 		}
 	}
-	return best
+	for _, b := range snapshots {
+		copies = append(copies, b.Copy())
+	}
+	standings := standing.Of(standing.Store{Cluster: own.Cluster, Revision: own.Revision, Lineage: own.Lineage}, copies)
+	for i, next := range s.Timelines {
+		if standings[i].Lacked() && next.Head() != nil && (t == nil || next.Head().Last.Revision > t.Head().Last.Revision) {
+			t = next
+		}
+	}
+	for i, next := range snapshots {
+		if standings[len(s.Timelines)+i].Lacked() && (b == nil || next.Revision > b.Revision) {
+			b = &next
+		}
+	}
+	return t, b
 }
 
 // lackedBy returns a remark on the writes that a restore of the timeline would give up, or "". An explicit --timeline does not ask.

@@ -40,7 +40,7 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 	}{
 		"lost writes at a lower revision":      {all: timelines{timeline(2, own, 50), timeline(1, lost, 20)}, wantTimeline: 1},
 		"their loss is accepted":               {all: timelines{givenUp(timeline(1, lost, 20))}},
-		"an accepted timeline has them":        {all: timelines{givenUp(timeline(2, further, 30)), timeline(1, lost, 20)}},
+		"an accepted timeline has them":        {all: timelines{givenUp(timeline(2, further, 30)), timeline(1, lost, 20)}, wantTimeline: 1},
 		"a higher revision without writes":     {all: timelines{timeline(1, own, raised)}},
 		"a timeline without a lineage":         {all: timelines{timeline(1, nil, 51)}, wantTimeline: 1},
 		"a snapshot with lost writes":          {snapshot: snapshot(1, lost, 20), wantSnapshot: true},
@@ -49,7 +49,7 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 		"a timeline has only some of them":     {timelines{timeline(1, lost, 20)}, snapshot(1, further, 30), 1, true},
 		"a raised snapshot without writes":     {snapshot: snapshot(1, own, raised)},
 		"a relative with another cluster ID":   {snapshot: snapshot(2, lost, 20), wantSnapshot: true},
-		"a drill with another cluster ID":      {snapshot: snapshot(2, drill, raised+1)},
+		"a drill with another cluster ID":      {snapshot: snapshot(2, drill, raised+1), wantSnapshot: true},
 		"another store's snapshot":             {snapshot: snapshot(2, wrote(new(lineage.Lineage), 9, 1, 90), 90)},
 		"a later snapshot without a lineage":   {snapshot: snapshot(1, nil, 51), wantSnapshot: true},
 		"an earlier one without a lineage":     {snapshot: snapshot(1, nil, 20)},
@@ -59,13 +59,18 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 			s = &archive.Store{Timelines: c.all}
 		}
 		var got int64
-		if best := furthestNewer(s, member); best != nil {
+		var snapshots []backup.Backup
+		if c.snapshot != nil {
+			snapshots = append(snapshots, *c.snapshot)
+		}
+		best, b := furthestLacked(member, s, snapshots)
+		if best != nil {
 			got = best.ID.Number
 		}
 		if got != c.wantTimeline {
 			t.Errorf("%s: timeline %d counts as newer, want %d", name, got, c.wantTimeline)
 		}
-		if c.snapshot != nil && isNewerSnapshot(*c.snapshot, s, member, member.Revision) != c.wantSnapshot {
+		if (b != nil) != c.wantSnapshot {
 			t.Errorf("%s: the snapshot counts as newer: %t, want %t", name, !c.wantSnapshot, c.wantSnapshot)
 		}
 	}

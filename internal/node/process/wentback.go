@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/node/raise"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -24,14 +25,16 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	}
 	earlier := func(x backup.Backup) bool { return x.Time.UnixMilli() < b.loadedAt.UnixMilli() }
 	b.mayBeUnmounted.Store(b.loaded > 1 && !slices.ContainsFunc(all, earlier)) // this run's first snapshot can precede the listing
-	own := b.store.Data.Index().Lineage()
+	listed := b.store.Data.Index()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
-		return x.Cluster != b.store.ClusterID() || x.Mark == "" && own.Judge(x.Point) == lineage.Unknown
+		found := writesOf(x, listed)
+		guessed := !found.Proven() && found != standing.Waived && found != standing.Buried
+		return x.Cluster != b.store.ClusterID() || x.Mark == "" && guessed
 	})
 	slices.SortFunc(all, func(x, y backup.Backup) int { return cmp.Compare(y.Revision, x.Revision) })
 	// One lineage is enough to tell whether only settings are lost: that of the furthest snapshot that seems lost.
 	var theirs *lineage.Lineage
-	furthest := slices.IndexFunc(all, func(x backup.Backup) bool { return own.Judge(x.Point).Lost() })
+	furthest := slices.IndexFunc(all, func(x backup.Backup) bool { return writesOf(x, listed) == standing.Buried })
 	if furthest >= 0 {
 		theirs, _ = backup.ReadLineage(ctx, b.target, all[furthest]) // without it the snapshot's point decides
 	}
@@ -44,7 +47,7 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 			// A wrong clock must hide no loss. So the time counts only for a snapshot that a server has judged, or that follows a restore.
 			h.Outlasted = last.After(x.Time) && (judged || x.Point.Restored > own.Point().Restored)
 			if i == furthest {
-				h.Lineage, h.Lost = theirs, theirs == nil && own.Judge(x.Point).Lost()
+				h.Lineage, h.Lost = theirs, theirs == nil && writesOf(x, ix) == standing.Buried
 			}
 			histories = append(histories, h)
 		}
@@ -54,13 +57,17 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 
 // lastOwn returns the time of the last earlier snapshot that is of the store's own history, or zero.
 func lastOwn(all []backup.Backup, earlier func(backup.Backup) bool, ix *mvcc.Index) (last time.Time) {
-	own := ix.Lineage()
 	for _, x := range all {
-		if earlier(x) && x.Time.After(last) && x.Revision <= ix.Rev && own.Judge(x.Point) == lineage.Has {
+		if earlier(x) && x.Time.After(last) && x.Revision <= ix.Rev && writesOf(x, ix).Proven() {
 			last = x.Time
 		}
 	}
 	return last
+}
+
+// writesOf returns how a snapshot would stand without its mark. Clients have seen its revisions, even if their loss is accepted.
+func writesOf(b backup.Backup, ix *mvcc.Index) standing.Standing {
+	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: b.Revision, Point: b.Point})
 }
 
 func historyOf(b backup.Backup) raise.History {

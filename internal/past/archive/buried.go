@@ -10,82 +10,63 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
-// This file decides which timelines have buried writes (rule AR7).
+// This file describes timelines to package standing, and names those with buried writes (rule AR7).
 
-// Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. It leaves out a timeline if
-// all its writes are in another timeline that is not accepted. The argument may be nil.
-func (s *Store) Buried(own *Timeline) []*Timeline {
-	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t, own) })
+// Copy describes the timeline to package standing.
+func (t *Timeline) Copy() standing.Copy {
+	c := standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point(), Accepted: t.Noted(Accepted)}
+	c.Timeline = &standing.Timeline{
+		Lineage: t.Lineage, Number: t.ID.Number, Rank: t.Rank, Origin: origins[t.Reason],
+		Began: t.Began.Revision, Reached: t.Reached.Revision, Branch: t.Trunk != nil, Contained: t.Noted(Contained),
+	}
+	if head := t.Head(); head != nil {
+		c.Revision, c.Timeline.Whole, c.Timeline.Oldest = head.Last.Revision, true, t.Spans[0].First.Revision
+	}
+	return c
 }
 
-func (s *Store) settled(t, own *Timeline) bool {
-	if t.Head() == nil && t.Trunk == nil || t.Noted(Accepted) { // the first has nothing to restore
-		return true
+var origins = map[Reason]standing.Origin{Restored: standing.AfterRestore, Gap: standing.AfterGap}
+
+// Copies returns the Copy of each timeline.
+func (s *Store) Copies() []standing.Copy {
+	copies := make([]standing.Copy, len(s.Timelines))
+	for i, t := range s.Timelines {
+		copies[i] = t.Copy()
 	}
-	var v lineage.Verdict
+	return copies
+}
+
+// Standings returns how each timeline, and then each of the other copies, stands to the store that writes the given timeline. If that is
+// nil, the store is about to begin one.
+func (s *Store) Standings(own *Timeline, others ...standing.Copy) []standing.Standing {
+	copies := s.Copies()
+	store := standing.Store{AnyCluster: true, Timeline: &standing.Timeline{Number: math.MaxInt64}}
 	if own != nil {
-		v = own.Lineage.Judge(t.Lineage.Point())
-	}
-	return v.Settled() || s.contained(t) || !v.Lost() && s.guessSettled(t, own)
-}
-
-// contained reports whether another timeline stands for t. Of two with the same writes, that is the newer one.
-//
-// An accepted timeline stands for no other. It may expire before t, and the store may still have had the writes of t when the operator
-// accepted the loss, as with a drill.
-func (s *Store) contained(t *Timeline) bool {
-	newer := true
-	for _, other := range s.Timelines {
-		switch r := lineage.Compare(t.Lineage, other.Lineage); {
-		case other == t:
-			newer = false
-		case other.Head() == nil, other.Noted(Accepted):
-		case r == lineage.Behind, r == lineage.Same && newer:
-			return true
+		c := own.Copy()
+		store.Revision, store.Lineage, store.Timeline = c.Revision, own.Lineage, c.Timeline
+		if i := slices.Index(s.Timelines, own); i >= 0 {
+			copies[i] = c
 		}
 	}
-	return false
+	return standing.Of(store, append(copies, others...))
 }
 
-// guessSettled is for a timeline that the lineage cannot judge. The names then settle it in one of four ways:
-//
-//   - The store has its end in its log.
-//   - It began with a restore, and has no write of its own. That does not count for a store that a later restore has made.
-//   - The next timeline began after a gap, and the store only went on.
-//   - A later timeline began with a restore that knew all of it. That counts for the restored store and its successors, but not for
-//     a store that began earlier and goes on: the restore was then a drill.
-func (s *Store) guessSettled(t, own *Timeline) bool {
-	began := int64(math.MaxInt64)
-	if own != nil {
-		began = s.beforeGaps(own).ID.Number
-	}
-	replaces := func(n *Timeline) bool {
-		return n.Reason == Restored && t.Rank < n.ID.Number && n.ID.Number <= began && lineage.GuessWaived(t.Reached.Revision, n.Began.Revision)
-	}
-	restoredSince := t.Rank < began && own != nil && own.Lineage.Point().Restored != 0
-	return t.Noted(Contained) || t.Reason == Restored && t.Reached.Revision == t.Began.Revision && !restoredSince ||
-		slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || replaces(n) })
-}
-
-// beforeGaps returns the oldest timeline whose history t goes on with. That may be t.
-func (s *Store) beforeGaps(t *Timeline) *Timeline {
-	for _, older := range s.Timelines {
-		if t.Follows(older) {
-			t = older
+// Buried returns the timelines whose writes need an operator, for the store that writes the given one. The argument may be nil.
+func (s *Store) Buried(own *Timeline) (buried []*Timeline) {
+	for i, found := range s.Standings(own) {
+		if found.Lacked() {
+			buried = append(buried, s.Timelines[i])
 		}
 	}
-	return t
+	return buried
 }
 
 // Follows reports whether t goes on with the history of an older timeline, after a gap.
 func (t *Timeline) Follows(older *Timeline) bool {
-	if t.Reason != Gap || t.ID.Number != older.Rank+1 {
-		return false
-	}
-	v := t.Lineage.Judge(older.Lineage.Point())
-	return v == lineage.Has || !v.Lost() && v != lineage.Waived && lineage.GuessFollows(older.Reached.Revision, t.Began.Revision)
+	return t.Copy().Timeline.Follows(older.Copy().Timeline)
 }
 
 // BuriedError means that the newest timeline lacks writes that others have. The caller must choose a timeline.

@@ -16,7 +16,7 @@
 //	     whole moment, the reader fails and names that moment.
 //	AR6  Names and tables are not encrypted. So listing, merging and removing need no key.
 //	AR7  The writes of a timeline are buried until the store has them, or an operator has accepted their loss. The place alone
-//	     decides that, so every server and every reader agree, also after a restart. See buried.go.
+//	     decides that, so every server and every reader agree, also after a restart. See package standing.
 //	AR8  A time stands for a moment only if the server's clock leaves no doubt. Otherwise the reader fails, and names the candidates.
 //	AR9  A timeline knows its lineage from plain notes, or not at all. See lineage.go.
 //

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -140,7 +140,7 @@ func (c *continuous) examineOnce(ctx context.Context, attempt int) (e condition.
 	err = checkNewest(ctx, v.Catalog, store)
 	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
 	switch overtaken := source.NewestWhole(store) != v.Own; {
-	case newer != nil && c.Store.Index().Lineage().Judge(newer.Snapshot.Point) == lineage.Has:
+	case newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
 		return again(c.catchUp(ctx, nil, c.shipper.Flush))
 	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
 		return again(c.catchUp(ctx, nil, c.shipper.Resume))

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -160,8 +159,7 @@ type listing struct {
 
 // owns reports whether a snapshot is of the store's present history.
 func (l listing) owns(b backup.Backup) bool {
-	v := l.store.Lineage.Judge(b.Point)
-	return b.Cluster == l.store.Cluster && b.Mark != backup.Accepted && (v == lineage.Has || b.Mark == "" && !v.Lost() && v != lineage.Waived)
+	return b.Cluster == l.store.Cluster && l.store.Standings([]backup.Backup{b})[0].Own()
 }
 
 // judge returns the evidence of a listing that has the Runner's last snapshot.

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // SnapshotsToAccept returns the snapshots whose writes are given up with the named one: those that led up to it, and then itself.
@@ -28,7 +28,12 @@ func SnapshotsToAccept(ctx context.Context, target backup.Target, name string) (
 	if err != nil {
 		return nil, err
 	}
-	earlier := slices.DeleteFunc(all, func(b backup.Backup) bool { return b == last || last.Mark == backup.Accepted || !leadsTo(b, last, l) })
+	var earlier []backup.Backup
+	for i, found := range last.Standings(l, all) {
+		if b := all[i]; b != last && leadsTo(b, last, found) {
+			earlier = append(earlier, b)
+		}
+	}
 	return append(earlier, last), nil
 }
 
@@ -45,15 +50,21 @@ func AcceptSnapshots(ctx context.Context, target backup.Target, snapshots []back
 	return nil
 }
 
-// leadsTo reports whether b is an earlier snapshot of the same stretch of history as last, which has the given lineage.
-func leadsTo(b, last backup.Backup, l *lineage.Lineage) bool {
-	switch v := l.Judge(b.Point); {
-	case b.Cluster != last.Cluster || b.Mark != last.Mark:
+// leadsTo reports whether b is an earlier snapshot of the same stretch of history as last. found is how b stands to last.
+func leadsTo(b, last backup.Backup, found standing.Standing) bool {
+	if b.Cluster != last.Cluster || b.Mark != last.Mark {
 		return false
-	case v != lineage.Unknown && v != lineage.Forgotten:
-		return v == lineage.Has && (last.Mark == backup.Buried || b.Point.Restored == last.Point.Restored && b.Revision <= last.Revision)
 	}
-	return lineage.GuessFollows(b.Revision, last.Revision) && (last.Mark == backup.Buried || !b.Time.After(last.Time))
+	buried := last.Mark == backup.Buried
+	switch found {
+	case standing.Held:
+		return buried || b.Revision <= last.Revision
+	case standing.Inherited:
+		return buried
+	case standing.Assumed, standing.Forgotten:
+		return buried || !b.Time.After(last.Time)
+	}
+	return false
 }
 
 // TimelineToAccept returns the timeline that --timeline names.

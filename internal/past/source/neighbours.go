@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // The other backups in a source's place show whether the store was restored since. A new revision must lie above theirs too.
@@ -86,9 +87,12 @@ func (s *Source) lookBeside(ctx context.Context, o Options) {
 
 // notePassedOver tells the user of the neighbour that has gone furthest beyond a snapshot with the given lineage.
 func (s *Source) notePassedOver(l *lineage.Lineage) {
+	passedOver := func(p lineage.Point) bool {
+		return l.Related(p) && standing.OfOne(standing.Store{Lineage: l}, standing.Copy{Point: p}) == standing.Buried
+	}
 	var furthest History
 	for _, h := range s.neighbours {
-		if h.Reached >= furthest.Reached && slices.ContainsFunc(h.Points, func(p lineage.Point) bool { return l.Judge(p) == lineage.Lacks }) {
+		if h.Reached >= furthest.Reached && slices.ContainsFunc(h.Points, passedOver) {
 			furthest = h
 		}
 	}

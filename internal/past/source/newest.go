@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // NewerSnapshotError means that a snapshot beside a continuous backup has writes that the backup lacks.
@@ -47,13 +47,13 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 		return fmt.Errorf("look for newer snapshots: %w", err)
 	}
 	var newer *NewerSnapshotError
-	for _, b := range all {
-		if c.lacks(t, b) && (newer == nil || b.Revision >= newer.Snapshot.Revision) {
+	for i, found := range c.standings(t, all) {
+		switch b := all[i]; {
+		case found.Lacked() && (newer == nil || b.Revision >= newer.Snapshot.Revision):
 			newer = &NewerSnapshotError{target.String(), b, t}
+		case found == standing.Foreign && i == len(all)-1:
+			c.notes = []string{fmt.Sprintf("The last snapshot in this destination, %s, is of another store, and is not restored.", b.Name())}
 		}
-	}
-	if n := len(all); n > 0 && all[n-1].Mark != backup.Accepted && t.Lineage.Judge(all[n-1].Point) == lineage.Foreign {
-		c.notes = []string{fmt.Sprintf("The last snapshot in this destination, %s, is of another store, and is not restored.", all[n-1].Name())}
 	}
 	if newer != nil {
 		return newer
@@ -61,28 +61,23 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 	return nil
 }
 
-// lacks reports whether a timeline lacks writes of a snapshot that nobody has given up.
-func (c *continuous) lacks(t *archive.Timeline, b backup.Backup) bool {
-	// The store's other timelines are settled, or there would be a BuriedError. A foreign snapshot may be of a store that has
-	// replaced this one, which only the revisions suggest.
-	has := func(other *archive.Timeline) bool { return other.Lineage.Judge(b.Point) == lineage.Has }
-	reached := t.Head().Last.Revision
-	switch v := t.Lineage.Judge(b.Point); {
-	case b.Mark == backup.Accepted, v.Settled(), slices.ContainsFunc(c.store.Timelines, has):
-		return false
-	case v == lineage.Lacks:
-		return true
-	case b.Mark == backup.Buried:
-		return !lineage.GuessRaised(b.Revision, reached) // a restore since then was an operator's choice
+// standings returns how each snapshot stands to the end of a timeline.
+func (c *continuous) standings(t *archive.Timeline, snapshots []backup.Backup) []standing.Standing {
+	var others []standing.Copy
+	for _, store := range c.listed.Stores {
+		if store.ID == c.store.ID {
+			continue
+		}
+		for _, other := range store.Copies() {
+			other.Timeline.OtherStore = true
+			others = append(others, other)
+		}
 	}
-	return lineage.GuessLacks(reached, b.Revision) && !hasRevision(c.listed, b.Revision) // else it is of that timeline, or of that store
-}
-
-func hasRevision(c *archive.Catalog, revision int64) bool {
-	has := func(s archive.Span) bool { return s.First.Revision <= revision && revision <= s.Last.Revision }
-	return slices.ContainsFunc(c.Stores, func(s *archive.Store) bool {
-		return slices.ContainsFunc(s.Timelines, func(t *archive.Timeline) bool { return slices.ContainsFunc(t.Spans, has) })
-	})
+	for _, b := range snapshots {
+		others = append(others, b.Copy())
+	}
+	all := c.store.Standings(t, others...)
+	return all[len(all)-len(snapshots):]
 }
 
 // PassesOver reports whether an error of CheckNewest says that the place has other data that may be newer.

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotlog"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // snapshot is the kind of a file in etcd's format.
@@ -75,8 +76,8 @@ func ChooseSnapshot(ctx context.Context, place Place, all []backup.Backup) (last
 	if err != nil {
 		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
 	}
-	for _, b := range all {
-		switch v := l.Judge(b.Point); {
+	for i, found := range last.Standings(l, all) {
+		switch b := all[i]; {
 		case b == last:
 		case l == nil && last.Point.Known:
 			return last, nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
@@ -84,9 +85,9 @@ func ChooseSnapshot(ctx context.Context, place Place, all []backup.Backup) (last
 			return last, nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
 		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
 			return last, nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
-		case v.Lost(), !v.Settled() && (lineage.GuessLacks(last.Revision, b.Revision) || b.Mark == backup.Buried && last.Mark != backup.Buried):
+		case found.Lacked():
 			return last, nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
-		case v == lineage.Waived:
+		case found == standing.Waived:
 			notes = []string{fmt.Sprintf("It is of a restored store, and lacks writes of %s. If that restore was a drill, name that snapshot as --from.", b.Name())}
 		}
 	}

@@ -16,8 +16,6 @@ func TestGuessesAtTheirBounds(t *testing.T) {
 	pair := func(a, b bool) string { return fmt.Sprint(a, b) }
 	assert.Equal(t, pair(GuessLacks(5, 5), GuessLacks(5, 6)), "false true")
 	assert.Equal(t, pair(GuessRaised(5, 4+half), GuessRaised(5, 5+half)), "false true")
-	assert.Equal(t, pair(GuessFollows(5, 4), GuessFollows(5, 5)), "false true")
-	assert.Equal(t, pair(GuessFollows(5, 5+half), GuessFollows(5, 4+half)), "false true")
 	assert.Equal(t, pair(GuessWaived(6, 5+headroom.Revisions), GuessWaived(5, 5+headroom.Revisions)), "false true")
 	assert.Equal(t, pair(GuessWaived(headroom.Revisions+1, headroom.Revisions), GuessWaived(headroom.Revisions, headroom.Revisions)), "false true")
 }

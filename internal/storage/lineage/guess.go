@@ -12,9 +12,6 @@ func GuessLacks(store, other int64) bool { return other > store }
 // was raised, so half of the usual distance counts.
 func GuessRaised(earlier, later int64) bool { return later-earlier >= headroom.Revisions/2 }
 
-// GuessFollows reports whether a store has only gone on from one revision to another.
-func GuessFollows(earlier, later int64) bool { return earlier <= later && !GuessRaised(earlier, later) }
-
 // GuessWaived reports whether a restore knew of a history that had reached a revision. The restore's own revision shows how far the
 // backup reached then. An operator may have chosen one without the usual distance.
 func GuessWaived(reached, restored int64) bool {

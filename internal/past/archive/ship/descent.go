@@ -45,7 +45,7 @@ func outdatedDescents(t *archive.Timeline) []*archive.Object {
 func (s *Shipper) noteClones(ctx context.Context, store *archive.Store, ix *mvcc.Index) error {
 	l := ix.Lineage()
 	for _, t := range store.Timelines {
-		if l.Judge(t.Lineage.Point()) != lineage.Has {
+		if !writesOf(t, ix).Proven() {
 			continue
 		}
 		ends := t.Ends()

@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/storage/standing"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -140,7 +140,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 	}
 	if top := store.Timelines[0]; top != t {
 		reason := archive.Alone
-		if top.Head() != nil && ix.Lineage().Judge(top.Lineage.Point()) != lineage.Has { // it has other writes (rule SH4)
+		if top.Head() != nil && !writesOf(top, ix).Proven() { // it has other writes (rule SH4)
 			reason = archive.Rival
 			u.reportRival(store, top)
 		}
@@ -214,7 +214,7 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
-			if wentOn(ix, t) && !t.Contested && !t.IsForked() { // the log cannot be compared
+			if writesOf(t, ix).Own() && !t.Contested && !t.IsForked() { // the log cannot be compared
 				why = archive.Gap
 			}
 		case !errors.Is(err, drivers.ErrDiverged):
@@ -227,15 +227,9 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 	return nil, reason, nil
 }
 
-// wentOn reports whether the store has all writes of a timeline.
-func wentOn(ix *mvcc.Index, t *archive.Timeline) bool {
-	switch ix.Lineage().Judge(t.Lineage.Point()) {
-	case lineage.Has:
-		return true
-	case lineage.Unknown, lineage.Forgotten:
-		return !lineage.GuessLacks(ix.Rev, t.Reached.Revision)
-	}
-	return false
+// writesOf returns how the writes of a timeline stand to the store, whatever an operator or another timeline says of them.
+func writesOf(t *archive.Timeline, ix *mvcc.Index) standing.Standing {
+	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point()})
 }
 
 // continues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.

@@ -30,7 +30,7 @@ func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *m
 			return false
 		}
 		err := s.continues(ctx, t.Head().End, ix)
-		return err == nil || !errors.Is(err, drivers.ErrDiverged) && wentOn(ix, t) && t.Reached.Revision <= ix.Rev
+		return err == nil || !errors.Is(err, drivers.ErrDiverged) && writesOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
 	})
 	if own < 0 {
 		return store.Timelines, nil
