@@ -25,9 +25,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -109,7 +109,7 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := instance.Configure(&o, address); err != nil {
 		return nil, err
 	}
-	host := process.Host{Logger: c.Logger, OpenBucket: instance.OpenBucket, Postgres: postgres.Options{SearchPath: postgres.CheckRole}}
+	host := process.Host{Logger: c.Logger, OpenBucket: instance.OpenBucket, Database: datastore.EmbeddedTuning()}
 	table, err := c.takeOver(ctx, &o, host)
 	if err != nil {
 		return nil, err

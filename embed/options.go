@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -92,7 +92,7 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.H
 	case c.Dir != "" && (exists(file) || taken):
 		t.File = file
 	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
-		t.Postgres, store = postgres.Options{URL: c.Postgres, PasswordFile: o.DatastorePasswordFile}, &o.DatastoreName
+		t.Postgres, store = datastore.SchemaOf(o, datastore.Tuning{}, nil).Driver(), &o.DatastoreName
 	default:
 		return t, nil
 	}

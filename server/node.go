@@ -56,7 +56,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) {
 	p, err := process.Open(ctx, opts, process.Host{
 		Logger: host.Logger, OwnsProcess: host.OwnsProcess, OpenBucket: host.OpenBucket, AdvertiseBound: host.AdvertiseBound,
-		SocketMode: host.SocketMode, StopTimeout: host.StopTimeout, Version: host.Version, MinRevisions: host.MinRevisions, Postgres: host.Postgres,
+		SocketMode: host.SocketMode, StopTimeout: host.StopTimeout, Version: host.Version, MinRevisions: host.MinRevisions, Database: host.Postgres,
 	})
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -39,9 +38,7 @@ func Open(ctx context.Context, o config.Options, logger *slog.Logger, readOnly b
 		return nil, ErrInMemory
 	}
 	if o.Datastore != "" {
-		return postgres.Open(ctx, postgres.Options{
-			URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, ReadOnly: readOnly,
-		})
+		return SchemaOf(&o, Tuning{ReadOnly: readOnly}, logger).Open(ctx)
 	}
 	path, err := pathFor(o.DataDir, readOnly)
 	if err != nil {
@@ -59,9 +56,7 @@ func OpenExisting(ctx context.Context, o config.Options, logger *slog.Logger) (L
 	if o.InMemory() {
 		return nil, ErrInMemory
 	}
-	return postgres.Open(ctx, postgres.Options{
-		URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, MustExist: true,
-	})
+	return SchemaOf(&o, Tuning{}, logger).Existing().Open(ctx)
 }
 
 // OpenDatabase is like Open, but opens only the database and ignores the Raft log.

@@ -15,7 +15,7 @@ import (
 func Downgrade(ctx context.Context, o config.Options, logger *slog.Logger) error {
 	if o.Datastore != "" {
 		// Convert first, because that step refuses a store with running servers.
-		err := postgres.Downgrade(ctx, postgres.Options{URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger})
+		err := postgres.Downgrade(ctx, SchemaOf(&o, Tuning{}, logger).o)
 		if err != nil {
 			return err
 		}

@@ -95,13 +95,13 @@ var allowed = map[string]string{
 	"internal/service/quota":            "internal/protocol/quotapb sqllog sqllog/mvcc",
 	"internal/client/cutover":           "internal/service/health internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
 	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
-	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/past/repair":              "drivers drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/rules/selfmanage":         "internal/protocol/peerspb",
 	"internal/rules/trust":              "internal/rules/selfmanage",
 	"internal/service/pki":              "internal/rules/selfmanage internal/rules/trust",
 	"internal/rules/start":              "drivers drivers/raft internal/protocol/peerspb internal/rules/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/past/source/snapshotfile": "etcdfile",
-	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
+	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
 	"internal/service/tracing":          "sqllog/mvcc",
 	"internal/service/token":            "sqllog sqllog/mvcc",
 	"internal/service/bugreport":        "internal/protocol/bugreportpb",
@@ -140,12 +140,12 @@ var allowed = map[string]string{
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
-	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
+	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory etcdfile internal/datastore internal/node/cluster
 		internal/client/etcdclient internal/past/audit internal/past/heal internal/node/backups internal/node/healing internal/node/standby
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/node/raise internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
+	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
@@ -158,7 +158,7 @@ var allowed = map[string]string{
 	"internal/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kine/kinetable
 		internal/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":         "drivers/postgres embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed":         "internal/datastore embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
 	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/instance internal/node/process",
 	"embed/s3":      "internal/node/instance server",
 	"embed/tracing": "internal/node/process internal/service/tracing server/config",
@@ -180,7 +180,7 @@ var allowed = map[string]string{
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config`,
 	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/node/cluster/witness internal/rules/selfmanage internal/rules/trust internal/service/pki",
 	"internal/cli/command": "internal/cli/display server/config",
-	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover internal/client/cutover
+	"internal/cli/datacmd": `internal/kine/takeover internal/client/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
 		internal/datastore/loss internal/past/repair internal/past/source internal/service/pki internal/service/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
@@ -207,13 +207,13 @@ var allowed = map[string]string{
 		internal/rules/selfmanage internal/node/timemachine internal/past/archive internal/past/history
 		internal/past/audit internal/past/heal internal/client/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/node/host/catalogbackup
-		drivers/postgres internal/cli/installed internal/cli/local internal/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
+		internal/cli/installed internal/cli/local internal/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
 		internal/service/pki
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
 		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `backup drivers/postgres internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
+	"internal/cli/setupcmd": `backup internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
 		internal/node/cluster/witness internal/past/archive internal/past/restore internal/past/source internal/rules/trust
 		internal/cli/display internal/client/etcdclient internal/node/standby
 		internal/service/pki internal/service/sharedsettings migrate server server/config`,
@@ -291,6 +291,9 @@ func checkFile(t *testing.T, path, pkg string) {
 		switch {
 		case layerOf(own) > layerOf(pkg):
 			t.Errorf("%s: %s imports %s, which is in a higher layer", path, pkg, own)
+		case own == "drivers/postgres" && !within(pkg, []string{"internal/kine"}) && pkg != "internal/datastore" && pkg != "server":
+			// Package server has the driver's options in its released type Host.
+			t.Errorf("%s: only internal/datastore and kine's takeover know that the database is Postgres: ask a datastore.Schema", path)
 		case !slices.Contains(may, own) && !isHelper(own):
 			t.Errorf("%s: %s may not import %s", path, pkg, own)
 		}

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -95,7 +94,7 @@ func (c *downgradeCommand) unsealKine(ctx context.Context, p *command.Program) e
 	if o.Datastore == "" {
 		return takeover.UnsealBeside(ctx, o.DataDir, slog.New(slog.NewTextHandler(p.Stderr, nil)))
 	}
-	return takeover.UnsealInDatabase(ctx, postgres.Options{URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile})
+	return takeover.UnsealInDatabase(ctx, datastore.SchemaOf(&o, datastore.Tuning{}, nil).Driver())
 }
 
 // listQuotas must run before the conversion. That can be interrupted after it has dropped the quotas, and a second run finds none.

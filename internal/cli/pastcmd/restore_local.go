@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
@@ -234,7 +234,7 @@ func (r *replacement) obstacle(ctx context.Context) error {
 	}
 	if o.Datastore != "" {
 		err := destinationOf(o).CheckVacant(ctx)
-		if errors.Is(err, postgres.ErrExists) {
+		if errors.Is(err, datastore.ErrExists) {
 			err = fmt.Errorf("the database has the schema %s, which is never overwritten.\n"+
 				"  1. Save what it has: keelson snapshot save --local --lost-quorum FILE\n  2. Stop every server that uses it.\n"+
 				"  3. In the database, run: ALTER SCHEMA %q RENAME TO %q\n  4. Run this command again, and then start the other servers",

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/restore"
@@ -112,11 +111,9 @@ func (s *setup) describeDatastore(o *config.Options) error {
 	}
 	password := cmp.Or(u.password, s.p.Getenv("PGPASSWORD"))
 	if password == "" && o.DatastorePasswordFile == "" { // the driver looks into ~/.pgpass
-		conn, err := postgres.Options{URL: u.String()}.ConnConfig()
-		if err != nil {
+		if password, err = datastore.Password(u.String()); err != nil {
 			return fmt.Errorf("--datastore: %w", err)
 		}
-		password = conn.Password
 	}
 	u.params.Del("passfile")
 	files := map[string]located{}

@@ -94,7 +94,7 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	host := p.Host
 	host.Version = c.EmulatedETCDVersion
 	host.MinRevisions = max(c.CompactMinRetain, 0)
-	host.Postgres = table.Postgres
+	host.Database = table.Postgres
 	if table.Restore, err = process.Restorer(o, host); err != nil {
 		return nil, err
 	}

@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -44,7 +44,7 @@ type Host struct {
 	program  process.Host
 	logger   *slog.Logger
 	catalog  catalog.Catalog
-	database *postgres.Database // nil without --datastore
+	database *datastore.Pool // nil without --datastore
 	hosting  *process.Hosting
 	service  *admin.Service
 	receipts receipts
@@ -154,17 +154,14 @@ func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 		h.catalog, err = catalog.OpenDir(o.DataDir)
 		return err
 	}
-	db := postgres.Options{
-		URL: o.Datastore, PasswordFile: o.DatastorePasswordFile, Logger: h.logger, Connections: int(o.DatastoreConnections) - catalogConnections,
-	}
-	return postgres.Await(ctx, h.logger, func() (err error) {
+	return datastore.AwaitDatabase(ctx, h.logger, func() (err error) {
 		if h.database == nil {
-			if h.database, err = postgres.OpenDatabase(ctx, db); err != nil {
+			if h.database, err = datastore.OpenPool(ctx, o, int(o.DatastoreConnections)-catalogConnections, h.logger); err != nil {
 				return err
 			}
-			h.program.Postgres.Database = h.database
+			h.database.Serve(&h.program.Database)
 		}
-		h.catalog, err = catalog.OpenPostgres(ctx, db.ConnConfig, o.DatastoreName+"_host")
+		h.catalog, err = catalog.OpenPostgres(ctx, h.database.Tuning().ConnConfig, o.DatastoreName+"_host")
 		return err
 	})
 }

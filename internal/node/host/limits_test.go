@@ -14,7 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -72,7 +72,7 @@ func TestWatchesHaveLimit(t *testing.T) {
 
 func TestSilentHostAcknowledgesNothing(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		h := &Host{settings: settingsOf(config.Default()), database: new(postgres.Database)}
+		h := &Host{settings: settingsOf(config.Default()), database: new(datastore.Pool)}
 		read := func() { h.readAt.Store(new(time.Now())) }
 		pause := func() { time.Sleep(catalog.HostTTL + time.Second) }
 		check := func(what string, req any, during func(), want error) {

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
 )
@@ -27,7 +27,7 @@ func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) erro
 		a.useSharedLog(log, equal)
 		return nil
 	}
-	return postgres.Await(ctx, a.logger, func() error {
+	return datastore.AwaitDatabase(ctx, a.logger, func() error {
 		log, err := a.host.connect(ctx, &a.opts)
 		if err != nil {
 			return err

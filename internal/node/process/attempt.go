@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/sqllog"
@@ -26,7 +26,7 @@ type attempt struct {
 const attemptPause = 500 * time.Millisecond
 
 // lostDatabaseInStart reports whether the database has gone away, is locked or has lost writes, and the server was not ready yet.
-// postgres.Await has dealt with a database that was away from the beginning.
+// datastore.AwaitDatabase has dealt with a database that was away from the beginning.
 func (p *Process) lostDatabaseInStart(ctx context.Context, ended error) bool {
 	if a := p.attempt; wait.Closed(a.ready) || ctx.Err() != nil || !a.deadline.IsZero() && time.Now().After(a.deadline) {
 		return false
@@ -39,13 +39,13 @@ func (p *Process) lostDatabaseInStart(ctx context.Context, ended error) bool {
 // isOutage reports whether an error says that the database has gone away or is locked.
 func (p *Process) isOutage(err error) bool {
 	_, connected := p.log.(equals.Remote)
-	return postgres.LockTimedOut(err) || connected && (errors.Is(err, sqllog.ErrTimeout) || postgres.Unavailable(err))
+	return datastore.LockTimedOut(err) || connected && (errors.Is(err, sqllog.ErrTimeout) || datastore.Unavailable(err))
 }
 
 func (p *Process) nextAttempt() attempt {
 	next := p.attempt
 	if next.deadline.IsZero() {
-		next.deadline = time.Now().Add(postgres.StartPatience)
+		next.deadline = time.Now().Add(datastore.StartPatience)
 	}
 	if p.store != nil {
 		next.seen = loss.SeenIn(p.store.Data.Index())

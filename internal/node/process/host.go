@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -24,7 +24,8 @@ type Host struct {
 	StopTimeout    time.Duration
 	Version        string
 	MinRevisions   int64
-	Postgres       postgres.Options
+	// Database is server.Host.Postgres.
+	Database datastore.Tuning
 	// Connect takes the place of the driver for Postgres. Only the simulator sets it.
 	Connect func(context.Context) (equals.Remote, error)
 }
@@ -51,12 +52,17 @@ func tellSupervisor(state string) error {
 	return err
 }
 
+// schema returns the place of the store in the database of --datastore.
+func (h Host) schema(o *config.Options) datastore.Schema {
+	return datastore.SchemaOf(o, h.Database, h.Logger)
+}
+
 // connect opens the log of --datastore.
 func (h Host) connect(ctx context.Context, o *config.Options) (equals.Remote, error) {
 	if h.Connect != nil {
 		return h.Connect(ctx)
 	}
-	log, err := postgres.Open(ctx, postgresOptionsOf(o, h))
+	log, err := h.schema(o).Open(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +72,7 @@ func (h Host) connect(ctx context.Context, o *config.Options) (equals.Remote, er
 // probe tests a new connection to the database of --datastore.
 func (h Host) probe(ctx context.Context, o *config.Options) error {
 	if h.Connect == nil {
-		return postgres.Probe(ctx, postgresOptionsOf(o, h))
+		return h.schema(o).Probe(ctx)
 	}
 	log, err := h.Connect(ctx)
 	if err != nil {

@@ -69,7 +69,7 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 	host := h.host
 	host.OwnsProcess = false
 	host.Logger = cmp.Or(t.Logger, host.Logger).With("store", t.Name)
-	host.Postgres.MustExist = !t.New
+	host.Database.MustExist = !t.New
 
 	s := &HostedStore{assembly: newAssembly(o, host), hosting: h, tenant: t, share: h.Governor.NewShare(h.Room)}
 	s.hosted, s.remedies.Hosted = true, t.Name

@@ -49,7 +49,7 @@ const (
 	noWorkerPool = -1
 )
 
-// NewHosting returns a Hosting that holds no resources. On Postgres, host.Postgres.Database must be set.
+// NewHosting returns a Hosting that holds no resources. On Postgres, a datastore.Pool must serve host.Database.
 func NewHosting(opts config.Options, host Host) *Hosting {
 	memory := memlimit.Available()
 	shared := store.Shared{

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
@@ -33,7 +32,7 @@ func (t Tenant) BackupStore() archive.StoreID {
 // Destination returns the place of a store's data, for a restore.
 func (h *Hosting) Destination(t Tenant) restore.Destination {
 	o := h.Flags(t)
-	return restore.Destination{Flags: &o, Postgres: h.host.Postgres, Logger: h.host.Logger.With("store", t.Name)}
+	return restore.Destination{Flags: &o, Database: h.host.Database, Logger: h.host.Logger.With("store", t.Name)}
 }
 
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
@@ -68,14 +67,10 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) cond
 func (h *Hosting) Index(ctx context.Context, t Tenant) (_ *mvcc.Index, err error) {
 	data := h.Destination(t)
 	var log datastore.Log
-	if o := data.Postgres; data.Flags.Datastore == "" {
+	if data.Flags.Datastore == "" {
 		log, err = datastore.Open(ctx, *data.Flags, data.Logger, true)
 	} else {
-		o.Name = t.Location
-		o.Logger = data.Logger
-		o.ReadOnly = true
-		o.MustExist = true
-		log, err = postgres.Open(ctx, o)
+		log, err = data.Schema().ReadOnly().Existing().Open(ctx)
 	}
 	if err != nil {
 		return nil, err

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 )
 
@@ -12,7 +12,7 @@ import (
 
 // MarkLostWrites marks the store's log if it lacks t.Seen, and then returns the revision of the loss. Otherwise it returns 0.
 func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64, err error) {
-	err = h.withLog(ctx, t, func(log *postgres.Log) error {
+	err = h.withLog(ctx, t, func(log drivers.Shared) error {
 		lacks, err := t.Seen.MayBeLost(ctx, log)
 		if lacks {
 			revision, err = loss.NewDetector(log, t.Seen).Testify(ctx)
@@ -24,19 +24,15 @@ func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64,
 
 // Accept is loss.Accept for the store's log.
 func (h *Hosting) Accept(ctx context.Context, t Tenant, seen int64) (a loss.Accepted, err error) {
-	err = h.withLog(ctx, t, func(log *postgres.Log) (err error) {
+	err = h.withLog(ctx, t, func(log drivers.Shared) (err error) {
 		a, err = loss.Accept(ctx, log, seen)
 		return err
 	})
 	return a, err
 }
 
-func (h *Hosting) withLog(ctx context.Context, t Tenant, fn func(*postgres.Log) error) error {
-	o := h.host.Postgres
-	o.Name = t.Location
-	o.Logger = h.host.Logger.With("store", t.Name)
-	o.MustExist = true
-	log, err := postgres.Open(ctx, o)
+func (h *Hosting) withLog(ctx context.Context, t Tenant, fn func(drivers.Shared) error) error {
+	log, err := h.Destination(t).Schema().Existing().Open(ctx)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/token"
@@ -87,7 +87,7 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 	if flag := p.untestable(&next); flag != "" {
 		return condition.Evidence{State: condition.NotKnown, Text: next.ConfigFile + " now has a different " + flag + ", which only a restart can test"}
 	}
-	if effort == condition.Light || !usesPostgres(&next) || p.readOnce(next.DatastorePasswordFile) {
+	if effort == condition.Light || !usesDatabase(&next) || p.readOnce(next.DatastorePasswordFile) {
 		return result
 	}
 	switch err := p.host.probe(ctx, &next); {
@@ -133,7 +133,7 @@ func (p *settingsProof) leadsAway(next *config.Options) string {
 	case now.ConfigFile == "":
 	case databaseOf(now) != databaseOf(next):
 		return "datastore"
-	case usesPostgres(now) && now.DatastoreName != next.DatastoreName:
+	case usesDatabase(now) && now.DatastoreName != next.DatastoreName:
 		return "datastore-name"
 	case !hasFiles(now):
 	case !sameDir(now.DataDir, next.DataDir):
@@ -162,24 +162,15 @@ func sameDir(a, b string) bool {
 
 // databaseOf returns where --datastore leads, without the credentials and the parameters.
 func databaseOf(o *config.Options) string {
-	if usesPostgres(o) {
-		if c, err := (postgres.Options{URL: o.Datastore}).ConnConfig(); err == nil {
-			return fmt.Sprintf("%s:%d/%s", c.Host, c.Port, cmp.Or(c.Database, c.User))
+	if usesDatabase(o) {
+		if address, err := datastore.Address(o.Datastore); err == nil {
+			return address
 		}
 	}
 	return o.Datastore
 }
 
-func usesPostgres(o *config.Options) bool { return !hasFiles(o) && !o.InMemory() }
-
-func postgresOptionsOf(o *config.Options, host Host) postgres.Options {
-	pg := host.Postgres
-	pg.URL = o.Datastore
-	pg.Name = o.DatastoreName
-	pg.PasswordFile = o.DatastorePasswordFile
-	pg.Logger = host.Logger
-	return pg
-}
+func usesDatabase(o *config.Options) bool { return !hasFiles(o) && !o.InMemory() }
 
 // startStep is a step of the start, with the files that it reads.
 type startStep struct {
@@ -199,8 +190,8 @@ func (p *settingsProof) steps(o *config.Options) []startStep {
 		{[]string{o.BackupIdentityFile}, func() error { return checkIdentities(o.BackupIdentityFile, o.BackupRecipients) }},
 		{[]string{o.BackupS3CredentialsFile, o.BackupS3CAFile}, func() error { return p.openPlaces(o) }},
 	}
-	if usesPostgres(o) {
-		all = append(all, startStep{[]string{o.DatastorePasswordFile}, func() error { return errorOf(postgresOptionsOf(o, p.host).ConnConfig()) }})
+	if usesDatabase(o) {
+		all = append(all, startStep{[]string{o.DatastorePasswordFile}, p.host.schema(o).Check})
 	}
 	return slices.Concat(all, newTLSFiles(p.running.ClientTLS, o.ClientTLS), newTLSFiles(p.running.PeerTLS, o.PeerTLS))
 }

@@ -11,10 +11,10 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
@@ -105,7 +105,7 @@ func (r *restoreIfEmpty) explain(err error, waited time.Duration, conditions *co
 		return 0, fmt.Errorf("--restore-if-empty: %w", source.WithRemedy(err, r.remedyFor(err)))
 	case errors.Is(err, drivers.ErrNoSpace):
 		return 0, fmt.Errorf("--restore-if-empty: %w", err)
-	case errors.Is(err, restore.ErrBusy), errors.Is(err, postgres.ErrBusy), errors.Is(err, restore.ErrHasData), errors.Is(err, postgres.ErrExists):
+	case errors.Is(err, restore.ErrBusy), errors.Is(err, datastore.ErrBusy), errors.Is(err, restore.ErrHasData), errors.Is(err, datastore.ErrExists):
 		err = errors.New("another server is making the store")
 	case errors.As(err, new(*archive.BadObjectError)):
 		pause = badBackupPause

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -186,7 +185,7 @@ func (s *starter) loadOptions() error {
 }
 
 func (s *starter) destination() restore.Destination {
-	return restore.Destination{Flags: &s.opts, Postgres: s.host.Postgres, Logger: s.logger, AtStart: true}
+	return restore.Destination{Flags: &s.opts, Database: s.host.Database, Logger: s.logger, AtStart: true}
 }
 
 func (s *starter) inspect(ctx context.Context) (err error) {
@@ -202,7 +201,7 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	if f.NoFiles {
-		return postgres.Await(ctx, s.logger, look)
+		return datastore.AwaitDatabase(ctx, s.logger, look)
 	}
 	return look()
 }

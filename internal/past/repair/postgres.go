@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server/config"
@@ -43,9 +42,11 @@ func Datastore(ctx context.Context, where config.Options, o Options) (r Report, 
 	if err != nil {
 		return r, fmt.Errorf("read the %s: %w", o.noun(), err)
 	}
-	mended, err := postgres.Mend(ctx, postgres.Options{
-		URL: where.Datastore, Name: where.DatastoreName, PasswordFile: where.DatastorePasswordFile, Logger: discard, ReadOnly: !o.Apply,
-	}, values)
+	schema := datastore.SchemaOf(&where, datastore.Tuning{}, discard)
+	if !o.Apply {
+		schema = schema.ReadOnly()
+	}
+	mended, err := schema.Mend(ctx, values)
 	if err != nil {
 		return r, err
 	}

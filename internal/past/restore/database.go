@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/datastore"
 )
 
@@ -16,9 +15,9 @@ func (s Destination) toDatabase(ctx context.Context, fill filler) (err error) {
 	if s.Flags.InMemory() {
 		return datastore.ErrInMemory
 	}
-	draft, err := postgres.NewDraft(ctx, s.postgres())
+	draft, err := s.Schema().NewDraft(ctx)
 	switch {
-	case errors.Is(err, postgres.ErrExists):
+	case errors.Is(err, datastore.ErrExists):
 		return fmt.Errorf("%w: rename the old schema, or give another --datastore-name", err)
 	case err != nil:
 		return err
@@ -27,14 +26,13 @@ func (s Destination) toDatabase(ctx context.Context, fill filler) (err error) {
 	if _, err = fill(func(readOnly bool) (closableLog, error) { return draft.Open(ctx, readOnly) }); err != nil {
 		return err
 	}
-	if err = draft.Publish(ctx); errors.Is(err, postgres.ErrExists) {
+	if err = draft.Publish(ctx); errors.Is(err, datastore.ErrExists) {
 		err = fmt.Errorf("%w: %w", err, ErrOvertaken)
 	}
 	return err
 }
 
-func (s Destination) postgres() postgres.Options {
-	o := s.Postgres
-	o.URL, o.Name, o.PasswordFile, o.Logger = s.Flags.Datastore, s.Flags.DatastoreName, s.Flags.DatastorePasswordFile, s.Logger
-	return o
+// Schema returns the destination in a database. Flags.Datastore must be set.
+func (s Destination) Schema() datastore.Schema {
+	return datastore.SchemaOf(s.Flags, s.Database, s.Logger)
 }

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"syscall"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -17,8 +16,8 @@ import (
 // Destination is where a server keeps its store: a data directory with its --wal-dir, or a schema in Postgres.
 type Destination struct {
 	Flags *config.Options
-	// Postgres configures the connections. Its URL, Name, PasswordFile and Logger are overwritten.
-	Postgres postgres.Options
+	// Database configures the connections to the database.
+	Database datastore.Tuning
 	Logger   *slog.Logger
 	// AtStart is set by the server itself. Its directories then need not be empty: it is enough that they hold no store.
 	AtStart bool
@@ -33,7 +32,7 @@ var ErrHasData = errors.New("the server has data")
 // store. It creates nothing, and does not count the files of a killed restore.
 func (s Destination) HasData(ctx context.Context) (bool, error) {
 	if s.Flags.Datastore != "" {
-		return postgres.Exists(ctx, s.postgres())
+		return s.Schema().Exists(ctx)
 	}
 	t, err := newTarget(s.Flags)
 	if err != nil {
@@ -100,10 +99,10 @@ func (s Destination) makeRoom(d *lockedDirs) error {
 	return nil
 }
 
-// Clear removes what a killed restore has left. It returns ErrBusy or postgres.ErrBusy if a restore is running.
+// Clear removes what a killed restore has left. It returns ErrBusy or datastore.ErrBusy if a restore is running.
 func (s Destination) Clear(ctx context.Context) error {
 	if s.Flags.Datastore != "" {
-		draft, err := postgres.NewDraft(ctx, s.postgres())
+		draft, err := s.Schema().NewDraft(ctx)
 		if err != nil {
 			return err
 		}
@@ -128,7 +127,7 @@ func (s Destination) CheckVacant(ctx context.Context) error {
 	}
 	has, err := s.HasData(ctx)
 	if has {
-		return postgres.ErrExists
+		return datastore.ErrExists
 	}
 	return err
 }
