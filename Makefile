@@ -151,7 +151,7 @@ fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers
 	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
 
 # The packages that decide.
-MUTATED := ./sqllog/mvcc ./sqllog/lessor ./watch ./compact ./internal/storage/lineage ./internal/rules/...
+MUTATED := ./sqllog/mvcc ./internal/kube/exempt ./sqllog/lessor ./watch ./compact ./internal/storage/lineage ./internal/rules/...
 
 .PHONY: mutants
 mutants: tools ## Change conditions, boundaries and returned errors in the code that decides, and count the changes that its tests notice. MUTANTS takes flags, as in MUTANTS="-seed 2".

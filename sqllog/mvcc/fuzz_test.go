@@ -1,11 +1,8 @@
 package mvcc
 
 import (
-	"regexp"
 	"slices"
 	"testing"
-
-	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // FuzzMetas checks that a put, a delete and a quota survive encoding and decoding.
@@ -30,23 +27,6 @@ func FuzzMetas(f *testing.F) {
 			if got, err := DecodeQuota(q.Encode()); err != nil || got != q {
 				t.Errorf("%+v came back as %+v, with error %v", q, got, err)
 			}
-		}
-	})
-}
-
-// FuzzExcused checks that only a value that may be a Kubernetes object passes a full quota. The commit loop reads these values.
-func FuzzExcused(f *testing.F) {
-	field := func(number protowire.Number, content string) string {
-		return string(protowire.AppendString(protowire.AppendTag(nil, number, protowire.BytesType), content))
-	}
-	f.Add([]byte("k8s\x00" + field(1, field(2, "Lease"))))
-	f.Add([]byte("k8s\x00" + field(1, field(2, "Pod")) + field(2, field(1, field(1, "web")+"\x38\x05"+field(9, "\x08\x01")))))
-	f.Add([]byte(`{"metadata":{"deletionTimestamp":"2026-11-26T18:00:00Z"}}`))
-	mayBeObject := regexp.MustCompile(`^k8s\x00|^\x00k8s|deletionTimestamp|kind`)
-	f.Fuzz(func(t *testing.T, value []byte) {
-		p := netPut{key: "k", value: value, adds: use{bytes: 1}}
-		if p.excused(2, 10) && !mayBeObject.Match(value) {
-			t.Errorf("%q passes a full quota", value)
 		}
 	})
 }

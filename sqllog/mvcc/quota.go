@@ -21,7 +21,7 @@ import (
 //	Q1 The use of a scope is the number of its live keys, and the total length of these keys and their values. The tree of keys has
 //	   these sums. So a quota has no state beyond its limits, and setting one visits no key.
 //	Q2 A request is refused if it raises the use of a scope, and leaves that use above the limit. A transaction is judged by the net
-//	   effect of its chosen branches. Every quota that covers a key applies. quota_kube.go has the only exceptions.
+//	   effect of its chosen branches. Every quota that covers a key applies. internal/kube/exempt has the only exceptions.
 //	Q3 The check precedes the request's first change. So a refusal has no effect, and never restarts the batch.
 //	Q4 A quota changes neither a revision nor a hash.
 //	Q5 A KindQuota entry is never the last entry of a log. So it can always be scrubbed, as the way back to an older version requires.

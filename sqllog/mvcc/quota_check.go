@@ -8,7 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube/exempt"
 )
 
 // write is a put or a delete of a request. One of its fields is set.
@@ -111,8 +111,16 @@ type netPut struct {
 	// adds is the change of use. If the request deletes the key first, the key counts as new.
 	adds use
 	// alone is set if the request has no other write.
-	alone  bool
-	opened *kubeobject.Object // see netPut.object
+	alone     bool
+	exemption *exempt.Put // see netPut.exempt
+}
+
+// exempt returns a put that is alone, as package exempt sees it. All scopes share the result, so that the value is opened once.
+func (p *netPut) exempt() *exempt.Put {
+	if p.exemption == nil {
+		p.exemption = &exempt.Put{Key: p.key, Value: p.value, Adds: exempt.Use{Keys: p.adds.keys, Bytes: p.adds.bytes}}
+	}
+	return p.exemption
 }
 
 // netPuts returns the puts that are left at the end of a request.
@@ -197,8 +205,19 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 	if !ofKeys && !ofBytes {
 		return nil
 	}
-	if p, excess := g.puts[0], after.minus(limit); p.alone && (p.excused(excess.bytes, limit.bytes) || ev.b.ix.reserved(g, excess)) {
+	p := g.puts[0]
+	if p.alone && p.exempt().Passes(g.exceededBy(after.minus(limit), &ev.b.ix)) {
 		return nil
 	}
-	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys, Encrypted: g.puts[0].mayHideDeletion()}
+	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys, Encrypted: p.alone && p.exempt().MayHideDeletion()}
+}
+
+// exceededBy describes a scope that would exceed its limits to package exempt.
+func (g growth) exceededBy(excess use, ix *Index) exempt.Scope {
+	return exempt.Scope{
+		Name: g.scope.name, QuotaPrefix: g.quota.Prefix, MaxBytes: g.quota.limit().bytes, Excess: exempt.Use{Keys: excess.keys, Bytes: excess.bytes},
+		AtMost: func(prefix string, most exempt.Use) bool {
+			return ix.keys.atMost(scope{name: prefix}, use{most.Keys, most.Bytes})
+		},
+	}
 }

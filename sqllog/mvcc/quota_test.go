@@ -252,7 +252,7 @@ func TestQuotaKubernetes(t *testing.T) {
 	object := func(kind, metadata string) string {
 		return "k8s\x00" + field(1, field(1, "v1")+field(2, kind)) + field(2, field(1, field(1, "name")+"\x38\x01"+metadata)+field(9, "spec"))
 	}
-	deleted, large := field(9, "\x08\x01"), strings.Repeat("x", maxExcused+10)
+	deleted, large := field(9, "\x08\x01"), strings.Repeat("x", 4<<10+10)
 	for _, c := range []struct {
 		key, value string
 		passes     bool

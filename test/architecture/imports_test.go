@@ -294,6 +294,8 @@ func checkFile(t *testing.T, path, pkg string) {
 		case own == "drivers/postgres" && !within(pkg, []string{"internal/kine"}) && pkg != "internal/datastore" && pkg != "server":
 			// Package server has the driver's options in its released type Host.
 			t.Errorf("%s: only internal/datastore and kine's takeover know that the database is Postgres: ask a datastore.Schema", path)
+		case pkg == "sqllog/mvcc" && within(own, []string{"internal/kube"}) && own != "internal/kube/exempt":
+			t.Errorf("%s imports %s: the evaluator knows no kind or key of Kubernetes, and asks internal/kube/exempt", path, own)
 		case !slices.Contains(may, own) && !isHelper(own):
 			t.Errorf("%s: %s may not import %s", path, pkg, own)
 		}
