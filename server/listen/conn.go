@@ -51,8 +51,8 @@ func (c *conn) read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// tlsState returns the state of the connection's TLS, nil if it has none.
-func (c *conn) tlsState() *tls.ConnectionState { return c.state }
+// TLS returns the state of the connection's TLS, nil if it has none. An h2.Shared has the same method.
+func (c *conn) TLS() *tls.ConnectionState { return c.state }
 
 func (c *conn) Close() error {
 	err := net.ErrClosed
@@ -135,9 +135,9 @@ type passthrough struct{}
 var errServerOnly = errors.New("these credentials are a server's")
 
 func (passthrough) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	if c, ok := raw.(interface{ tlsState() *tls.ConnectionState }); ok && c.tlsState() != nil {
+	if c, ok := raw.(interface{ TLS() *tls.ConnectionState }); ok && c.TLS() != nil {
 		return raw, credentials.TLSInfo{
-			State:          *c.tlsState(),
+			State:          *c.TLS(),
 			CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
 		}, nil
 	}

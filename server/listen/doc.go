@@ -4,7 +4,7 @@
 // its protocol. Each connection is examined in its own goroutine, with a timeout. So a silent client delays no other client.
 //
 // net/http serves HTTP/1.1. HTTP/2 is served by gRPC's transport, the HTTP/2 server inside grpc-go, which is faster than net/http.
-// Reverse proxies mix gRPC calls and other requests on one connection. shared.go passes the non-gRPC requests to the http.Handler.
+// Reverse proxies mix gRPC calls and other requests on one connection. Package h2 passes the non-gRPC requests to the http.Handler.
 //
 // TLS files, including CAs and the revocation list, are reloaded when they change.
 // If the new files are unusable, for example half written, the old ones stay in use. renewal.go has the rules.

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/fair"
+	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 
 // ServerOptions say what a Server serves.
@@ -314,19 +315,20 @@ func (s *Server) dispatch(ctx context.Context, c *conn, kind traffic) error {
 	}
 	switch {
 	case kind == trafficHTTP1 && s.o.HTTP == nil:
-		return errNoGreeting
+		return h2.ErrNoGreeting
 	case kind == trafficHTTP1 || s.o.GRPC == nil:
 		return s.http.offer(ctx, c)
 	case s.o.HTTP == nil:
 		return s.grpc.offer(ctx, c)
 	}
-	return s.grpc.offer(ctx, newShared(c, sharedOptions{
-		handler:      s.o.HTTP,
-		maxRequests:  s.o.MaxConcurrentStreams,
-		answerPings:  c.state != nil,
-		strict:       c.state != nil,
-		linger:       s.o.StopTimeout,
-		stopDeadline: s.stopDeadline,
+	return s.grpc.offer(ctx, h2.Share(c, h2.Options{
+		TLS:          c.state,
+		Handler:      s.o.HTTP,
+		MaxRequests:  s.o.MaxConcurrentStreams,
+		AnswerPings:  c.state != nil,
+		Strict:       c.state != nil,
+		Linger:       s.o.StopTimeout,
+		StopDeadline: s.stopDeadline,
 	}))
 }
 
@@ -363,7 +365,7 @@ func (s *Server) kindOf(c *conn) (traffic, error) {
 	}
 	kind, err := sniff(c)
 	if err == nil && kind == trafficHTTP1 && s.o.HTTP == nil && s.o.Route == nil {
-		err = errNoGreeting
+		err = h2.ErrNoGreeting
 	}
 	return kind, err
 }

@@ -2,10 +2,10 @@ package listen
 
 import (
 	"bytes"
-	"errors"
-	"io"
 
 	"golang.org/x/net/http2"
+
+	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 
 // traffic is the protocol of a connection.
@@ -16,30 +16,12 @@ const (
 	trafficHTTP2
 )
 
-// errNoGreeting means that a client of a gRPC server did not start with the HTTP/2 preface and SETTINGS.
-var errNoGreeting = errors.New("neither the HTTP/2 preface nor SETTINGS")
-
 // sniff detects the protocol of a connection. The bytes that sniff reads are replayed later.
-//
-// Some HTTP/2 clients wait for the server's SETTINGS after the preface, so sniff sends an empty SETTINGS frame.
-// gRPC's transport sends its own SETTINGS later, which HTTP/2 allows.
-//
-// sniff also waits for the client's SETTINGS. Otherwise gRPC's transport would wait for them, and the gRPC server cannot stop during
-// that wait.
 func sniff(c *conn) (traffic, error) {
 	if found, err := hasPreface(c); err != nil || !found {
 		return trafficHTTP1, err
 	}
-	if _, err := c.Conn.Write(frameOf(http2.FrameSettings, 0, 0, nil)); err != nil {
-		return trafficHTTP2, err
-	}
-	framer := http2.NewFramer(io.Discard, &recorder{conn: c, at: len(http2.ClientPreface)})
-	framer.SetMaxReadFrameSize(maxFrame)
-	frame, err := framer.ReadFrame()
-	if _, ok := frame.(*http2.SettingsFrame); err == nil && !ok {
-		err = errNoGreeting
-	}
-	return trafficHTTP2, err
+	return trafficHTTP2, h2.Greet(c.Conn, &recorder{conn: c, at: len(http2.ClientPreface)})
 }
 
 // hasPreface reports whether the connection starts with the HTTP/2 preface.

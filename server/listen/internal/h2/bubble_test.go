@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"io"
@@ -14,9 +14,9 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-// bubble wraps a *shared connection for use inside simtime.Test. The test plays both the client and gRPC's transport.
+// bubble wraps a *Shared connection for use inside simtime.Test. The test plays both the client and gRPC's transport.
 type bubble struct {
-	*shared
+	*Shared
 	client *http2.Framer
 	far    net.Conn // the client's end
 }
@@ -24,9 +24,9 @@ type bubble struct {
 func newBubble(t *testing.T, handler http.HandlerFunc) *bubble {
 	near, far := net.Pipe()
 	b := &bubble{client: http2.NewFramer(far, far), far: far}
-	b.shared = newShared(&conn{Conn: near, release: func() {}}, sharedOptions{handler: handler, maxRequests: 9, linger: time.Second, stopDeadline: t.Context()})
+	b.Shared = Share(near, Options{Handler: handler, MaxRequests: 9, Linger: time.Second, StopDeadline: t.Context()})
 	t.Cleanup(func() { far.Close() })
-	go io.Copy(io.Discard, struct{ io.Reader }{b.shared})
+	go io.Copy(io.Discard, struct{ io.Reader }{b.Shared})
 	io.WriteString(far, http2.ClientPreface)
 	return b
 }
@@ -59,7 +59,7 @@ func TestNoGoroutineLeak(t *testing.T) {
 			transport.WriteSettingsAck()
 			for i, path := range []string{"/write", "/read", "/wait"} {
 				b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: uint32(2*i + 1), EndHeaders: true,
-					BlockFragment: headers(":method", "PUT", ":scheme", "http", ":path", path)})
+					BlockFragment: Headers(":method", "PUT", ":scheme", "http", ":path", path)})
 			}
 			synctest.Wait()
 			transport.WriteData(7, true, make([]byte, 100)) // delayed: the HTTP response has used up the send window
@@ -68,7 +68,7 @@ func TestNoGoroutineLeak(t *testing.T) {
 				synctest.Wait()
 			}
 			b.Close()
-			time.Sleep(2 * b.o.linger)
+			time.Sleep(2 * b.o.Linger)
 			if mu.Lock(); ended != 3 || b.ctx.Err() == nil {
 				t.Errorf("client vanishes %t: %d requests have ended, connection: %v", vanishes, ended, b.ctx.Err())
 			}
@@ -85,7 +85,7 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 		defer b.end()
 		b.client.WriteSettings(http2.Setting{ID: http2.SettingHeaderTableSize, Val: 0})
 		b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true, EndStream: true,
-			BlockFragment: headers(":method", "GET", ":scheme", "http", ":path", "/")})
+			BlockFragment: Headers(":method", "GET", ":scheme", "http", ":path", "/")})
 		synctest.Wait() // the response now waits for the SETTINGS ack
 		go http2.NewFramer(b, nil).WriteSettingsAck()
 		if f, err := b.client.ReadFrame(); err != nil || !f.Header().Flags.Has(http2.FlagSettingsAck) {
@@ -127,7 +127,7 @@ func TestNothingIsServedAfterGoAway(t *testing.T) {
 			}
 		}
 		b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: 3, EndHeaders: true, EndStream: true,
-			BlockFragment: headers(":method", "PUT", ":scheme", "http", ":path", "/")})
+			BlockFragment: Headers(":method", "PUT", ":scheme", "http", ":path", "/")})
 		f, err := b.client.ReadFrame()
 		if reset, ok := f.(*http2.RSTStreamFrame); !ok || reset.ErrCode != http2.ErrCodeRefusedStream {
 			t.Error(f, err)
@@ -154,7 +154,7 @@ func TestHTTPDoesNotStarveGRPC(t *testing.T) {
 		go transport.WriteSettingsAck()
 		for id := range uint32(3) {
 			b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: 2*id + 1, EndHeaders: true, EndStream: true,
-				BlockFragment: headers(":method", "GET", ":scheme", "http", ":path", "/")})
+				BlockFragment: Headers(":method", "GET", ":scheme", "http", ":path", "/")})
 		}
 		const calls = 10
 		for got, frames := 0, 0; got < calls; frames++ {
@@ -187,7 +187,7 @@ func TestUnreadWindowUpdates(t *testing.T) {
 		defer b.end()
 		b.client.WriteSettings()
 		b.client.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true,
-			BlockFragment: headers(":method", "PUT", ":scheme", "http", ":path", "/")})
+			BlockFragment: Headers(":method", "PUT", ":scheme", "http", ":path", "/")})
 		const pieces = 10_000
 		for range pieces {
 			if b.client.WriteData(1, false, []byte("x")) != nil {

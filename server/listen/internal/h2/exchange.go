@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"cmp"
@@ -27,7 +27,7 @@ const minUpdate = 4 << 10
 
 // exchange is a non-gRPC request on a shared connection, with its response. An exchange is also the request's Body.
 type exchange struct {
-	s      *shared
+	s      *Shared
 	stream uint32
 	cancel context.CancelFunc
 
@@ -43,7 +43,7 @@ type exchange struct {
 }
 
 // begin starts to serve a request, or refuses it.
-func (s *shared) begin(h header, fields []hpack.HeaderField) error {
+func (s *Shared) begin(h header, fields []hpack.HeaderField) error {
 	ctx, cancel := context.WithCancel(s.ctx)
 	r := &exchange{s: s, stream: h.stream, cancel: cancel, body: sync.NewCond(&s.mu), bodyEnded: h.flags.Has(http2.FlagHeadersEndStream)}
 	req, err := r.decode(ctx, fields)
@@ -52,7 +52,7 @@ func (s *shared) begin(h header, fields []hpack.HeaderField) error {
 		return s.reply(resetFrame(h.stream, http2.ErrCodeProtocol))
 	}
 	s.mu.Lock()
-	busy := uint32(len(s.requests)) >= s.o.maxRequests || s.draining || h.stream > s.last
+	busy := uint32(len(s.requests)) >= s.o.MaxRequests || s.draining || h.stream > s.last
 	if !busy {
 		r.window = s.initial
 		s.requests[h.stream] = r
@@ -88,7 +88,7 @@ func (r *exchange) decode(ctx context.Context, fields []hpack.HeaderField) (*htt
 	}
 	req := &http.Request{
 		Method: pseudo[":method"], URL: target, RequestURI: pseudo[":path"], Header: header,
-		Proto: "HTTP/2.0", ProtoMajor: 2, RemoteAddr: r.s.RemoteAddr().String(), TLS: r.s.state,
+		Proto: "HTTP/2.0", ProtoMajor: 2, RemoteAddr: r.s.RemoteAddr().String(), TLS: r.s.o.TLS,
 		Body: r, ContentLength: r.length,
 	}
 	if r.bodyEnded {
@@ -136,7 +136,7 @@ func (r *exchange) serve(req *http.Request) {
 		req.Header.Del("Expect")
 		w.WriteHeader(http.StatusContinue)
 	}
-	r.s.o.handler.ServeHTTP(w, req)
+	r.s.o.Handler.ServeHTTP(w, req)
 	w.send(true)
 	if !r.awaitEnd() {
 		r.abort(http2.ErrCodeNo) // the rest of the body is not needed

@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"bytes"
@@ -31,8 +31,8 @@ func FuzzFrames(f *testing.F) {
 	echo := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
 	f.Fuzz(func(t *testing.T, frames, cuts []byte, strict bool) {
 		sent := append([]byte(http2.ClientPreface), frames...)
-		s := newShared(&conn{Conn: &cutConn{rest: sent, cuts: cuts}, release: func() {}},
-			sharedOptions{handler: echo, maxRequests: 10, strict: strict, answerPings: strict, stopDeadline: t.Context()})
+		s := Share(&cutConn{rest: sent, cuts: cuts},
+			Options{Handler: echo, MaxRequests: 10, Strict: strict, AnswerPings: strict, StopDeadline: t.Context()})
 		defer s.end()
 		// One byte of HPACK can stand for a field as large as the table.
 		limit := int64(len(sent)) * defaultTable

@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"bytes"
@@ -48,7 +48,7 @@ type inbound struct {
 }
 
 // Read returns the client's frames to gRPC's transport. It omits frames that are handled here, such as non-gRPC HEADERS.
-func (s *shared) Read(p []byte) (int, error) {
+func (s *Shared) Read(p []byte) (int, error) {
 	in := &s.in
 	for len(in.ready) == 0 {
 		buf, old := p, len(in.held)
@@ -59,7 +59,7 @@ func (s *shared) Read(p []byte) (int, error) {
 		} else {
 			copy(buf, in.held)
 		}
-		n, err := s.conn.Read(buf[old:])
+		n, err := s.Conn.Read(buf[old:])
 		if n == 0 {
 			s.readEnded()
 			return 0, err
@@ -90,7 +90,7 @@ func (s *shared) Read(p []byte) (int, error) {
 }
 
 // readEnded is called when no more can be read from the client.
-func (s *shared) readEnded() {
+func (s *Shared) readEnded() {
 	s.mu.Lock()
 	s.broken = true
 	closable := s.closable()
@@ -102,11 +102,11 @@ func (s *shared) readEnded() {
 
 // demux filters the client's frames in b for gRPC's transport. It returns how many bytes at the start of b pass unchanged.
 // The rest of the filtered output is appended to s.in.ready.
-func (s *shared) demux(b []byte) (same int, err error) {
+func (s *Shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
 		if in.skip == 0 {
-			if s.o.strict && len(b)-i >= frameHeader {
+			if s.o.Strict && len(b)-i >= frameHeader {
 				if err := in.checkHeader(headerOf(b[i:])); err != nil {
 					return 0, err
 				}
@@ -122,7 +122,7 @@ func (s *shared) demux(b []byte) (same int, err error) {
 			if inspect {
 				frame := b[i : i+size]
 				handle := s.inspect
-				if s.o.strict {
+				if s.o.Strict {
 					handle = s.inspectStrictly
 				}
 				instead, err := handle(frame)
@@ -153,7 +153,7 @@ func (s *shared) demux(b []byte) (same int, err error) {
 
 // next returns the size of the first frame in b, and whether that frame needs inspection. A header block counts as one frame.
 // If b is too short to decide, the returned size is how many bytes are needed. A negative size means an invalid header block.
-func (s *shared) next(b []byte) (size int, inspect bool) {
+func (s *Shared) next(b []byte) (size int, inspect bool) {
 	if len(b) < frameHeader {
 		return frameHeader, true
 	}
@@ -182,17 +182,17 @@ func (s *shared) next(b []byte) (size int, inspect bool) {
 	case http2.FrameSettings, http2.FrameWindowUpdate:
 		return size, true
 	case http2.FramePing:
-		return size, s.o.answerPings || s.in.mixed
+		return size, s.o.AnswerPings || s.in.mixed
 	case http2.FrameData, http2.FrameRSTStream:
 		return size, s.in.mixed
 	case http2.FramePriority:
-		return size, s.o.strict
+		return size, s.o.Strict
 	}
 	return size, false
 }
 
 // inspect handles a frame. It returns the bytes for the transport: the same frame, a replacement or nil.
-func (s *shared) inspect(frame []byte) ([]byte, error) {
+func (s *Shared) inspect(frame []byte) ([]byte, error) {
 	h, payload := headerOf(frame), frame[frameHeader:]
 	switch h.kind {
 	case http2.FrameHeaders:
@@ -232,7 +232,7 @@ func (s *shared) inspect(frame []byte) ([]byte, error) {
 }
 
 // exchange returns the request of a stream, or nil if the request is a gRPC call or has ended.
-func (s *shared) exchange(stream uint32) *exchange {
+func (s *Shared) exchange(stream uint32) *exchange {
 	if !s.in.mixed {
 		return nil
 	}
@@ -243,8 +243,8 @@ func (s *shared) exchange(stream uint32) *exchange {
 
 // windowUpdate handles a WINDOW_UPDATE frame. It returns the update for gRPC's transport, or nil.
 // HTTP responses use part of the connection's send window, and the transport does not know about those bytes.
-// So they are subtracted from each connection-level update until none remain (invariant 3 of type shared).
-func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
+// So they are subtracted from each connection-level update until none remain (invariant 3 of type Shared).
+func (s *Shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	more := int64(binary.BigEndian.Uint32(frame[frameHeader:]) &^ (1 << 31))
@@ -270,7 +270,7 @@ func (s *shared) windowUpdate(stream uint32, frame []byte) []byte {
 
 // headers handles a header block from the client. If the block belongs to a gRPC call, headers returns it for gRPC's transport.
 // Any other block starts an HTTP request or holds that request's trailers, and is handled here.
-func (s *shared) headers(h header, frames []byte) ([]byte, error) {
+func (s *Shared) headers(h header, frames []byte) ([]byte, error) {
 	in := &s.in
 	block, err := blockOf(frames)
 	if err != nil {
@@ -288,7 +288,7 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	}
 	r := s.exchange(h.stream)
 	switch {
-	case r != nil && s.o.strict && in.ended.has(h.stream):
+	case r != nil && s.o.Strict && in.ended.has(h.stream):
 		return nil, in.reopened(h.stream)
 	case r != nil: // trailers
 		if !h.flags.Has(http2.FlagHeadersEndStream) {
@@ -298,7 +298,7 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	case opens && h.stream%2 == 1 && !isGRPC(in.fields):
 		in.mixed, in.plain = true, nil
 		return nil, s.begin(h, in.fields)
-	case in.mixed && !opens && s.o.strict && slices.ContainsFunc(in.fields, hpack.HeaderField.IsPseudo):
+	case in.mixed && !opens && s.o.Strict && slices.ContainsFunc(in.fields, hpack.HeaderField.IsPseudo):
 		return nil, in.reopened(h.stream)
 	case in.mixed && !opens:
 		// These trailers arrived after their request was answered. gRPC's transport does not support client trailers and would close

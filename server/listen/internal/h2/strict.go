@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"encoding/binary"
@@ -11,7 +11,7 @@ import (
 )
 
 // gRPC's transport ignores many violations of HTTP/2. etcd serves TLS with net/http, which reports them. This file adds those checks
-// for sharedOptions.strict. A check that fails returns an http2.ConnectionError, and Read then calls shared.hangUp.
+// for Options.Strict. A check that fails returns an http2.ConnectionError, and Read then calls Shared.hangUp.
 
 var (
 	errProtocol    = http2.ConnectionError(http2.ErrCodeProtocol)
@@ -35,7 +35,7 @@ func (in *inbound) checkHeader(h header) error {
 }
 
 // checkPayload checks a frame that is inspected.
-func (s *shared) checkPayload(h header, payload []byte) error {
+func (s *Shared) checkPayload(h header, payload []byte) error {
 	switch h.kind {
 	case http2.FrameSettings:
 		for ; len(payload) >= 6; payload = payload[6:] {
@@ -67,7 +67,7 @@ func checkPriority(h header, priority []byte) error {
 }
 
 // checkWindow refuses an update that would make a send window too large.
-func (s *shared) checkWindow(stream uint32, more int64) error {
+func (s *Shared) checkWindow(stream uint32, more int64) error {
 	s.mu.Lock()
 	r := s.requests[stream]
 	connection := stream == 0 && s.window+more > math.MaxInt32
@@ -104,7 +104,7 @@ func (e *endedStreams) has(stream uint32) bool {
 }
 
 // inspectStrictly is like inspect, with the checks of this file.
-func (s *shared) inspectStrictly(frame []byte) ([]byte, error) {
+func (s *Shared) inspectStrictly(frame []byte) ([]byte, error) {
 	h := headerOf(frame)
 	if err := s.checkPayload(h, frame[frameHeader:]); err != nil {
 		return nil, err
@@ -130,7 +130,7 @@ func (in *inbound) reopened(stream uint32) error {
 }
 
 // hangUp tells the client why its frames end the connection. It returns when that is written, or after hangUpTime.
-func (s *shared) hangUp(why error) {
+func (s *Shared) hangUp(why error) {
 	code, ok := errors.AsType[http2.ConnectionError](why)
 	switch {
 	case errors.Is(why, errHeaders), errors.Is(why, errPadding):

@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"net/http"
@@ -23,7 +23,7 @@ type response struct {
 	unsent   []byte      // bytes that the handler has written, still to be sent
 	trailers []string    // names of the fields that follow the body
 	err      error       // why the response cannot be sent
-	deadline *time.Timer // resets the stream; guarded by shared.mu
+	deadline *time.Timer // resets the stream; guarded by Shared.mu
 }
 
 func (w *response) Header() http.Header { return w.header }

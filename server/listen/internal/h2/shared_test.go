@@ -1,4 +1,4 @@
-package listen
+package h2_test
 
 import (
 	"context"
@@ -18,11 +18,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/listen/internal/h2"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 // oneConnection returns an HTTP/2 client with one connection, like a reverse proxy. A receive window of 0 means Go's default.
-func oneConnection(t *testing.T, l *Listener, config *tls.Config, window int) *http.ClientConn {
+func oneConnection(t *testing.T, l *listen.Listener, config *tls.Config, window int) *http.ClientConn {
 	t.Helper()
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
@@ -31,7 +33,7 @@ func oneConnection(t *testing.T, l *Listener, config *tls.Config, window int) *h
 		DisableCompression: true,
 		HTTP2:              &http.HTTP2Config{MaxReceiveBufferPerConnection: window, MaxReceiveBufferPerStream: window},
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			conn, err := dialer(l)(ctx, "")
+			conn, err := dial(ctx, l)
 			if err != nil {
 				return nil, err
 			}
@@ -95,9 +97,9 @@ func fetch(ctx context.Context, c *http.ClientConn, method, path string, body io
 // TestMixedConnection sends gRPC calls and other requests on one connection, in both orders.
 func TestMixedConnection(t *testing.T) {
 	a := newAuthority(t)
-	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
+	listeners := open(t, a.server(), "http://127.0.0.1:0", "https://127.0.0.1:0")
 	serve(t, listeners, nil)
-	for _, config := range []*tls.Config{nil, a.client("")} {
+	for _, config := range []*tls.Config{nil, a.client()} {
 		for _, order := range []string{"gh", "hg", "ghghhgg", "hhggh"} {
 			c := oneConnection(t, listeners[0], config, 0)
 			for i, kind := range order {
@@ -118,7 +120,7 @@ func TestMixedConnection(t *testing.T) {
 
 // streaming returns a gRPC server whose every method streams messages until it has sent size bytes.
 func streaming(size int) *grpc.Server {
-	return grpc.NewServer(grpc.Creds(Credentials()), grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+	return grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		const piece = 30_000
 		for sent := 0; sent < size; sent += piece {
 			if err := stream.SendMsg(wrapperspb.Bytes(make([]byte, piece))); err != nil {
@@ -136,9 +138,9 @@ type wire struct {
 	conn net.Conn
 }
 
-func newWire(t *testing.T, l *Listener, config *tls.Config, settings ...http2.Setting) *wire {
+func newWire(t *testing.T, l *listen.Listener, config *tls.Config, settings ...http2.Setting) *wire {
 	t.Helper()
-	conn, err := dialer(l)(t.Context(), "")
+	conn, err := dial(t.Context(), l)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +152,7 @@ func newWire(t *testing.T, l *Listener, config *tls.Config, settings ...http2.Se
 		conn = tls.Client(conn, config)
 	}
 	w := &wire{Framer: http2.NewFramer(conn, conn), t: t, conn: conn}
-	w.ReadMetaHeaders = hpack.NewDecoder(defaultTable, nil)
+	w.ReadMetaHeaders = hpack.NewDecoder(h2.DefaultTable, nil)
 	io.WriteString(conn, http2.ClientPreface)
 	w.WriteSettings(settings...)
 	return w
@@ -158,7 +160,7 @@ func newWire(t *testing.T, l *Listener, config *tls.Config, settings ...http2.Se
 
 func (w *wire) open(stream uint32, last bool, fields ...string) {
 	fields = append([]string{":method", "POST", ":scheme", "http", ":authority", "localhost"}, fields...)
-	w.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, EndHeaders: true, EndStream: last, BlockFragment: headers(fields...)})
+	w.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, EndHeaders: true, EndStream: last, BlockFragment: h2.Headers(fields...)})
 }
 
 // next returns the next frame other than SETTINGS. It acknowledges the server's SETTINGS.
@@ -193,13 +195,13 @@ func (w *wire) answer() http2.Frame {
 // The client sends its window updates late and in small steps.
 func TestSharedWindow(t *testing.T) {
 	const size = 300_000
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) {
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) {
 		o.GRPC = streaming(size)
 		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write(make([]byte, size)) })
 	})
 	for order, opens := range map[string]struct{ below, by int }{
-		"gh": {maxFrame, 20_000}, "hg": {maxFrame, 20_000}, "hgg": {1, 1000}, "ghh": {1, 1000},
+		"gh": {h2.MaxFrame, 20_000}, "hg": {h2.MaxFrame, 20_000}, "hgg": {1, 1000}, "ghh": {1, 1000},
 	} {
 		w := newWire(t, listeners[0], nil, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 20})
 		for i, kind := range order {
@@ -210,7 +212,7 @@ func TestSharedWindow(t *testing.T) {
 				w.open(id, true, ":path", "/")
 			}
 		}
-		window, got, ended := defaultWindow, map[uint32]int{}, 0
+		window, got, ended := h2.DefaultWindow, map[uint32]int{}, 0
 		for ended < len(order) {
 			switch f := w.next().(type) {
 			case *http2.DataFrame:
@@ -242,15 +244,15 @@ func TestSharedWindow(t *testing.T) {
 	}
 }
 
-// TestTransportKeepsReading checks that gRPC's transport keeps reading while it cannot send (invariant 6 of type shared).
+// TestTransportKeepsReading checks that gRPC's transport keeps reading while it cannot send (invariant 6 of type Shared).
 // An HTTP response uses up the send window, so a gRPC call must wait. Meanwhile the client sends enough frames to fill the transport's
 // queue, and only then a window update for the connection. The transport must still read that update.
 func TestTransportKeepsReading(t *testing.T) {
 	const size = 100_000
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) {
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) {
 		o.GRPC = streaming(size)
-		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write(make([]byte, defaultWindow)) })
+		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write(make([]byte, h2.DefaultWindow)) })
 	})
 	w := newWire(t, listeners[0], nil, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 20})
 	w.open(1, true, ":path", "/")
@@ -282,8 +284,8 @@ func TestTransportKeepsReading(t *testing.T) {
 
 // TestLateTrailers checks that gRPC calls still work on a connection after the client sends trailers for an already answered request.
 func TestLateTrailers(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) { o.HTTP = http.NotFoundHandler() })
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) { o.HTTP = http.NotFoundHandler() })
 	w := newWire(t, listeners[0], nil)
 	w.open(1, false, ":path", "/")
 	for ended := false; !ended; {
@@ -300,13 +302,13 @@ func TestLateTrailers(t *testing.T) {
 				ended = f.StreamID == id && f.StreamEnded()
 			}
 		}
-		w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true, EndStream: true, BlockFragment: headers("after", "all")})
+		w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true, EndStream: true, BlockFragment: h2.Headers("after", "all")})
 	}
 }
 
 // TestMalformedRequests checks that an invalid request resets only its own stream.
 func TestMalformedRequests(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
+	listeners := open(t, nil, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
 	w := newWire(t, listeners[0], nil)
 	for i, fields := range [][]string{
@@ -337,12 +339,12 @@ func TestMalformedRequests(t *testing.T) {
 // TestPings pings more often than gRPC's transport allows. As in etcd, only TLS connections tolerate that.
 func TestPings(t *testing.T) {
 	a := newAuthority(t)
-	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
+	listeners := open(t, a.server(), "http://127.0.0.1:0", "https://127.0.0.1:0")
 	serve(t, listeners, nil)
 	for _, secure := range []bool{true, false} {
 		var config *tls.Config
 		if secure {
-			config = a.client("")
+			config = a.client()
 		}
 		w := newWire(t, listeners[0], config)
 		answers, sentAway := 0, false
@@ -371,7 +373,7 @@ func TestPings(t *testing.T) {
 
 // TestUnusualFrames sends valid frames that Go's clients do not use: padding, priorities and empty continuations.
 func TestUnusualFrames(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
+	listeners := open(t, nil, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
 	w := newWire(t, listeners[0], nil, http2.Setting{ID: http2.SettingHeaderTableSize, Val: 0})
 	w.WritePriority(5, http2.PriorityParam{Weight: 7})
@@ -382,7 +384,7 @@ func TestUnusualFrames(t *testing.T) {
 		if i%2 == 1 {
 			kind, message, path = "text/plain", "hello", "/path"
 		}
-		block := headers(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path, "content-type", kind, "long", strings.Repeat("x", 40_000))
+		block := h2.Headers(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path, "content-type", kind, "long", strings.Repeat("x", 40_000))
 		w.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block[:10], PadLength: 3, Priority: http2.PriorityParam{Weight: 9}})
 		w.WriteContinuation(id, false, block[10:16_000])
 		w.WriteContinuation(id, false, nil)
@@ -415,9 +417,9 @@ func TestUnusualFrames(t *testing.T) {
 
 // TestHTTPSemantics checks URLs, HEAD, trailers, early responses and cancellation on a shared connection.
 func TestHTTPSemantics(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
+	listeners := open(t, nil, "http://127.0.0.1:0")
 	cancelled := make(chan struct{})
-	serve(t, listeners, func(o *ServerOptions) {
+	serve(t, listeners, func(o *listen.ServerOptions) {
 		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch r.URL.Path {
 			case "/cancel":
@@ -488,8 +490,8 @@ func TestHTTPSemantics(t *testing.T) {
 // TestStopMixed stops the server during an HTTP request, on a connection that also carried gRPC calls.
 func TestStopMixed(t *testing.T) {
 	began, finish := make(chan struct{}), make(chan struct{})
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	r := serve(t, listeners, func(o *ServerOptions) {
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	stop := serve(t, listeners, func(o *listen.ServerOptions) {
 		o.StopTimeout = time.Minute
 		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			close(began)
@@ -511,7 +513,7 @@ func TestStopMixed(t *testing.T) {
 	}()
 	<-began
 	stopped := make(chan error, 1)
-	go func() { stopped <- r.stop() }()
+	go func() { stopped <- stop() }()
 	await.Until(t, "GOAWAY", func() bool { return c.Available() == 0 })
 	close(finish)
 	if n := <-size; n != 1_000_000 {
@@ -526,8 +528,8 @@ func TestStopMixed(t *testing.T) {
 func TestStopDuringUpload(t *testing.T) {
 	const size = 2_000_000
 	began := make(chan struct{})
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	r := serve(t, listeners, func(o *ServerOptions) {
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	stop := serve(t, listeners, func(o *listen.ServerOptions) {
 		o.StopTimeout = time.Minute
 		o.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			close(began)
@@ -547,7 +549,7 @@ func TestStopDuringUpload(t *testing.T) {
 	}()
 	<-began
 	stopped := make(chan error, 1)
-	go func() { stopped <- r.stop() }()
+	go func() { stopped <- stop() }()
 	await.Until(t, "GOAWAY", func() bool { return c.Available() == 0 })
 	upload.Write(make([]byte, size))
 	upload.Close()
@@ -561,7 +563,7 @@ func TestStopDuringUpload(t *testing.T) {
 
 // TestStreamWindowChanges checks that SETTINGS can enlarge the window of a blocked stream.
 func TestStreamWindowChanges(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
+	listeners := open(t, nil, "http://127.0.0.1:0")
 	serve(t, listeners, nil)
 	w := newWire(t, listeners[0], nil, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	w.open(1, true, ":path", "/path")

@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"bytes"
@@ -38,7 +38,7 @@ func (c *cutConn) Read(p []byte) (int, error) {
 
 func (c *cutConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *cutConn) Close() error                { return nil }
-func (c *cutConn) RemoteAddr() net.Addr        { return inProcess{} }
+func (c *cutConn) RemoteAddr() net.Addr        { return new(net.TCPAddr) }
 
 // script generates the frames of an HTTP/2 client. Each pair of input bytes selects one action, such as a request or a ping.
 // The function also returns the header fields of the gRPC calls, and whether there are non-gRPC requests.
@@ -112,8 +112,8 @@ func FuzzSort(f *testing.F) {
 		if len(frames) > 100_000 && size < minRead {
 			size += minRead // tiny reads would be too slow
 		}
-		s := newShared(&conn{Conn: &cutConn{rest: frames, cuts: cuts}, release: func() {}},
-			sharedOptions{handler: http.NotFoundHandler(), maxRequests: 1000, stopDeadline: t.Context()})
+		s := Share(&cutConn{rest: frames, cuts: cuts},
+			Options{Handler: http.NotFoundHandler(), MaxRequests: 1000, StopDeadline: t.Context()})
 		defer s.end()
 		var got bytes.Buffer
 		if _, err := io.CopyBuffer(struct{ io.Writer }{&got}, struct{ io.Reader }{s}, make([]byte, max(size, 1))); err != nil {

@@ -1,20 +1,21 @@
-package listen
+package h2_test
 
 import (
-	"errors"
 	"math"
 	"net/http"
-	"sync"
 	"testing"
 
 	"golang.org/x/net/http2"
+
+	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 
 // TestViolations sends frames that HTTP/2 forbids. With TLS the server must name the error, as etcd does.
 func TestViolations(t *testing.T) {
 	a := newAuthority(t)
-	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) {
+	listeners := open(t, a.server(), "https://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) {
 		o.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/wait" {
 				<-r.Context().Done()
@@ -23,7 +24,7 @@ func TestViolations(t *testing.T) {
 	})
 	waiting := func(w *wire) { w.open(1, false, ":path", "/wait") }
 	answered := func(w *wire) { w.open(3, true, ":path", "/"); w.answer() }
-	request := headers(":method", "GET", ":scheme", "https", ":path", "/")
+	request := h2.Headers(":method", "GET", ":scheme", "https", ":path", "/")
 	for code, cases := range map[http2.ErrCode]map[string]func(*wire){
 		http2.ErrCodeProtocol: {
 			"data on an idle stream":   func(w *wire) { w.WriteData(1, true, []byte("x")) },
@@ -54,7 +55,7 @@ func TestViolations(t *testing.T) {
 	} {
 		for name, send := range cases {
 			t.Run(name, func(t *testing.T) {
-				w := newWire(t, listeners[0], a.client(""))
+				w := newWire(t, listeners[0], a.client())
 				for acknowledged := false; !acknowledged; {
 					frame, err := w.ReadFrame()
 					if err != nil {
@@ -81,26 +82,13 @@ func TestViolations(t *testing.T) {
 	}
 }
 
-// TestNoResponseAfterReset lets a handler answer at the earliest moment: while its request is being cancelled.
-func TestNoResponseAfterReset(t *testing.T) {
-	s := newShared(nil, sharedOptions{})
-	s.flushing = true // frames stay in s.outbox
-	r := &exchange{s: s, stream: 1, body: sync.NewCond(&s.mu)}
-	var err error
-	r.cancel = func() { err = r.send(fieldsOf(http.StatusOK, nil), nil, true) }
-	r.reset()
-	if !errors.Is(err, errGone) || len(s.outbox) > 0 {
-		t.Errorf("send returned %v and queued %d bytes, want errGone and none", err, len(s.outbox))
-	}
-}
-
 // TestLargestWindows checks the limit from the other side: some clients open their windows as far as HTTP/2 allows.
 func TestLargestWindows(t *testing.T) {
 	a := newAuthority(t)
-	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
+	listeners := open(t, a.server(), "https://127.0.0.1:0")
 	serve(t, listeners, nil)
-	w := newWire(t, listeners[0], a.client(""), http2.Setting{ID: http2.SettingInitialWindowSize, Val: math.MaxInt32})
-	w.WriteWindowUpdate(0, math.MaxInt32-defaultWindow)
+	w := newWire(t, listeners[0], a.client(), http2.Setting{ID: http2.SettingInitialWindowSize, Val: math.MaxInt32})
+	w.WriteWindowUpdate(0, math.MaxInt32-h2.DefaultWindow)
 	for id := uint32(1); id < 40; id += 2 {
 		if id%4 == 1 {
 			w.open(id, false, ":path", checkMethod, "content-type", "application/grpc")

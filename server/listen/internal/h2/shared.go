@@ -1,8 +1,9 @@
-package listen
+package h2
 
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"math"
 	"net"
@@ -14,7 +15,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// shared is an HTTP/2 connection that may carry both gRPC calls and other requests.
+// Shared is an HTTP/2 connection that may carry both gRPC calls and other requests.
 //
 // gRPC's transport is faster than net/http, so it serves the connection. But the transport rejects non-gRPC requests.
 // This type removes them from the transport's input and passes them to an http.Handler. The responses are written between the
@@ -27,15 +28,15 @@ import (
 //  2. Only the transport and the client use the HPACK tables. Responses are encoded without them. The transport does not see the
 //     table updates in non-gRPC headers. So after the first non-gRPC request, gRPC headers are re-encoded without tables.
 //  3. Responses and the transport together stay within the connection's send window. The transport does not know how much of it the
-//     responses use. So shared.borrowed counts the response bytes, and Read subtracts them from the client's next window updates.
-//     Until those arrive, the transport may pass more data to Write than the window allows. The excess waits in shared.delayed.
+//     responses use. So Shared.borrowed counts the response bytes, and Read subtracts them from the client's next window updates.
+//     Until those arrive, the transport may pass more data to Write than the window allows. The excess waits in Shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport write alternately, so neither starves.
 //  6. Read waits only for data from the client, except in hangUp. Write never waits for the send window. If Write waited, the transport would
 //     stop reading once its own queue was full. The transport would then never see the window update.
-type shared struct {
-	*conn
-	o  sharedOptions
+type Shared struct {
+	net.Conn
+	o  Options
 	in inbound // belongs to the goroutine that reads
 
 	ctx    context.Context // ends with the connection
@@ -45,13 +46,13 @@ type shared struct {
 	mu        sync.Mutex
 	changed   *sync.Cond           // signals a change of any field below
 	writing   bool                 // a goroutine is writing to the connection
-	writeNext bool                 // shared.Write is waiting to write, and has priority over shared.flush
+	writeNext bool                 // Shared.Write is waiting to write, and has priority over Shared.flush
 	left      int                  // unwritten bytes of the transport's current frame
 	inBlock   bool                 // the transport's next frame continues a header block
 	outbox    []byte               // frames to be written before the transport's next frame
-	replies   int                  // bytes that shared.Read has added to outbox, as replies to client frames
+	replies   int                  // bytes that Shared.Read has added to outbox, as replies to client frames
 	delayed   []byte               // the transport's frames that are waiting for room in the send window
-	flushing  bool                 // shared.flush is running
+	flushing  bool                 // Shared.flush is running
 	window    int64                // the connection's send window, in bytes
 	borrowed  int64                // bytes of responses, still to be subtracted from the client's window updates
 	settings  [][]byte             // the client's SETTINGS that the transport has not acknowledged
@@ -64,20 +65,22 @@ type shared struct {
 	broken    bool                 // reading has ended: the connection failed, or the client closed it
 }
 
-// sharedOptions configures the serving of non-gRPC requests.
-type sharedOptions struct {
-	handler http.Handler
-	// maxRequests bounds the concurrent requests.
-	maxRequests uint32
-	// answerPings makes the shared connection answer the client's PINGs itself, and hide them from gRPC's transport.
+// Options configures the serving of non-gRPC requests.
+type Options struct {
+	Handler http.Handler
+	// TLS becomes Request.TLS. It is nil without TLS.
+	TLS *tls.ConnectionState
+	// MaxRequests bounds the concurrent requests.
+	MaxRequests uint32
+	// AnswerPings makes the shared connection answer the client's PINGs itself, and hide them from gRPC's transport.
 	// Otherwise the transport would disconnect a client that pings too often.
-	answerPings bool
-	// strict adds the checks of strict.go.
-	strict bool
-	// linger is how long requests may continue after gRPC's transport calls Close.
-	// The requests are aborted earlier if the context stopDeadline ends.
-	linger       time.Duration
-	stopDeadline context.Context
+	AnswerPings bool
+	// Strict adds the checks of strict.go.
+	Strict bool
+	// Linger is how long requests may continue after gRPC's transport calls Close.
+	// The requests are aborted earlier if the context StopDeadline ends.
+	Linger       time.Duration
+	StopDeadline context.Context
 }
 
 const (
@@ -95,9 +98,10 @@ const (
 	maxDelayed = 1 << 20
 )
 
-func newShared(c *conn, o sharedOptions) *shared {
-	s := &shared{
-		conn: c, o: o,
+// Share returns the connection to give to gRPC's transport. The next bytes of c must be the client's preface.
+func Share(c net.Conn, o Options) *Shared {
+	s := &Shared{
+		Conn: c, o: o,
 		window: defaultWindow, initial: defaultWindow, table: defaultTable,
 		requests: map[uint32]*exchange{}, last: math.MaxUint32,
 	}
@@ -108,8 +112,11 @@ func newShared(c *conn, o sharedOptions) *shared {
 	return s
 }
 
+// TLS returns Options.TLS.
+func (s *Shared) TLS() *tls.ConnectionState { return s.o.TLS }
+
 // Write writes the transport's frames, interleaved with responses.
-func (s *shared) Write(p []byte) (int, error) {
+func (s *Shared) Write(p []byte) (int, error) {
 	size := len(p)
 	if len(s.part) > 0 {
 		p = append(s.part, p...)
@@ -156,10 +163,10 @@ func (s *shared) Write(p []byte) (int, error) {
 }
 
 // write writes p to the connection, and releases s.mu meanwhile. The caller must hold s.mu, and s.writing must be false.
-func (s *shared) write(p []byte) error {
+func (s *Shared) write(p []byte) error {
 	s.writing = true
 	s.mu.Unlock()
-	_, err := s.conn.Write(p)
+	_, err := s.Conn.Write(p)
 	s.mu.Lock()
 	s.writing = false
 	s.changed.Broadcast()
@@ -167,7 +174,7 @@ func (s *shared) write(p []byte) error {
 }
 
 // due removes and returns the queued frames that may be written now. s.outbox has priority over s.delayed.
-func (s *shared) due() []byte {
+func (s *Shared) due() []byte {
 	if s.left > 0 || s.inBlock {
 		return nil
 	}
@@ -185,7 +192,7 @@ func (s *shared) due() []byte {
 
 // split dequeues as much of the first delayed DATA frame as the send window allows.
 // Waiting until the whole frame fits could hang: some clients send a window update only when the window is used up.
-func (s *shared) split() []byte {
+func (s *Shared) split() []byte {
 	n := int(s.window)
 	if n <= 0 {
 		return nil
@@ -201,7 +208,7 @@ func (s *shared) split() []byte {
 
 // allowed returns the prefix of p that may be written now. p holds frames of gRPC's transport.
 // The caller must write that prefix, because the send window and the other state in s already count it as sent.
-func (s *shared) allowed(p []byte) []byte {
+func (s *Shared) allowed(p []byte) []byte {
 	for i := 0; i < len(p); {
 		if s.left > 0 {
 			n := min(s.left, len(p)-i)
@@ -239,7 +246,7 @@ func (s *shared) allowed(p []byte) []byte {
 
 // delay queues one of the transport's frames until the send window has room, and returns nil.
 // The client may be waiting for a WINDOW_UPDATE or PING frame, so delay returns such a frame for immediate writing instead.
-func (s *shared) delay(frame []byte) []byte {
+func (s *Shared) delay(frame []byte) []byte {
 	if kind := headerOf(frame).kind; kind == http2.FrameWindowUpdate || kind == http2.FramePing {
 		return frame
 	}
@@ -249,13 +256,13 @@ func (s *shared) delay(frame []byte) []byte {
 }
 
 // add queues frames ahead of the transport's next frame. The caller must hold s.mu.
-func (s *shared) add(frames []byte) {
+func (s *Shared) add(frames []byte) {
 	s.outbox = append(s.outbox, frames...)
 	s.startFlush()
 }
 
 // reply queues a reply to a client frame. It fails if too many replies are queued.
-func (s *shared) reply(frame []byte) error {
+func (s *Shared) reply(frame []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.replies += len(frame); s.replies > maxReplies {
@@ -265,7 +272,7 @@ func (s *shared) reply(frame []byte) error {
 	return nil
 }
 
-func (s *shared) startFlush() {
+func (s *Shared) startFlush() {
 	if s.flushing {
 		s.changed.Broadcast()
 		return
@@ -275,8 +282,8 @@ func (s *shared) startFlush() {
 }
 
 // flush writes queued frames until s.outbox and s.delayed are empty.
-// shared.Write has priority over flush, so frequent calls of Write could starve this loop. Therefore Write also drains these queues.
-func (s *shared) flush() {
+// Shared.Write has priority over flush, so frequent calls of Write could starve this loop. Therefore Write also drains these queues.
+func (s *Shared) flush() {
 	s.mu.Lock()
 	for s.ctx.Err() == nil && (s.writing || len(s.outbox) > 0 || len(s.delayed) > 0) {
 		var now []byte
@@ -298,12 +305,12 @@ func (s *shared) flush() {
 }
 
 // closable reports whether the connection is no longer needed.
-func (s *shared) closable() bool {
+func (s *Shared) closable() bool {
 	return s.ctx.Err() != nil || s.draining && (s.broken || len(s.requests) == 0 && !s.flushing)
 }
 
 // apply updates the stream windows and the HPACK table size for non-gRPC responses from the client's SETTINGS.
-func (s *shared) apply(settings []byte) {
+func (s *Shared) apply(settings []byte) {
 	for ; len(settings) >= 6; settings = settings[6:] {
 		value := binary.BigEndian.Uint32(settings[2:])
 		switch http2.SettingID(binary.BigEndian.Uint16(settings)) {
@@ -320,15 +327,15 @@ func (s *shared) apply(settings []byte) {
 
 // goAway returns the transport's GOAWAY frame, with the last stream ID raised to include the non-gRPC requests.
 // Streams above that ID must not be served, because the client may retry them on another connection.
-func (s *shared) goAway(frame []byte) []byte {
+func (s *Shared) goAway(frame []byte) []byte {
 	s.last = max(binary.BigEndian.Uint32(frame[frameHeader:]), s.newest)
 	frame = bytes.Clone(frame)
 	binary.BigEndian.PutUint32(frame[frameHeader:], s.last)
 	return frame
 }
 
-// Close is called by the transport. The connection stays open for up to s.o.linger, so that running non-gRPC requests can finish.
-func (s *shared) Close() error {
+// Close is called by the transport. The connection stays open for up to s.o.Linger, so that running non-gRPC requests can finish.
+func (s *Shared) Close() error {
 	s.mu.Lock()
 	if s.draining {
 		s.mu.Unlock()
@@ -349,16 +356,16 @@ func (s *shared) Close() error {
 	if closable {
 		return s.end()
 	}
-	ctx, cancel := context.WithTimeout(s.o.stopDeadline, s.o.linger)
+	ctx, cancel := context.WithTimeout(s.o.StopDeadline, s.o.Linger)
 	context.AfterFunc(s.ctx, cancel)
 	context.AfterFunc(ctx, func() { s.end() })
 	return nil
 }
 
 // end closes the connection and everything that belongs to it.
-func (s *shared) end() error {
+func (s *Shared) end() error {
 	s.cancel()
-	err := s.conn.Close()
+	err := s.Conn.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.changed.Broadcast()

@@ -1,4 +1,4 @@
-package listen
+package h2
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package listen
+package h2_test
 
 import (
 	"bytes"
@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/server/listen"
 )
 
 var (
@@ -48,7 +49,7 @@ func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {
 
 // echoing returns a gRPC server whose every method sends each message back.
 func echoing() *grpc.Server {
-	return grpc.NewServer(grpc.Creds(Credentials()), grpc.ForceServerCodecV2(rawCodec{}),
+	return grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.ForceServerCodecV2(rawCodec{}),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			if method, _ := grpc.MethodFromServerStream(stream); strings.HasSuffix(method, unanswered) {
 				<-stream.Context().Done()
@@ -178,10 +179,10 @@ func TestMixedRequests(t *testing.T) {
 	seed := *mixedSeed
 	t.Logf("-mixed-seed=%d", seed)
 	a := newAuthority(t)
-	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) { o.GRPC, o.HTTP = echoing(), http.HandlerFunc(answerMixed) })
+	listeners := open(t, a.server(), "http://127.0.0.1:0", "https://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) { o.GRPC, o.HTTP = echoing(), http.HandlerFunc(answerMixed) })
 	for run := range *mixedRuns {
-		config := []*tls.Config{nil, a.client("")}[run%2]
+		config := []*tls.Config{nil, a.client()}[run%2]
 		c := &mixedClient{oneConnection(t, listeners[0], config, []int{64 << 10, 100_000, 1 << 20}[run%3])}
 		var group errgroup.Group
 		for worker := range 6 {
@@ -208,8 +209,8 @@ func TestMixedRequests(t *testing.T) {
 // TestCancelAsResponseArrives cancels each request between the arrival of its response and the return of RoundTrip.
 // Together the responses exceed the connection's window, so the test hangs if the server or mixedClient loses their share of it.
 func TestCancelAsResponseArrives(t *testing.T) {
-	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) { o.GRPC, o.HTTP = echoing(), http.HandlerFunc(answerMixed) })
+	listeners := open(t, nil, "http://127.0.0.1:0")
+	serve(t, listeners, func(o *listen.ServerOptions) { o.GRPC, o.HTTP = echoing(), http.HandlerFunc(answerMixed) })
 	c := &mixedClient{oneConnection(t, listeners[0], nil, 64<<10)}
 	for i := range 40 {
 		ctx, cancel := context.WithCancel(t.Context())
