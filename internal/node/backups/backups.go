@@ -54,8 +54,8 @@ func Attach(to *store.Options, o Options) *Set {
 	return b
 }
 
-func restoreProof(subject string, proof condition.Proof) []store.Proof {
-	return []store.Proof{{Promise: condition.Restore, Subject: subject, Run: proof}}
+func restoreProof(subject string, proof condition.Proof) []store.Prover {
+	return []store.Prover{{Promise: condition.Restore, Subject: subject, Run: proof}}
 }
 
 func auditOptions(s *store.Store, settings audit.Settings) audit.Options {

@@ -49,7 +49,7 @@ func (a *assembly) check(c condition.Check) {
 
 // prove adds a proof to the evidence.
 func (a *assembly) prove(promise condition.Promise, subject string, proof condition.Proof) {
-	a.features.evidence.Proofs = append(a.features.evidence.Proofs, store.Proof{Promise: promise, Subject: subject, Run: proof})
+	a.features.evidence.Proofs = append(a.features.evidence.Proofs, store.Prover{Promise: promise, Subject: subject, Run: proof})
 }
 
 // attachFeatures is the one list of what a store gets beyond etcd. It is called right before the store is loaded.

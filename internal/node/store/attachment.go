@@ -51,7 +51,7 @@ type Offer struct {
 	Metrics  prometheus.Collector
 	// Checks look for the conditions that the store cannot see itself. Proofs have the evidence that it cannot gather itself.
 	Checks []condition.Check
-	Proofs []Proof
+	Proofs []Prover
 }
 
 // Attach adds an attachment.
@@ -79,7 +79,7 @@ func (s *Store) startAttachments(span Span, spawn func(Task)) {
 }
 
 // takeOffers registers the services and metrics of all attachments, and returns their checks and proofs.
-func (s *Store) takeOffers(g *grpc.Server) (checks []condition.Check, proofs []Proof, _ error) {
+func (s *Store) takeOffers(g *grpc.Server) (checks []condition.Check, proofs []Prover, _ error) {
 	for _, a := range s.attached {
 		if a.Offer == nil {
 			continue

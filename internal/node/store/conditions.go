@@ -43,7 +43,7 @@ const (
 
 // watchConditions registers the store's own checks and proofs, and the given ones. The result ends their conditions.
 // It is called before the first client is served. So no promise is made on a part of its evidence.
-func (s *Store) watchConditions(ctx context.Context, checks []condition.Check, proofs []Proof) (stop func()) {
+func (s *Store) watchConditions(ctx context.Context, checks []condition.Check, proofs []Prover) (stop func()) {
 	var stops []func()
 	for _, p := range append(s.ownProofs(), proofs...) {
 		stops = append(stops, s.opts.Conditions.Prove(ctx, p.Promise, p.Subject, p.Run))

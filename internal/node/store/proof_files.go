@@ -22,14 +22,14 @@ type Files interface {
 // pathsTimeout limits checkPaths. It takes that long only after another program has touched a large database.
 const pathsTimeout = 300 * time.Millisecond
 
-func (s *Store) fileProofs() []Proof {
+func (s *Store) fileProofs() []Prover {
 	switch {
 	case s.opts.Files != nil:
-		return []Proof{{condition.Restart, "the data files", s.proveFiles}}
+		return []Prover{{condition.Restart, "the data files", s.proveFiles}}
 	case s.raft == nil && s.equals.Database() == nil:
-		return []Proof{{condition.Restart, "the data", condition.Always(condition.NotSetUp, "it keeps its data in memory")}}
+		return []Prover{{condition.Restart, "the data", condition.Always(condition.NotSetUp, "it keeps its data in memory")}}
 	}
-	return []Proof{{condition.Restart, "the tables", s.proveTables}} // the process tests the way to the database
+	return []Prover{{condition.Restart, "the tables", s.proveTables}} // the process tests the way to the database
 }
 
 // tableChecker is a log in a database that others administer.

@@ -8,22 +8,22 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Proof has the arguments of condition.List.Prove.
-type Proof struct {
+// Prover is a proof with its promise and its subject: the arguments of condition.List.Prove.
+type Prover struct {
 	Promise condition.Promise
 	Subject string
 	Run     condition.Proof
 }
 
-func (s *Store) ownProofs() []Proof {
-	all := []Proof{{condition.Serves, "a commit", s.proveCommit}}
+func (s *Store) ownProofs() []Prover {
+	all := []Prover{{condition.Serves, "a commit", s.proveCommit}}
 	switch {
 	case s.raft != nil:
-		all = append(all, Proof{condition.Failover, "the members", s.proveFailover})
+		all = append(all, Prover{condition.Failover, "the members", s.proveFailover})
 	case s.equals.Database() != nil:
-		all = append(all, Proof{condition.Failover, "the database", condition.Always(condition.NotShown, "that depends on the database")})
+		all = append(all, Prover{condition.Failover, "the database", condition.Always(condition.NotShown, "that depends on the database")})
 	default:
-		all = append(all, Proof{condition.Failover, "the members", condition.Always(condition.NotSetUp, "it has one server")})
+		all = append(all, Prover{condition.Failover, "the members", condition.Always(condition.NotSetUp, "it has one server")})
 	}
 	return append(all, s.fileProofs()...)
 }
