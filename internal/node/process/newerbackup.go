@@ -122,10 +122,20 @@ func furthestLacked(own cluster.DataExtent, s *archive.Store, snapshots []backup
 			t = next
 		}
 	}
-	for i, next := range snapshots {
-		if standings[len(s.Timelines)+i].Lacked() && (b == nil || next.Revision > b.Revision) {
-			b = &next
+	furthest := func(counts func(backup.Backup) bool) (b *backup.Backup) {
+		for i, next := range snapshots {
+			if standings[len(s.Timelines)+i].Lacked() && counts(next) && (b == nil || next.Revision > b.Revision) {
+				b = &next
+			}
 		}
+		return b
+	}
+	// A restored copy with another cluster ID may be a drill. So it must not hide the writes of the member's own history.
+	ownHistory := func(b backup.Backup) bool {
+		return b.Cluster == own.Cluster || b.Point.Restored <= own.Lineage.Point().Restored
+	}
+	if b = furthest(ownHistory); b == nil && t == nil {
+		b = furthest(func(backup.Backup) bool { return true })
 	}
 	return t, b
 }

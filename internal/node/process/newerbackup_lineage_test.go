@@ -50,6 +50,7 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 		"a raised snapshot without writes":     {snapshot: snapshot(1, own, raised)},
 		"a relative with another cluster ID":   {snapshot: snapshot(2, lost, 20), wantSnapshot: true},
 		"a drill with another cluster ID":      {snapshot: snapshot(2, drill, raised+1), wantSnapshot: true},
+		"such a drill beside lost writes":      {all: timelines{timeline(1, lost, 20)}, snapshot: snapshot(2, drill, raised+1), wantTimeline: 1},
 		"another store's snapshot":             {snapshot: snapshot(2, wrote(new(lineage.Lineage), 9, 1, 90), 90)},
 		"a later snapshot without a lineage":   {snapshot: snapshot(1, nil, 51), wantSnapshot: true},
 		"an earlier one without a lineage":     {snapshot: snapshot(1, nil, 20)},

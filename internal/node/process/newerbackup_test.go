@@ -34,16 +34,15 @@ func TestWhichTimelineIsNewer(t *testing.T) {
 		all         timelines
 		want, lacks int64
 	}{
-		"the same":                       {all: timelines{first(20)}},
-		"newer":                          {all: timelines{first(21)}, want: 1},
-		"buried writes":                  {all: timelines{back(20), first(90)}, want: 1, lacks: 2},
-		"their loss is accepted":         {all: timelines{back(20), givenUp(first(90))}},
-		"accepted, and a newer one":      {all: timelines{back(21), givenUp(first(90))}, want: 2},
-		"a restore without writes":       {all: timelines{copyAt(restored), first(10)}},
-		"such a restore of later writes": {all: timelines{timelineOf(2, archive.Restored, restored+11, restored+11)}, want: 2},
-		"a drill without writes":         {all: timelines{copyAt(restored), first(20)}},
-		"such a drill, and a newer one":  {all: timelines{copyAt(restored), first(21)}, want: 1},
-		"a drill with writes":            {all: timelines{copyAt(restored + 1), first(21)}, want: 2, lacks: 1},
+		"the same":                      {all: timelines{first(20)}},
+		"newer":                         {all: timelines{first(21)}, want: 1},
+		"buried writes":                 {all: timelines{back(20), first(90)}, want: 1, lacks: 2},
+		"their loss is accepted":        {all: timelines{back(20), givenUp(first(90))}},
+		"accepted, and a newer one":     {all: timelines{back(21), givenUp(first(90))}, want: 2},
+		"a restore without writes":      {all: timelines{copyAt(restored), first(10)}, want: 2},
+		"a drill without writes":        {all: timelines{copyAt(restored), first(20)}},
+		"such a drill, and a newer one": {all: timelines{copyAt(restored), first(21)}, want: 1},
+		"a drill with writes":           {all: timelines{copyAt(restored + 1), first(21)}, want: 2, lacks: 1},
 	} {
 		s := &archive.Store{Timelines: c.all}
 		var got int64

@@ -28,7 +28,7 @@ func (b *scheduledBackups) recall(ctx context.Context) (raise.Evidence, error) {
 	listed := b.store.Data.Index()
 	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
 		found := writesOf(x, listed)
-		guessed := !found.Proven() && found != standing.Waived && found != standing.Buried
+		guessed := !listed.Lineage().Related(x.Point) && !found.Proven() && found != standing.Waived && found != standing.Buried
 		return x.Cluster != b.store.ClusterID() || x.Mark == "" && guessed
 	})
 	slices.SortFunc(all, func(x, y backup.Backup) int { return cmp.Compare(y.Revision, x.Revision) })

@@ -22,8 +22,9 @@ func (t *Timeline) Copy() standing.Copy {
 		Lineage: t.Lineage, Number: t.ID.Number, Rank: t.Rank, Origin: origins[t.Reason],
 		Began: t.Began.Revision, Reached: t.Reached.Revision, Branch: t.Trunk != nil, Contained: t.Noted(Contained),
 	}
-	if head := t.Head(); head != nil {
-		c.Revision, c.Timeline.Whole, c.Timeline.Oldest = head.Last.Revision, true, t.Spans[0].First.Revision
+	for _, span := range t.Spans {
+		c.Revision = span.Last.Revision
+		c.Timeline.Spans = append(c.Timeline.Spans, standing.Span{First: span.First.Revision, Last: span.Last.Revision})
 	}
 	return c
 }

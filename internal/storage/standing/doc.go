@@ -1,7 +1,7 @@
 // Package standing answers one question: does this backup have writes that the store lacks?
 //
 // [Of] takes a store and its copies, which are snapshots and timelines. It returns a [Standing] for each copy. The retention, the
-// conditions, a restore and a recovery only switch on that. So a copy that one of them calls buried is buried for all of them.
+// conditions, a restore and a recovery only switch on that. They disagree only as far as SG2 and SG6 say.
 // The package has no clock and no I/O, and it knows no format of a backup.
 //
 // # Rules
@@ -14,7 +14,7 @@
 //	SG4  An accepted copy covers no other. It may expire first. And the store may still have had the other's writes when the operator
 //	     accepted the loss, as with a drill.
 //	SG5  A snapshot of another cluster counts only if it is of a relative, because a restore may change the cluster's ID. The relative
-//	     may be a clone that goes on. So one accepted snapshot of that clone stands for its later ones, in spite of SG4.
+//	     may be a clone that goes on. So one accepted snapshot of that clone stands for all its others, in spite of SG4.
 //	SG6  A reader of a continuous backup does not know the cluster's ID. To that reader, the snapshot of an unrelated store may be
-//	     that of a successor. SG1 judges it as if it had no lineage.
+//	     that of a successor. SG1 judges it as if it had no lineage. That reader cannot tell a clone either, so it asks about each one.
 package standing

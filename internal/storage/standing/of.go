@@ -41,7 +41,7 @@ type judged struct {
 
 type judge struct {
 	store     Store
-	timelines []*Timeline
+	timelines []Copy
 	// covers has the timelines that may cover another copy (SG4).
 	covers []judged
 	// accepted has the clones of which an operator has accepted a snapshot (SG5).
@@ -61,7 +61,7 @@ func newJudge(s Store, copies []Copy) *judge {
 	for _, c := range copies {
 		switch {
 		case c.Timeline != nil:
-			j.timelines = append(j.timelines, c.Timeline)
+			j.timelines = append(j.timelines, c)
 		case c.Accepted && !s.AnyCluster && c.Cluster != s.Cluster && j.byWrites(c).Lacked():
 			j.accepted[cloneOf(c)] = true
 		}
@@ -69,7 +69,7 @@ func newJudge(s Store, copies []Copy) *judge {
 	return j
 }
 
-// alone returns the standing of a copy that no other covers.
+// alone returns the standing of a copy before SG3 is applied.
 func (j *judge) alone(c Copy) Standing {
 	switch t := c.Timeline; {
 	case t == nil:
@@ -77,7 +77,7 @@ func (j *judge) alone(c Copy) Standing {
 		return Foreign
 	case t == j.store.Timeline:
 		return Held
-	case !t.Whole && !t.Branch:
+	case !t.whole() && !t.Branch:
 		return Empty
 	}
 	found := j.byWrites(c)
@@ -108,8 +108,8 @@ func (j *judge) byWrites(c Copy) Standing {
 		return j.byClaims(c.Timeline)
 	case c.Seen == Missing:
 		return Suspect
-	case c.Timeline != nil && c.Timeline.onlyRestored() && !lineage.GuessWaived(s.Revision+1, c.Timeline.Began):
-		return Empty // the restore knew of no higher revision than the store's
+	case c.Timeline != nil && j.wasIdleDrill(c):
+		return Empty
 	case lineage.GuessLacks(s.Revision, c.Revision):
 		return Suspect
 	case verdict == lineage.Foreign:
@@ -124,12 +124,13 @@ func (j *judge) byWrites(c Copy) Standing {
 func (j *judge) byClaims(t *Timeline) Standing {
 	began := j.store.Timeline // the oldest timeline whose history the store goes on with
 	for _, older := range j.timelines {
-		if !older.OtherStore && began.Follows(older) {
-			began = older
+		if !older.Timeline.OtherStore && began.Follows(older.Timeline) {
+			began = older.Timeline
 		}
 	}
 	// A restore gives up what it knew, for the restored store and its successors. To a store that began earlier it was a drill.
-	gaveUp := func(n *Timeline) bool {
+	gaveUp := func(c Copy) bool {
+		n := c.Timeline
 		between := t.Rank < n.Number && n.Number <= began.Number
 		return !n.OtherStore && n.Origin == AfterRestore && between && lineage.GuessWaived(t.Reached, n.Began)
 	}
@@ -145,7 +146,11 @@ func (j *judge) byClaims(t *Timeline) Standing {
 	return Suspect
 }
 
-func (t *Timeline) onlyRestored() bool { return t.Origin == AfterRestore && t.Reached == t.Began }
+// wasIdleDrill reports whether a restore has no writes of its own, and another timeline has gone on without it.
+func (j *judge) wasIdleDrill(c Copy) bool {
+	restored := Store{Revision: c.Revision, Lineage: c.Timeline.Lineage, Timeline: c.Timeline}
+	return c.Timeline.onlyRestored() && slices.ContainsFunc(Of(restored, j.timelines), Standing.Lacked)
+}
 
 // Follows reports whether t goes on with the history of an older timeline, after a gap.
 func (t *Timeline) Follows(older *Timeline) bool {
@@ -164,34 +169,36 @@ func (j *judge) coveredTimeline(c judged) bool {
 			return false
 		case *c.standing == Suspect && j.store.Timeline != nil && t.Timeline.Follows(c.Timeline):
 			return true
-		case !t.Timeline.Whole || *t.standing == Empty:
+		case !t.Timeline.whole() || *t.standing == Empty:
 			return false
 		}
 		r := lineage.Compare(c.Timeline.Lineage, t.Timeline.Lineage)
-		return r == lineage.Behind || r == lineage.Same && slices.Index(j.timelines, t.Timeline) < slices.Index(j.timelines, c.Timeline)
+		return r == lineage.Behind || r == lineage.Same && slices.Index(j.timelines, t.Copy) < slices.Index(j.timelines, c.Copy)
 	})
 }
 
 // amongTimelines returns the standing of a snapshot that the store lacks (SG3).
 func (j *judge) amongTimelines(c judged) Standing {
-	found := *c.standing
-	onlyByRevision := found == Suspect && c.Seen != Missing
-	for _, t := range j.covers {
+	onlyByRevision := *c.standing == Suspect && c.Seen != Missing && j.store.Timeline != nil
+	covers := func(t judged) bool {
 		verdict := t.Timeline.Lineage.Judge(c.Point)
-		reaches := t.Timeline.Whole && c.Revision <= t.Revision
-		seemsItsOwn := onlyByRevision && reaches && t.Timeline.Oldest <= c.Revision
 		switch {
-		case t.Timeline.OtherStore:
-			if seemsItsOwn {
-				found = Foreign
-			}
-		case seemsItsOwn, verdict == lineage.Has && *t.standing != Empty:
-			return Covered
-		case t.standing.Lacked() && reaches && !verdict.Lost(): // a doubt hides nothing, because the timeline is reported
-			return Covered
+		case onlyByRevision && t.Timeline.hasRevision(c.Revision): // the snapshot seems to be of that timeline
+			return true
+		case t.Timeline.OtherStore, *t.standing == Empty:
+			return false
 		}
+		// A doubt hides nothing if the timeline is reported itself.
+		seemsLater := t.standing.Lacked() && t.Timeline.whole() && c.Revision <= t.Revision && !verdict.Lost()
+		return verdict == lineage.Has || seemsLater
 	}
-	return found
+	switch {
+	case !slices.ContainsFunc(j.covers, covers):
+		return *c.standing
+	case onlyByRevision && j.store.Lineage.Judge(c.Point) == lineage.Foreign:
+		return Foreign
+	}
+	return Covered
 }
 
 // findRaises finds the copies that are Raised. A busy store may be further from an old copy than a raise takes it. So each copy is

@@ -31,7 +31,7 @@ func snapshot(cluster uint64, l *lineage.Lineage, revision int64) Copy {
 }
 
 func timeline(number int64, origin Origin, l *lineage.Lineage, began, reached int64) Copy {
-	t := &Timeline{Lineage: l, Number: number, Rank: number, Origin: origin, Began: began, Reached: reached, Whole: true, Oldest: began}
+	t := &Timeline{Lineage: l, Number: number, Rank: number, Origin: origin, Began: began, Reached: reached, Spans: []Span{{began, reached}}}
 	return Copy{Revision: reached, Point: l.Point(), Timeline: t}
 }
 
@@ -39,7 +39,8 @@ func accepted(c Copy) Copy   { c.Accepted = true; return c }
 func missing(c Copy) Copy    { c.Seen = Missing; return c }
 func inStore(c Copy) Copy    { c.Seen = InStore; return c }
 func contained(c Copy) Copy  { c.Timeline.Contained = true; return c }
-func unfinished(c Copy) Copy { c.Timeline.Whole = false; return c }
+func unfinished(c Copy) Copy { c.Timeline.Spans = nil; return c }
+func withHole(c Copy) Copy   { c.Timeline.Spans = []Span{{1, 10}, {80, 90}}; return c }
 func ofOther(c Copy) Copy    { c.Timeline.OtherStore = true; return c }
 
 type row struct {
@@ -124,8 +125,9 @@ func TestTimelines(t *testing.T) {
 		"of an accepted one":       {own(present), {accepted(timeline(1, 0, further, 1, 30)), Accepted}, {snapshot(7, lost, 20), Buried}},
 		"of another store": {
 			own(present), {ofOther(timeline(1, 0, unrelated, 60, 90)), Foreign},
-			{snapshot(8, unrelated, 90), Foreign}, {snapshot(8, nil, 59), Suspect}, {snapshot(7, lost, 70), Buried},
+			{snapshot(8, unrelated, 90), Foreign}, {snapshot(8, nil, 60), Covered}, {snapshot(8, nil, 59), Suspect}, {snapshot(7, lost, 70), Buried},
 		},
+		"in a hole of that store": {own(present), {withHole(ofOther(timeline(1, 0, nil, 1, 90))), Foreign}, {snapshot(7, nil, 60), Suspect}},
 		"a covered timeline is no excuse": {
 			{timeline(2, AfterGap, nil, 30, 50), Held}, {timeline(1, 0, nil, 1, 20), Covered}, {missing(snapshot(7, nil, 15)), Suspect},
 		},
@@ -141,8 +143,9 @@ func TestStoreWithoutTimeline(t *testing.T) {
 		"by revision":        {{timeline(2, 0, nil, 1, 50), Assumed}, {contained(timeline(1, 0, nil, 1, 51)), Suspect}},
 		"by position":        {{missing(timeline(1, 0, nil, 1, 50)), Suspect}},
 		"not applied yet":    {{inStore(timeline(1, 0, wrote(present, 6, 50, 51), 1, 51)), Held}},
-		"a restore":          {{idle(50), Empty}, {snapshot(7, nil, raise+50), Covered}},
-		"it had more":        {{idle(51), Suspect}},
+		"a restore":          {{idle(50), Suspect}, {timeline(1, 0, nil, 1, 50), Assumed}},
+		"a drill":            {{idle(10), Empty}, {timeline(1, 0, nil, 1, 50), Assumed}, {snapshot(7, nil, raise+10), Suspect}},
+		"only raised":        {{timeline(1, 0, present, 1, raise), Held}, {snapshot(7, nil, 60), Suspect}},
 		"an older snapshot":  {{timeline(1, 0, nil, 70, 80), Suspect}, {snapshot(7, nil, 60), Covered}, {snapshot(7, nil, 81), Suspect}},
 		"a gap without base": {{unfinished(timeline(2, AfterGap, nil, 70, 70)), Empty}, {timeline(1, 0, nil, 1, 60), Suspect}},
 	} {

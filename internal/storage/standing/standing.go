@@ -1,6 +1,10 @@
 package standing
 
-import "github.com/keelson-io/keelson/internal/storage/lineage"
+import (
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/storage/lineage"
+)
 
 // Standing says how a copy stands to a store.
 type Standing string
@@ -96,13 +100,22 @@ type Timeline struct {
 	Origin       Origin
 	// Began is the revision of the first claim. Reached is the highest that an object names.
 	Began, Reached int64
-	// Whole is set if a moment can be restored. Oldest is then the revision of the first.
-	Whole  bool
-	Oldest int64
-	// Branch is set if the timeline is the loose end of a fork. It has writes even if it is not whole.
+	// Spans has the revisions that can be restored.
+	Spans []Span
+	// Branch is set if the timeline is the loose end of a fork. It has writes even without a span.
 	Branch bool
 	// Contained is set if the server of another timeline has found this one's end in its log.
 	Contained bool
+}
+
+// Span is a range of revisions, with both ends.
+type Span struct{ First, Last int64 }
+
+func (t *Timeline) whole() bool        { return len(t.Spans) > 0 }
+func (t *Timeline) onlyRestored() bool { return t.Origin == AfterRestore && t.Reached == t.Began }
+
+func (t *Timeline) hasRevision(revision int64) bool {
+	return slices.ContainsFunc(t.Spans, func(s Span) bool { return s.First <= revision && revision <= s.Last })
 }
 
 // Origin says why a timeline began. It is zero for the reasons that say nothing about older timelines.
