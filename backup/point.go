@@ -62,13 +62,11 @@ func ReadLineage(ctx context.Context, t Target, b Backup) (*lineage.Lineage, err
 
 // removeStrays removes the lineages and marks whose backup is gone, or never arrived. A later one than made's may belong to an upload.
 func removeStrays(ctx context.Context, t Target, made Backup) {
-	lister, ok := t.(interface {
-		listNames(context.Context) (listing, error)
-	})
+	lister, ok := t.(ObjectLister)
 	if !ok {
 		return
 	}
-	names, _ := lister.listNames(ctx) // the next backup tries again
+	names, _ := namesIn(ctx, lister) // the next backup tries again
 	all := names.backups()
 	for name := range names {
 		marked, isMark := strings.CutSuffix(name, string(Buried))

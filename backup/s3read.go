@@ -57,7 +57,7 @@ func (s *S3) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	go func() {
 		defer cancel()
-		w.CloseWithError(objectError("read", s, name, s.fetch(ctx, s.o.Prefix+name, w)))
+		w.CloseWithError(objectError("read", s, name, s.fetch(ctx, name, w)))
 	}()
 	return readCloser{r, closerFunc(cancel)}, nil
 }
@@ -70,8 +70,8 @@ func (f closerFunc) Close() error {
 }
 
 // fetch writes a whole object.
-func (s *S3) fetch(ctx context.Context, key string, to io.Writer) error {
-	return (&download{s: s, key: key, length: math.MaxInt64, to: &rateFloor{to, time.Now().Add(DefaultStall)}}).run(ctx)
+func (s *S3) fetch(ctx context.Context, name string, to io.Writer) error {
+	return (&download{s: s, key: s.o.Prefix + name, length: math.MaxInt64, to: &rateFloor{to, time.Now().Add(DefaultStall)}}).run(ctx)
 }
 
 // rateFloor fails a download that falls behind minRate. It spans all attempts, because each byte renews their patience.
