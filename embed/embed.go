@@ -109,7 +109,7 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := instance.Configure(&o, address); err != nil {
 		return nil, err
 	}
-	host := process.Host{Logger: c.Logger, OpenBucket: instance.OpenBucket, Database: datastore.EmbeddedTuning()}
+	host := process.Host{Logger: c.Logger, Database: datastore.EmbeddedTuning()}
 	table, err := c.takeOver(ctx, &o, host)
 	if err != nil {
 		return nil, err

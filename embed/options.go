@@ -30,8 +30,6 @@ func (c *Config) options() (config.Options, error) {
 		return o, errors.New("set exactly one of Dir, Postgres and Memory")
 	case o.DataDir+o.Datastore != "", !o.ClientTLS.Empty(), o.ClientTLS.AutoTLS, o.ListenClientURLs.String() != config.Default().ListenClientURLs.String():
 		return o, errors.New("the store, the address and the certificate belong in the fields of Config, not in Flags")
-	case o.BackupS3Bucket != "" && instance.OpenBucket == nil:
-		return o, instance.ErrS3
 	case t != TLS{} && (t.CertFile == "" || t.KeyFile == "" || t.CAFile == ""):
 		return o, errors.New("TLS needs CertFile, KeyFile and CAFile")
 	}

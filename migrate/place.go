@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/credential/passwordfile"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
@@ -96,7 +97,7 @@ func ParseTarget(text string) (Place, error) {
 	}
 	p, _, err := parseScheme(text)
 	if p.Kind == Backup {
-		return Place{}, noPlace("s3://… can only be read: keelson backup writes to a bucket")
+		return Place{}, noPlace("%s can only be read: keelson backup writes to a bucket", destination.OnlyScheme(text))
 	}
 	if err == nil && p.Kind == 0 {
 		if strings.Contains(text, "@") {
@@ -117,10 +118,6 @@ func parseScheme(text string) (p Place, path string, err error) {
 	case "unix", "unixs":
 		if strings.HasPrefix(rest, "//") {
 			return Place{Kind: Endpoint, Where: text}, "", nil
-		}
-	case "s3":
-		if source.InBucket(text) {
-			return Place{Kind: Backup, Where: text}, "", source.CheckName(text)
 		}
 	case "http", "https":
 		if strings.Contains(rest, "@") {
@@ -144,6 +141,9 @@ func parseScheme(text string) (p Place, path string, err error) {
 		return Place{Kind: Kine, Dialect: kine.MySQL, Where: strings.TrimPrefix(rest, "//")}, "", nil
 	case "sqlite", "mysql", "keelson+postgres":
 		return p, "", noPlace("%s:… is unknown: kine's database is kine+%s:…, Keelson's is postgres://… or dir:PATH", before, strings.TrimPrefix(before, "keelson+"))
+	}
+	if destination.IsURL(text) {
+		return Place{Kind: Backup, Where: text}, "", source.CheckName(text)
 	}
 	if strings.HasPrefix(rest, "//") {
 		return p, "", noPlace("%s://… is unknown: use http, https, unix, unixs, s3, postgres, kine+sqlite, kine+postgres or kine+mysql, or dir:PATH or snapshot:PATH", before)

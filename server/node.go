@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"io/fs"
 	"log/slog"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -55,7 +57,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 // OpenIn is like Open, for a server embedded in the program that host describes.
 func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) {
 	p, err := process.Open(ctx, opts, process.Host{
-		Logger: host.Logger, OwnsProcess: host.OwnsProcess, OpenBucket: host.OpenBucket, AdvertiseBound: host.AdvertiseBound,
+		Logger: host.Logger, OwnsProcess: host.OwnsProcess, OpenS3: host.s3Opener(opts), AdvertiseBound: host.AdvertiseBound,
 		SocketMode: host.SocketMode, StopTimeout: host.StopTimeout, Version: host.Version, MinRevisions: host.MinRevisions, Database: host.Postgres,
 	})
 	if err != nil {
@@ -64,6 +66,19 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 	n := new(Node)
 	n.process.Store(p)
 	return n, nil
+}
+
+// s3Opener converts OpenBucket, which finds the bucket to open in the options for backups.
+func (h Host) s3Opener(o config.Options) destination.Opener {
+	return func(d destination.Destination) (backup.Target, error) {
+		if h.OpenBucket == nil {
+			return nil, errors.New("this binary cannot reach a bucket: give a directory, or set Host.OpenBucket to server.BackupTarget")
+		}
+		at := o
+		at.SetBackupDestination(d)
+		at.SetS3Settings(d.Access().S3)
+		return h.OpenBucket(at, d.Access().Getenv)
+	}
 }
 
 // Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
@@ -112,17 +127,14 @@ func (n *Node) SerializableRead(ctx context.Context) error {
 
 // BackupTarget opens the backup directory or bucket. If the target is a directory, BackupTarget checks that it is writable.
 func BackupTarget(o config.Options, getenv func(string) string) (backup.Target, error) {
-	if o.BackupDir != "" {
-		return backup.OpenDir(o.BackupDir)
+	d := o.BackupDestination().WithGetenv(getenv)
+	if d.IsS3() { // the program need not have registered the scheme
+		return backup.OpenS3(d.S3Options())
 	}
-	return backup.OpenS3(BackupS3(o, getenv))
+	return d.Create()
 }
 
 // BackupS3 returns the options of the backup bucket. A nil getenv means the environment of the process.
 func BackupS3(o config.Options, getenv func(string) string) backup.S3Options {
-	return backup.S3Options{
-		Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Endpoint: o.BackupS3Endpoint, Region: o.BackupS3Region,
-		CredentialsFile: o.BackupS3CredentialsFile, CAFile: o.BackupS3CAFile, Getenv: getenv, Machine: o.Machine,
-		Addressing: o.BackupS3Addressing, SSE: o.BackupS3SSE, SSEKMSKeyID: o.BackupS3SSEKMSKeyID,
-	}
+	return destination.S3(o.BackupS3Bucket, o.BackupS3Prefix).With(o.BucketAccess()).WithGetenv(getenv).S3Options()
 }

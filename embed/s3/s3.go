@@ -8,9 +8,4 @@
 // The package exists because an S3 client makes a program larger.
 package s3
 
-import (
-	"github.com/keelson-io/keelson/internal/node/instance"
-	"github.com/keelson-io/keelson/server"
-)
-
-func init() { instance.OpenBucket = server.BackupTarget }
+import _ "github.com/keelson-io/keelson/internal/storage/destination/s3" // registers the scheme

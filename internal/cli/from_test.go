@@ -185,8 +185,8 @@ func TestOldDataAreNotTakenForTheNewest(t *testing.T) {
 
 func TestSecretInBucketURLIsNotPrinted(t *testing.T) {
 	bucket := serveAsBucket(t, t.TempDir(), "")
-	for _, line := range []string{"restore --dry-run --from", "backup list --from", "migrate --to dir:" + newPath(t) + " --from", "migrate --from " + snapshotFile(t, 1, plain()) + " --to"} {
-		for _, url := range []string{"s3://me:hunter2@bucket/shop", "s3://me:hunter2/x@bucket"} {
+	for _, line := range []string{"restore --dry-run --from", "backup list --from", "snapshot status", "restore --dry-run --snapshot", "migrate --to dir:" + newPath(t) + " --from", "migrate --from " + snapshotFile(t, 1, plain()) + " --to"} {
+		for _, url := range []string{"s3://me:hunter2@bucket/shop", "s3://me:hunter2/x@bucket", "S3://me:hunter2@bucket/shop"} {
 			if got := run(t, nil, strings.Fields(line+" "+url+bucket)...); got.code != 2 || strings.Contains(got.stderr, "hunter2") {
 				t.Errorf("%s %s: %+v", line, url, got)
 			}

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/servecmd"
 	"github.com/keelson-io/keelson/internal/past/source"
+	_ "github.com/keelson-io/keelson/internal/storage/destination/s3" // registers the scheme
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -1,16 +1,15 @@
 package config
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 const (
@@ -43,8 +42,8 @@ func (o *Options) validateBackups() error {
 		{"backup-keep-for", o.BackupKeepFor != 0, writes, writers},
 		{backupRecipient, len(o.BackupRecipients) > 0, writes, writers},
 		{backupUnencrypted, o.BackupUnencrypted, writes, writers},
-		{backupSSE, o.BackupS3SSE != "", writes || o.witnessInBucket(), writers},
-		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes || o.witnessInBucket(), writers},
+		{backupSSE, o.BackupS3SSE != "", writes || o.witnessInS3(), writers},
+		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes || o.witnessInS3(), writers},
 		{backupIdentity, o.BackupIdentityFile != "", o.RestoreIfEmpty || continuous, "--restore-if-empty or --backup-continuous: a server needs the secret key only to restore or to heal. --backup-recipient encrypts"},
 		{backupStore, o.BackupStore != "", o.RestoreIfEmpty, "--restore-if-empty: it chooses the store to restore"},
 	} {
@@ -54,10 +53,15 @@ func (o *Options) validateBackups() error {
 	}
 	if o.BackupTo != "" {
 		checked := *o
-		return cmp.Or(checked.SetBackupPlace(o.BackupTo), errors.New("--backup-to: call EnsureDefaults before Validate"))
+		if err := checked.SetBackupPlace(o.BackupTo); err != nil {
+			return err
+		}
+		if checked.BackupTo == "" { // only a scheme without options of its own stays there
+			return errors.New("--backup-to: call EnsureDefaults before Validate")
+		}
 	}
 	const needsPlace = " needs a destination for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX"
-	switch placed := o.BackupDir != "" || o.BackupS3Bucket != ""; {
+	switch placed := o.BackupDestination().IsSet(); {
 	case !uses:
 		return nil
 	case !placed && scheduled:
@@ -74,48 +78,23 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
-// resolveBackupTo empties o.BackupTo, unless Validate has to refuse it.
+// resolveBackupTo moves o.BackupTo to the options of its scheme, unless Validate has to refuse it.
 func (o *Options) resolveBackupTo() {
 	used := o.BackupSchedule != "" || o.BackupContinuous != 0 || o.RestoreIfEmpty
-	if o.BackupTo != "" && used && o.SetBackupPlace(o.BackupTo) == nil {
-		o.BackupTo = ""
+	if o.BackupTo != "" && used {
+		_ = o.SetBackupPlace(o.BackupTo) // Validate reports the error
 	}
-}
-
-// looksLikeURL matches a name with a scheme, and an s3 URL that has lost a slash.
-var looksLikeURL = regexp.MustCompile(`^\s*([A-Za-z][A-Za-z0-9+.-]*://|[sS]3:)`)
-
-// hasPort matches the address of an S3 service. Ceph's tenant:bucket is a bucket's name.
-var hasPort = regexp.MustCompile(`:\d+$`)
-
-// SetBackupPlace sets the directory, or the bucket and its prefix, from the value of --backup-to. They must be empty before.
-func (o *Options) SetBackupPlace(place string) error {
-	rest, inBucket := strings.CutPrefix(place, "s3://")
-	bucket, prefix, _ := strings.Cut(rest, "/")
-	hasLogin := strings.ContainsAny(bucket, ":@") && strings.Contains(rest, "@") // a secret key may have slashes
-	switch {
-	case o.BackupDir+o.BackupS3Bucket+o.BackupS3Prefix != "":
-		return errors.New("--backup-to cannot be used together with --backup-dir, --backup-s3-bucket or --backup-s3-prefix")
-	case inBucket && (bucket == "" || hasLogin || hasPort.MatchString(bucket) || strings.Contains(rest, "?")), !inBucket && looksLikeURL.MatchString(place):
-		// The message leaves the URL out, because it may have a password.
-		return errors.New("the backup's destination must be a directory, or s3://BUCKET/PREFIX. Give the address of an S3 service as --backup-s3-endpoint")
-	case inBucket:
-		o.BackupS3Bucket, o.BackupS3Prefix = bucket, prefix
-	default:
-		o.BackupDir = place
-	}
-	return nil
 }
 
 // ValidateBackupTarget checks that exactly one backup target is set, and that the options for retention and encryption are valid.
 // Validate calls it if the server makes or restores backups.
 func (o *Options) ValidateBackupTarget() error {
 	switch {
-	case o.BackupDir == "" && o.BackupS3Bucket == "":
+	case !o.BackupDestination().IsSet():
 		return errors.New("backups need a destination: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX")
 	case o.BackupDir != "" && o.BackupS3Bucket != "":
 		return errors.New("--backup-dir and --backup-s3-bucket cannot be used together")
-	case strings.HasPrefix(o.BackupDir, "s3://") && !o.onlyScheduled():
+	case destination.IsURL(o.BackupDir) && !o.onlyScheduled():
 		return errors.New("--backup-dir " + notABucket)
 	case o.BackupKeep < 0:
 		return errors.New("--backup-keep must not be negative")
@@ -137,7 +116,7 @@ func (o *Options) validateSSE() error {
 		return fmt.Errorf("--backup-s3-sse must be %s or %s: %q", sseS3, sseKMS, o.BackupS3SSE)
 	case o.BackupS3SSEKMSKeyID != "" && o.BackupS3SSE != sseKMS:
 		return errors.New("--backup-s3-sse-kms-key-id needs --backup-s3-sse=" + sseKMS)
-	case o.BackupS3SSE != "" && o.BackupS3Bucket == "" && !o.witnessInBucket():
+	case o.BackupS3SSE != "" && o.BackupS3Bucket == "" && !o.witnessInS3():
 		return errors.New("--backup-s3-sse is given without a bucket in --backup-to: --backup-recipient encrypts backups in a directory")
 	}
 	return nil
@@ -150,18 +129,17 @@ func (o *Options) onlyScheduled() bool {
 
 // backupAdvice warns of options that are valid, but are probably a mistake. Releases have accepted a bucket's options without a bucket.
 func (o *Options) backupAdvice() (warnings []Warning) {
-	for _, f := range []struct{ name, value string }{
-		{"backup-s3-endpoint", o.BackupS3Endpoint}, {"backup-s3-region", o.BackupS3Region}, {"backup-s3-prefix", o.BackupS3Prefix},
-		{"backup-s3-credentials-file", o.BackupS3CredentialsFile}, {"backup-s3-trusted-ca-file", o.BackupS3CAFile},
-		{"backup-s3-addressing", o.BackupS3Addressing},
-	} {
-		forWitness := o.witnessInBucket() && f.name != backupPrefix
-		if f.value != "" && o.BackupS3Bucket == "" && !forWitness {
-			warnings = append(warnings, Warning{f.name, "has no effect without a bucket in --backup-to"})
+	const noBucket = "has no effect without a bucket in --backup-to"
+	if o.BackupS3Bucket == "" && !o.witnessInS3() {
+		for name := range o.BucketAccess().S3.ForReading().All() { // validateSSE refuses the others
+			warnings = append(warnings, Warning{name, noBucket})
 		}
 	}
+	if o.BackupS3Bucket == "" && o.BackupS3Prefix != "" {
+		warnings = append(warnings, Warning{backupPrefix, noBucket})
+	}
 	switch {
-	case strings.HasPrefix(o.BackupDir, "s3://") && o.onlyScheduled():
+	case destination.IsURL(o.BackupDir) && o.onlyScheduled():
 		warnings = append(warnings, Warning{backupDir, notABucket})
 	case o.BackupDir != "" && o.Datastore == "" && within(o.DataDir, o.BackupDir):
 		warnings = append(warnings, Warning{backupDir, "the backups are in the data directory, and would be lost with it: use another disk"})

@@ -82,7 +82,7 @@ func (f *flags) lacks(name string) bool {
 		"client-cert-auth":      o.ClientTLS.TrustedCAFile != "", // a CA has the same effect
 		"peer-client-cert-auth": o.PeerTLS.TrustedCAFile != "",
 		"datastore-name":        o.Datastore == "",
-		backupRecipient:         o.BackupDir+o.BackupS3Bucket == "",
+		backupRecipient:         !o.BackupDestination().IsSet(),
 		backupSSE:               o.BackupS3Bucket == "",
 		backupKMSKey:            o.BackupS3Bucket == "",
 	}

@@ -56,6 +56,7 @@ type Options struct {
 	// BackupSchedule is a crontab(5) schedule; empty means no scheduled backups. The Backup options exist only in Keelson.
 	BackupSchedule string `json:"backup-schedule"`
 	// BackupTo is a directory or s3://BUCKET/PREFIX. Parse and EnsureDefaults move it to BackupDir, or to BackupS3Bucket and BackupS3Prefix.
+	// The URL of another scheme stays here.
 	BackupTo string `json:"backup-to"`
 	// BackupDir is the directory for backups, if no bucket is used.
 	BackupDir string `json:"backup-dir"`

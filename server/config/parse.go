@@ -72,7 +72,7 @@ func Load(in Input) (Options, []Warning, error) {
 			"give it in --datastore-password-file, PGPASSWORD or KEELSON_DATASTORE"})
 	}
 	checked := o
-	if in.Host && (o.BackupDir != "" || o.BackupS3Bucket != "") {
+	if in.Host && o.BackupDestination().IsSet() {
 		checked.BackupIdentityFile = "" // a host needs it for "keelson store restore", and reads it at its start
 	}
 	return o, slices.Concat(warnings, o.advice(), o.peersAdvice(), o.backupAdvice()), checked.Validate()

@@ -3,14 +3,16 @@ package config
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 const witnessFlag = "witness"
 
-func (o *Options) witnessInBucket() bool { return strings.HasPrefix(o.Witness, "s3://") }
+func (o *Options) witnessInS3() bool {
+	d, _ := o.WitnessDestination() // validateWitness reports the error
+	return d.IsS3()
+}
 
 // validateWitness checks --witness without accessing the place. It runs after validatePeers.
 func (o *Options) validateWitness() error {
@@ -19,8 +21,8 @@ func (o *Options) validateWitness() error {
 	}
 	peers, _ := selfmanage.ParsePeers(o.Peers)
 	const elsewhere = "the witness must be on neither of the two machines. Give a directory on a share, or s3://BUCKET/PREFIX"
-	switch {
-	case new(Options).SetBackupPlace(o.Witness) != nil: // the message leaves the URL out, because it may have a password
+	switch d, err := o.WitnessDestination(); {
+	case err != nil: // the message leaves the URL out, because it may have a password
 		return errors.New("--witness must be a directory, or s3://BUCKET/PREFIX. Mount a share and give its path, or give the address of an S3 service as --backup-s3-endpoint")
 	case o.Datastore != "":
 		return errors.New("--witness is not possible with --datastore: only servers with a data directory are members. Remove one of the two")
@@ -30,7 +32,7 @@ func (o *Options) validateWitness() error {
 		return errors.New("--witness is given without --peers: list both servers in --peers, or remove --witness")
 	case len(peers) < 2 && o.PKIDir == "":
 		return errors.New("--witness needs two servers, but --peers lists only one: list both, or remove --witness")
-	case o.witnessInBucket():
+	case d.InBucket():
 		return o.validateSSE()
 	case o.DataDir != "" && within(o.DataDir, o.Witness):
 		return fmt.Errorf("--witness %s is inside --data-dir: %s", o.Witness, elsewhere)

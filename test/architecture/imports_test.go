@@ -42,7 +42,7 @@ func layerOf(pkg string) int {
 	return layer
 }
 
-// helpers lists the folders that every package in their layer or above may import. They import only each other.
+// helpers lists the folders that every package in their layer or above may import. They import only each other, unless allowed has a row for them.
 var helpers = []string{
 	"internal/base", "internal/credential", "internal/kube", "internal/testing",
 	"internal/storage/damage", "internal/storage/datadir", "internal/storage/headroom", "internal/storage/lineage", "internal/storage/pgclient",
@@ -74,6 +74,10 @@ var allowed = map[string]string{
 	"drivers/sqlite":           "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/storage/salvage",
 	"internal/storage/salvage": "drivers",
 
+	"internal/storage/destination":    "backup",
+	"internal/storage/destination/s3": "backup internal/storage/destination",
+	"internal/service/nameplate":      "internal/storage/destination",
+
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",
 	"sqllog/mvcc":   "drivers",
@@ -88,7 +92,7 @@ var allowed = map[string]string{
 	"internal/node/host/catalog":        "drivers",
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
-	"internal/node/cluster/witness":     "",
+	"internal/node/cluster/witness":     "internal/storage/destination",
 	"internal/client/etcdclient":        "etcdfile",
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
@@ -101,14 +105,14 @@ var allowed = map[string]string{
 	"internal/service/pki":              "internal/rules/selfmanage internal/rules/trust",
 	"internal/rules/start":              "drivers drivers/raft internal/protocol/peerspb internal/rules/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/past/source/snapshotfile": "etcdfile",
-	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
+	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc internal/storage/destination",
 	"internal/service/tracing":          "sqllog/mvcc",
 	"internal/service/token":            "sqllog sqllog/mvcc",
 	"internal/service/bugreport":        "internal/protocol/bugreportpb",
 	"internal/client/bundle":            "internal/service/bugreport internal/protocol/bugreportpb internal/client/top internal/protocol/usagepb",
 	"internal/service/health":           "internal/protocol/usagepb sqllog/mvcc",
 	"internal/service/usage":            "internal/service/health internal/protocol/usagepb sqllog sqllog/mvcc",
-	"server/config":                     "internal/rules/selfmanage internal/rules/trust server/membership",
+	"server/config":                     "internal/rules/selfmanage internal/rules/trust server/membership internal/storage/destination",
 	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/standbypb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
 	"server/httpapi":                    "",
@@ -120,7 +124,7 @@ var allowed = map[string]string{
 	"server/restore":                    "drivers etcdfile internal/past/restore server/config sqllog/mvcc",
 	"server/snapshot":                   "etcdfile sqllog/mvcc",
 
-	"internal/service/sharedsettings": "backup server/config",
+	"internal/service/sharedsettings": "server/config internal/storage/destination",
 
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
@@ -145,13 +149,13 @@ var allowed = map[string]string{
 		internal/client/etcdclient internal/past/audit internal/past/heal internal/node/backups internal/node/healing internal/node/standby
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/node/raise internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
-		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
+		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc internal/storage/destination`,
 	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
-	"internal/node/instance": "backup internal/node/process server/config",
+	"internal/node/instance": "internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
 
-	"server":                           "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc",
+	"server":                           "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc internal/storage/destination",
 	"internal/kine/kinetable":          "",
 	"internal/kine/kinetable/kineconv": "etcdfile internal/kine/kinetable sqllog/mvcc",
 	"internal/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kine/kinetable/kineconv
@@ -161,15 +165,15 @@ var allowed = map[string]string{
 
 	"embed":         "internal/datastore embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
 	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/instance internal/node/process",
-	"embed/s3":      "internal/node/instance server",
+	"embed/s3":      "internal/storage/destination/s3",
 	"embed/tracing": "internal/node/process internal/service/tracing server/config",
 	"migrate/kine":  "internal/kine/kinetable",
 	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/datastore internal/client/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
-		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
+		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/storage/destination`,
 
 	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
 	"internal/past/source": `backup drivers etcdfile internal/past/archive internal/past/source/snapshotfile
-		internal/past/source/snapshotlog sqllog/mvcc`,
+		internal/past/source/snapshotlog sqllog/mvcc internal/storage/destination`,
 	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
 	"internal/past/audit":   "backup etcdfile internal/past/archive internal/past/archive/ship internal/past/source sqllog/mvcc",
@@ -178,8 +182,8 @@ var allowed = map[string]string{
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
-		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config`,
-	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/node/cluster/witness internal/rules/selfmanage internal/rules/trust internal/service/pki",
+		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config internal/storage/destination/s3`,
+	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/node/cluster/witness internal/rules/selfmanage internal/rules/trust internal/service/pki internal/storage/destination",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `internal/kine/takeover internal/client/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
@@ -193,8 +197,8 @@ var allowed = map[string]string{
 	"internal/cli/mangen": "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local internal/datastore
 		internal/client/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
-		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient server
-		server/config`,
+		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient
+		server/config internal/storage/destination`,
 	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/client/etcdclient
 		internal/client/reclaim internal/client/bundle internal/cli/local
 		internal/protocol/adminpb
@@ -211,13 +215,13 @@ var allowed = map[string]string{
 		internal/cli/installed internal/cli/local internal/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
 		internal/service/pki
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
-		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
+		internal/client/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/storage/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `backup internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
+	"internal/cli/setupcmd": `internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
 		internal/node/cluster/witness internal/past/archive internal/past/restore internal/past/source internal/rules/trust
 		internal/cli/display internal/client/etcdclient internal/node/standby
-		internal/service/pki internal/service/sharedsettings migrate server server/config`,
+		internal/service/pki internal/service/sharedsettings migrate server/config internal/storage/destination`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/past/archive internal/past/source internal/service/quota internal/client/reclaim internal/client/top`,
 

@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -126,7 +125,7 @@ func (w *world) hostFlags(n *node) []string {
 }
 
 func serveHost(ctx context.Context, opts config.Options, logger *slog.Logger) error {
-	h, err := host.Open(ctx, opts, process.Host{Logger: logger, OpenBucket: server.BackupTarget})
+	h, err := host.Open(ctx, opts, process.Host{Logger: logger})
 	if err != nil {
 		return err
 	}

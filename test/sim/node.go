@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simnet"
@@ -184,7 +183,7 @@ func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logg
 	if l.node.w.plan.hosted {
 		return serveHost(ctx, opts, logger)
 	}
-	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OpenBucket: server.BackupTarget, Connect: l.connect})
+	p, err := process.Open(ctx, opts, process.Host{Logger: logger, Connect: l.connect})
 	for p != nil {
 		l.process.Store(p)
 		ended := p.Run(ctx)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
-	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 
@@ -29,6 +28,6 @@ func (a *App) Run(args []string) error { return a.RunContext(context.Background(
 func (a *App) RunContext(ctx context.Context, args []string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	p := kineserver.Program{Host: process.Host{OwnsProcess: true, OpenBucket: instance.OpenBucket}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
+	p := kineserver.Program{Host: process.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
 	return p.Run(ctx, args[min(1, len(args)):])
 }

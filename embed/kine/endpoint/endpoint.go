@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
-	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 
@@ -46,7 +45,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
 	}
 	logger := rpctext.Logger(cmp.Or(config.Logger, slog.Default()).Handler())
-	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: process.Host{Logger: logger, OpenBucket: instance.OpenBucket}})
+	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: process.Host{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err
 	}

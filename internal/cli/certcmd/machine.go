@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 const onAMachine = "Run the command as root on any machine of a cluster that was set up with keelson init, or give its --dir"
@@ -23,7 +24,7 @@ type machine struct {
 	witness bool
 	place   *installed.Place
 	// witnessPlace is the value of --witness.
-	witnessPlace string
+	witnessPlace destination.Destination
 }
 
 func (m *machine) define(f *command.Flags) { installed.DefineDir(f, &m.dir) }
@@ -48,7 +49,8 @@ func (m *machine) open(p *command.Program) error {
 		return fmt.Errorf("%w. %s", err, onAMachine)
 	}
 	m.Admin, m.witness = &pki.Admin{Dir: dir}, o.Witness != ""
-	m.place, m.witnessPlace = place, o.Witness
+	m.place = place
+	m.witnessPlace, _ = o.WitnessDestination() // the server refuses an invalid one
 	return err
 }
 

@@ -70,15 +70,16 @@ func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string)
 // prepareWitness does for a witness that was added to the settings what "keelson init --witness" does. The server may lack the permission.
 // It acts only for the first machine: with more of them, a missing directory is more likely a share that is not mounted.
 func (c *inviteCommand) prepareWitness(ctx context.Context) error {
-	if !filepath.IsAbs(c.witnessPlace) || len(c.Peers()) != 1 { // a bucket needs no preparation
+	dir := c.witnessPlace.Dir()
+	if !filepath.IsAbs(dir) || len(c.Peers()) != 1 { // a bucket needs no preparation
 		return nil
 	}
-	if err := c.place.MakeDir(filepath.Clean(c.witnessPlace)); err != nil {
+	if err := c.place.MakeDir(filepath.Clean(dir)); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	return witness.Probe(ctx, witness.NewDir(c.witnessPlace)) // the probe stays, and shows join that the share is mounted
+	return witness.Probe(ctx, witness.NewDir(dir)) // the probe stays, and shows join that the share is mounted
 }
 
 // MemberEvict is "keelson member evict".

@@ -1,7 +1,6 @@
 package flaggroup
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"slices"
@@ -16,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -151,12 +150,12 @@ func (s *Place) require() error {
 	case "backup-s3-bucket":
 		o.BackupDir = ""
 	default:
-		o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix = "", "", ""
+		o.SetBackupDestination(destination.Destination{})
 		if err := o.SetBackupPlace(value); err != nil {
 			return command.AsUsage(err)
 		}
 	}
-	if overridden && o.BackupDir != "" && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
+	if overridden && !o.BackupDestination().IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
 		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", ""
 	}
 	if err := o.ValidateBackupTarget(); err != nil {
@@ -166,18 +165,17 @@ func (s *Place) require() error {
 	return nil
 }
 
-// warnWithoutBucket warns of the flags for a bucket if name is a path. Releases have accepted them.
+// warnWithoutBucket warns of the flags of S3 if name leads elsewhere. Releases have accepted them.
 func (s *Place) warnWithoutBucket(name string) {
+	d, err := destination.ParseSource(name)
 	for _, flag := range slices.Concat([]string{"backup-s3-prefix"}, BucketFlags) {
-		if !source.InBucket(name) && s.flags.Given(flag) {
+		if err == nil && !d.IsS3() && s.flags.Given(flag) {
 			s.flags.Program.Warn("--"+flag, "has no effect without a bucket")
 		}
 	}
 }
 
-func (s *Place) placeName() string {
-	return cmp.Or(s.Server.BackupDir, backup.Scheme+s.Server.BackupS3Bucket+"/"+s.Server.BackupS3Prefix)
-}
+func (s *Place) placeName() string { return s.Server.BackupDestination().String() }
 
 // Open returns the place that the flags name. It creates no directory.
 func (s *Place) Open() (source.Place, error) {
@@ -200,7 +198,7 @@ const orLocal = "On the machine of a running server, --local finds its backup"
 
 // Target returns the place for a new backup. Call Open first.
 func (s *Place) Target() (backup.Target, error) {
-	target, err := server.BackupTarget(s.opening())
+	target, err := s.Server.BackupDestination().With(s.opening()).Create()
 	if dir, ok := target.(*backup.Dir); ok && err == nil && s.borrowed.writesDir {
 		dir.GiveFilesTo(s.borrowed.server.UID())
 	}
@@ -214,7 +212,7 @@ func (s *Place) Access(name string) source.Options {
 	var printing sync.Mutex
 	var reasons reminder.Reminder
 	return source.Options{
-		Name: name, S3: server.BackupS3(s.opening()), Identities: s.Identities, Machine: p.Machine,
+		Name: name, Access: s.opening(), Identities: s.Identities, Machine: p.Machine,
 		Warn: func(err error) {
 			printing.Lock()
 			defer printing.Unlock()

@@ -137,7 +137,7 @@ func RefuseRunning(f *command.Flags) error {
 	if f.Value("peers") != nil && s.Settings.Peers != "" {
 		flags = append(flags, "--name="+s.Name, "--peers="+s.Settings.Peers)
 	}
-	if place := placeOf(s.Settings); f.Value("from") != nil && place != "" && !f.Given("from") {
+	if f.Value("from") != nil && placeOf(s.Settings) != "" && !f.Given("from") {
 		flags = append(flags, sourceFlagsOf(s.Settings.Backup)...)
 	}
 	return fmt.Errorf("the command needs a stopped server, but %v runs. Stop it, and replace --local with: %s",

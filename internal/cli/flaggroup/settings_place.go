@@ -3,16 +3,12 @@ package flaggroup
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // This file fills in the flags of a Place from the server of --local. settings.go has the rules.
@@ -30,26 +26,21 @@ type borrowed struct {
 	getenv func(string) string
 }
 
-// bucketVariables are the server's variables that a command may take over. None names a file or a program.
-var bucketVariables = []string{
-	"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_STS", "AWS_EC2_METADATA_DISABLED",
-	"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
-}
-
 // placeOf returns a server's --backup-to, or "".
-func placeOf(s *nameplate.Settings) string {
-	if b := s.Backup; b.Bucket != "" {
-		return backup.Scheme + path.Join(b.Bucket, b.Prefix) + "/"
+func placeOf(s *nameplate.Settings) string { return s.Backup.Destination().String() }
+
+// destinationOf returns the destination of a running server, with its variables. An older server does not show what those name.
+func destinationOf(server *local.Server) destination.Destination {
+	d := server.Settings.Backup.Destination().WithGetenv(server.Getenv).PinnedByVariables()
+	if server.Host {
+		return d.Sub("")
 	}
-	return s.Backup.Dir
+	return d
 }
 
 // sourceFlagsOf returns the flags with which a command reads a server's backups without --local.
 func sourceFlagsOf(b nameplate.Backup) []string {
-	flags := restore.SourceFlags(&config.Options{
-		BackupDir: b.Dir, BackupS3Bucket: b.Bucket, BackupS3Prefix: b.Prefix, BackupS3Endpoint: b.Endpoint, BackupS3Region: b.Region,
-		BackupS3Addressing: b.Addressing, BackupS3CredentialsFile: b.CredentialsFile, BackupS3CAFile: b.CAFile,
-	})
+	flags := b.Destination().ReadFlags()
 	if b.IdentityFile != "" {
 		flags = append(flags, "--backup-identity-file="+b.IdentityFile)
 	}
@@ -74,18 +65,17 @@ func (s *Place) borrowPlace(snapshot string) error {
 		return err
 	}
 	s.borrowed = borrowed{tried: true, server: server}
-	name := placeOf(server.Settings)
+	its := destinationOf(server)
+	name := its.String()
 	switch {
-	case name == "":
+	case !its.IsSet():
 		return refuse(flag, "%v has no --backup-to", server)
 	case server.Host && !s.TakesHost:
 		return refuse(flag, "a host has a folder for each store, which keelson backup list --local shows")
-	case source.InBucket(name):
-		if err := s.borrowBucket(); err != nil {
+	case its.InBucket():
+		// The server chose the bucket, so the files in the caller's home count only if they are the server's too.
+		if err := s.borrowAccess(s.named(name), its, its.HasCredentials() || !server.LikeCaller()); err != nil {
 			return err
-		}
-		if !s.hasOwnCredentials() && !server.LikeCaller() {
-			s.useServersVariables() // the server chose the bucket, so the files in the caller's home must not count
 		}
 	case s.writes:
 		name, err = server.WritableDir(name)
@@ -117,87 +107,52 @@ func (s *Place) borrowFor(name string) {
 		return
 	}
 	s.borrowed.server = server
-	if source.InBucket(name) {
-		if !s.inServersBucket(name) {
+	d, its := s.named(name), destinationOf(server)
+	if d.InBucket() {
+		if !d.SameBucket(its) {
 			return
 		}
-		if err := s.borrowBucket(); err != nil {
+		if err := s.borrowAccess(d, its, its.HasCredentials()); err != nil {
 			s.flags.Program.Warn("--local", err.Error())
 		}
 	}
-	if isPlaceOf(server, name) {
+	if d.SameName(its) {
 		s.borrowStore()
 	}
 }
 
-func isPlaceOf(server *local.Server, name string) bool {
-	place := placeOf(server.Settings)
-	if source.InBucket(name) {
-		return path.Clean(name) == path.Clean(place)
-	}
-	// The server's own share may hang, so only its name is compared.
-	return place != "" && restore.Absolute(name) == place
-}
-
-// endpointOf returns a running server's S3 service. An older server does not show the one that its variables name.
-func endpointOf(server *local.Server) string {
-	endpoint, _ := backup.S3Options{Endpoint: server.Settings.Backup.Endpoint, Getenv: func(name string) string {
-		if !strings.Contains(name, "ENDPOINT_URL") {
-			return "" // the server must not choose a file that the caller reads
+// borrowAccess lets d inherit from the destination of a running server, under the rules of package local. If one of the server's
+// files cannot be used, d inherits no credentials. It still gets the endpoint, or the caller's own would go to another service.
+func (s *Place) borrowAccess(d, its destination.Destination, withCredentials bool) (err error) {
+	server, lent := s.borrowed.server, its.Access()
+	lent.Getenv = nil
+	if d.Access().S3.CAFile == "" {
+		if s.borrowed.caFile, err = server.File(lent.S3.CAFile); err != nil {
+			lent.S3.CAFile = ""
+			err = refuse("backup-s3-trusted-ca-file", "%v", err)
 		}
-		return server.Getenv(name)
-	}}.Service()
-	return endpoint
-}
-
-// inServersBucket reports whether a URL names the server's bucket, and the caller has chosen no other S3 service.
-func (s *Place) inServersBucket(url string) bool {
-	server := s.borrowed.server
-	bucket, _, _ := strings.Cut(strings.TrimPrefix(url, backup.Scheme), "/")
-	endpoint := s.callersEndpoint()
-	return bucket == server.Settings.Backup.Bucket && (endpoint == "" || endpoint == endpointOf(server))
-}
-
-func (s *Place) hasOwnCredentials() bool {
-	getenv := s.flags.Program.Getenv
-	hasFile := s.Server.BackupS3CredentialsFile != "" && s.borrowed.credentialsFile == ""
-	return hasFile || getenv("AWS_ACCESS_KEY_ID") != "" && getenv("AWS_SECRET_ACCESS_KEY") != ""
-}
-
-// borrowBucket takes the settings that reach the server's bucket.
-func (s *Place) borrowBucket() (err error) {
-	server := s.borrowed.server
-	o, b := &s.Server, server.Settings.Backup
-	o.BackupS3Endpoint = cmp.Or(o.BackupS3Endpoint, endpointOf(server))
-	o.BackupS3Region = cmp.Or(o.BackupS3Region, b.Region, server.Getenv("AWS_REGION"), server.Getenv("AWS_DEFAULT_REGION"))
-	o.BackupS3Addressing = cmp.Or(o.BackupS3Addressing, b.Addressing)
-	if s.writes && o.BackupS3SSE == "" {
-		o.BackupS3SSE = b.SSE
-		o.BackupS3SSEKMSKeyID = b.SSEKMSKeyID
 	}
-	if o.BackupS3CAFile == "" {
-		if s.borrowed.caFile, err = server.File(b.CAFile); err != nil {
-			return refuse("backup-s3-trusted-ca-file", "%v", err)
+	if err == nil && withCredentials && !d.HasCredentials() {
+		if s.borrowed.credentialsFile, err = server.BucketCredentials(); err != nil {
+			err = refuse("backup-s3-credentials-file", "%v", err)
+		} else {
+			lent.Getenv = its.SafeVariables()
 		}
-		o.BackupS3CAFile = b.CAFile
 	}
-	if s.hasOwnCredentials() || b.CredentialsFile == "" && server.Getenv("AWS_ACCESS_KEY_ID") == "" {
-		return nil
-	}
-	if s.borrowed.credentialsFile, err = server.BucketCredentials(); err != nil {
-		return refuse("backup-s3-credentials-file", "%v", err)
-	}
-	o.BackupS3CredentialsFile = b.CredentialsFile
-	s.useServersVariables()
-	return nil
+	s.inherit(d, lent)
+	return err
 }
 
-func (s *Place) useServersVariables() {
-	values := map[string]string{} // read now, because the command may outlive the server
-	for _, name := range bucketVariables {
-		values[name] = s.borrowed.server.Getenv(name)
+// inherit fills in the flags for the bucket of d from a server's settings.
+func (s *Place) inherit(d destination.Destination, server destination.Access) {
+	if !s.writes {
+		server.S3 = server.S3.ForReading()
 	}
-	s.borrowed.getenv = func(name string) string { return values[name] }
+	access := d.Inherit(server).Access()
+	s.borrowed.getenv = access.Getenv
+	if d.IsS3() {
+		s.Server.SetS3Settings(access.S3)
+	}
 }
 
 // borrowStore takes the settings that hold only for the server's own destination.
@@ -227,15 +182,21 @@ func (s *Place) borrowIdentities() {
 	}
 }
 
-// opening returns the options and the variables with which the place is opened.
-func (s *Place) opening() (config.Options, func(string) string) {
-	o := s.Server
-	o.BackupS3CredentialsFile = cmp.Or(s.borrowed.credentialsFile, o.BackupS3CredentialsFile)
-	o.BackupS3CAFile = cmp.Or(s.borrowed.caFile, o.BackupS3CAFile)
-	if s.borrowed.getenv != nil {
-		return o, s.borrowed.getenv
+// named returns where a name leads, with the caller's flags and variables. An invalid name leads nowhere, and is refused when it is opened.
+func (s *Place) named(name string) destination.Destination {
+	d, _ := destination.ParseSource(name)
+	return d.With(s.opening())
+}
+
+// opening returns the files and the variables with which a bucket is opened.
+func (s *Place) opening() destination.Access {
+	a := s.Server.BucketAccess()
+	a.S3.CredentialsFile = cmp.Or(s.borrowed.credentialsFile, a.S3.CredentialsFile)
+	a.S3.CAFile = cmp.Or(s.borrowed.caFile, a.S3.CAFile)
+	if a.Getenv = s.borrowed.getenv; a.Getenv == nil {
+		a.Getenv = s.flags.Program.Getenv
 	}
-	return o, s.flags.Program.Getenv
+	return a
 }
 
 // respellBareFrom turns a --from without a value into --from-backup, if the arguments have --local.

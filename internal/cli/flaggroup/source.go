@@ -1,14 +1,17 @@
 package flaggroup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // sourceHelp says what --from takes.
@@ -113,7 +116,8 @@ func (s *Source) checkFromBackup() error {
 	case s.bareFrom && s.flags.Given("apply"): // an unset shell variable must not select the server's backup
 		return command.UsageError("--from has no value. To write from the server's backup, give --from-backup instead")
 	}
-	s.backupTo, s.Server.BackupDir, s.Server.BackupS3Bucket, s.Server.BackupS3Prefix = "", "", "", ""
+	s.backupTo = ""
+	s.Server.SetBackupDestination(destination.Destination{})
 	return nil
 }
 
@@ -132,7 +136,11 @@ func (s *Source) Named(name string) source.Options {
 
 // FindSource opens a source, and prints its notes. The caller must close it.
 func FindSource(ctx context.Context, p *command.Program, o source.Options) (*source.Source, error) {
-	p.Progress().Set("reading " + printable.Name(o.Name))
+	shown := o.Name
+	if strings.Contains(shown, "@") { // Find has yet to refuse a URL with a password
+		shown = cmp.Or(destination.OnlyScheme(shown), shown)
+	}
+	p.Progress().Set("reading " + printable.Name(shown))
 	defer p.Progress().Clear()
 	from, err := source.Find(ctx, o)
 	if err != nil {

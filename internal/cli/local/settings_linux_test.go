@@ -91,16 +91,20 @@ func TestBucketOfPod(t *testing.T) {
 		fmt.Fprintf(w, "<Error><Code>AccessDenied</Code><Message>%s</Message></Error>", key)
 	}))
 	defer bucket.Close()
+	forwarded := httptest.NewServer(bucket.Config.Handler)
+	defer forwarded.Close()
 	const profile = "[default]\naws_secret_access_key=s\naws_access_key_id="
 	for name, c := range map[string]struct{ file, variables, flags, want string }{
-		"its file":              {profile + "FILE", "", "", "Credential=FILE"},
-		"its variables":         {"", "AWS_ACCESS_KEY_ID=VARIABLE\x00AWS_SECRET_ACCESS_KEY=s", "", "Credential=VARIABLE"},
-		"the flag wins":         {profile + "FILE", "", "--backup-s3-credentials-file .aws/credentials", "Credential=MINE"},
-		"not the caller's home": {"", "", "", "no credentials"},
-		"the bucket is named":   {profile + "FILE", "", "--from s3://bucket/other", "Credential=FILE"},
-		"another bucket":        {profile + "FILE", "", "--from s3://other --backup-s3-region r --backup-s3-endpoint " + bucket.URL, "Credential=MINE"},
-		"a bad file":            {"[default]\n", "", "", "credentials file /credentials"},
-		"a program":             {"[default]\nCredential_Process=true", "", "", "has credential_process"},
+		"its file":               {profile + "FILE", "", "", "Credential=FILE"},
+		"its variables":          {"", "AWS_ACCESS_KEY_ID=VARIABLE\x00AWS_SECRET_ACCESS_KEY=s", "", "Credential=VARIABLE"},
+		"the flag wins":          {profile + "FILE", "", "--backup-s3-credentials-file .aws/credentials", "Credential=MINE"},
+		"not the caller's home":  {"", "", "", "no credentials"},
+		"the bucket is named":    {profile + "FILE", "", "--from s3://bucket/other", "Credential=FILE"},
+		"another bucket":         {profile + "FILE", "", "--from s3://other --backup-s3-region r --backup-s3-endpoint " + bucket.URL, "Credential=MINE"},
+		"another service":        {profile + "FILE", "", "--from s3://bucket --backup-s3-region r --backup-s3-endpoint " + forwarded.URL, "Credential=MINE"},
+		"another way to its own": {profile + "FILE", "", "--backup-s3-endpoint " + forwarded.URL, "Credential=FILE"},
+		"a bad file":             {"[default]\n", "", "", "credentials file /credentials"},
+		"a program":              {"[default]\nCredential_Process=true", "", "", "has credential_process"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newPod(t)

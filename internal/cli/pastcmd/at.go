@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/node/timemachine"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -67,7 +68,7 @@ func (c *atCommand) Define(f *command.Flags) {
 func (c *atCommand) check(f *command.Flags, words []string) (err error) {
 	if len(words) > 0 { // a time may be typed without quotes
 		if c.moment, err = source.ParseMomentOrLatest(strings.Join(words, " "), f.Program.Machine.Now()); err != nil {
-			if _, missing := os.Stat(words[0]); missing == nil || source.InBucket(words[0]) {
+			if _, missing := os.Stat(words[0]); missing == nil || destination.IsURL(words[0]) {
 				err = fmt.Errorf("%q is not a moment: give it as --from", words[0])
 			}
 			return command.AsUsage(err)

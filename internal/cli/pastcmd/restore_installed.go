@@ -90,7 +90,7 @@ func (in *installation) search() (_ *local.Server, others bool, _ error) {
 // must not follow.
 func (in *installation) checkPaths() error {
 	o := &in.opts
-	paths := [][2]string{{"backup-to", o.BackupDir}, {"pki-dir", o.PKIDir}}
+	paths := [][2]string{{"backup-to", o.BackupDestination().Dir()}, {"pki-dir", o.PKIDir}}
 	if o.Datastore == "" {
 		paths = append(paths, [2]string{"data-dir", o.DataDir}, [2]string{"wal-dir", o.WALDir})
 	}

@@ -22,7 +22,6 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -195,14 +194,13 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 
 // reachedInBackup returns the highest revision in the server's backup, if the source is another. That backup may be what was lost.
 func (r *replacement) reachedInBackup(ctx context.Context) (reached int64) {
-	o := &r.in.opts
-	name := flaggroup.BackupPlace(o)
-	if r.ownBackup || name == "" {
+	d := r.in.opts.BackupDestination().WithGetenv(r.in.getenv)
+	if r.ownBackup || !d.IsSet() {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	place, err := source.OpenPlace(source.Options{Name: name, S3: server.BackupS3(*o, r.in.getenv), Machine: o.Machine})
+	place, err := d.OpenPatiently(func(error) {})
 	var listed *archive.Catalog
 	if err == nil {
 		listed, err = archive.List(ctx, place)
@@ -211,7 +209,7 @@ func (r *replacement) reachedInBackup(ctx context.Context) (reached int64) {
 		reached, err = source.ReachedIn(ctx, listed)
 	}
 	if err != nil {
-		r.in.p.Note(fmt.Sprintf("The server's backups in %s may have higher revisions, and cannot be listed: %v.", name, err))
+		r.in.p.Note(fmt.Sprintf("The server's backups in %s may have higher revisions, and cannot be listed: %v.", d, err))
 	}
 	return reached
 }
@@ -244,11 +242,12 @@ func (r *replacement) obstacle(ctx context.Context) error {
 	}
 	founders, _ := o.Others() // with discovery there is no list
 	if o.Peers == "" && (len(founders) > 0 || o.Discovers() || r.present.Members > 1) {
-		flags := slices.Concat([]string{"keelson", "restore"}, restore.SourceFlags(o), restore.DataFlags(o), []string{"--name=" + o.Name,
-			"--initial-advertise-peer-urls=" + o.AdvertisePeerURLs.String(), "--initial-cluster=ALL_MEMBERS", "--initial-cluster-token=NEW_TOKEN"})
-		if !r.ownBackup {
-			flags = slices.Replace(flags, 2, 2+len(restore.SourceFlags(o)), "--from="+r.from.Name)
+		from := []string{"--from=" + r.from.Name}
+		if r.ownBackup {
+			from = o.BackupDestination().ReadFlags()
 		}
+		flags := slices.Concat([]string{"keelson", "restore"}, from, restore.DataFlags(o), []string{"--name=" + o.Name,
+			"--initial-advertise-peer-urls=" + o.AdvertisePeerURLs.String(), "--initial-cluster=ALL_MEMBERS", "--initial-cluster-token=NEW_TOKEN"})
 		return fmt.Errorf("this cluster's members do not manage themselves, so each is restored by hand.\n"+
 			"  1. Stop all servers, and move their data away.\n  2. Run here: %s\n"+
 			"  3. Repeat that on each member, with the flags that it prints. Then start all servers", condition.Command(flags...))

@@ -8,7 +8,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/node/host"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -50,6 +49,6 @@ func writeHostFlags(w io.Writer) error {
 func serveHost(ctx context.Context, p *command.Program, args []string) error {
 	in := config.Input{Args: args, Environ: p.Environ, Host: true}
 	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) {
-		return host.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true, OpenBucket: server.BackupTarget})
+		return host.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true})
 	})
 }

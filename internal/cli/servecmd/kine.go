@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/server"
 )
 
 // Kine is "keelson kine".
@@ -88,7 +87,7 @@ func kineLine(word string) *command.ForeignLine {
 func runKine(ctx context.Context, p *command.Program, args []string) error {
 	stopFollowing := func() {}
 	err := kineserver.Program{
-		Host:    process.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
+		Host:    process.Host{OwnsProcess: true},
 		Environ: p.Environ, Stdout: p.Stdout, Stderr: p.Stderr, Version: version(), OwnHelp: true,
 		Starting: func(logger *slog.Logger) {
 			LogGRPC(logger)

@@ -12,7 +12,6 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/migrate"
-	"github.com/keelson-io/keelson/server"
 )
 
 // This file has what follows from the CA of --ca.
@@ -29,7 +28,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 		c.founder.Excerpts = append(c.founder.Excerpts, found...)
 		return err
 	}
-	if p := c.backupPlace(); p.inBucket() || p.name != "" && nearestExisting(p.name) == p.name {
+	if p := c.backupPlace(); !p.isMissing() {
 		if err := c.openAsService(p, read); err != nil {
 			return fmt.Errorf("the revoked certificates in %v cannot be read: %w", p, err)
 		}
@@ -56,7 +55,7 @@ func (c *initCommand) openSourcePlace(fn func(source.Place) error) error {
 	if err != nil || from.Kind != migrate.Backup && from.Kind != migrate.Snapshot {
 		return err
 	}
-	place, err := source.OpenPlaceOf(source.Options{Name: from.Where, S3: server.BackupS3(*c.sourceAccess(), c.p.Getenv), Machine: c.p.Machine})
+	place, err := source.OpenPlaceOf(source.Options{Name: from.Where, Access: c.sourceAccess(), Machine: c.p.Machine})
 	if err != nil || place == nil {
 		return err
 	}

@@ -58,13 +58,6 @@ func (f *settingsFile) set(key string, value any) {
 	})
 }
 
-// setIfAny adds a text unless it is empty.
-func (f *settingsFile) setIfAny(key, value string) {
-	if value != "" {
-		f.set(key, value)
-	}
-}
-
 // text returns the file for a server whose secrets are in dir.
 func (f *settingsFile) text(dir string) string { return f.textAt(inDirectory(dir)) }
 

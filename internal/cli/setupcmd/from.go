@@ -1,6 +1,7 @@
 package setupcmd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,9 +16,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/migrate"
-	"github.com/keelson-io/keelson/server/config"
 )
 
 // sourceFlag is a flag that init passes on to restore or to migrate.
@@ -130,23 +131,25 @@ func (d *dataSource) identity() string {
 	return strings.Join(append([]string{d.title}, choices...), " ")
 }
 
-// accessArgs returns the flags with which restore reads a backup.
-func accessArgs(o *config.Options, from string) (args []string) {
-	add := func(name, value string) {
-		if value != "" {
-			args = append(args, "--"+name+"="+value)
-		}
-	}
-	add("from", from)
-	add("backup-identity-file", o.BackupIdentityFile)
-	if (place{name: from}).inBucket() {
-		add("backup-s3-endpoint", o.BackupS3Endpoint)
-		add("backup-s3-region", o.BackupS3Region)
-		add("backup-s3-addressing", o.BackupS3Addressing)
-		add("backup-s3-credentials-file", o.BackupS3CredentialsFile)
-		add("backup-s3-trusted-ca-file", o.BackupS3CAFile)
+// accessArgs returns the flags with which restore reads a backup that other flags name.
+func accessArgs(from destination.Destination, identityFile string) []string {
+	args := from.Access().S3.ForReading().Flags()
+	if identityFile != "" {
+		args = append(args, "--backup-identity-file="+identityFile)
 	}
 	return args
+}
+
+// backup returns where --from leads if it is read as a backup.
+func (d *dataSource) backup() destination.Destination {
+	at, _ := destination.ParseSource(d.from) // complete has checked it
+	return at
+}
+
+// sourceArgs returns the flags with which restore reads --from.
+func (c *initCommand) sourceArgs() []string {
+	identityFile := cmp.Or(c.opts.BackupIdentityFile, c.backup.Server.BackupIdentityFile) // a pipe can be read only once
+	return append([]string{"--from=" + c.source.from}, accessArgs(c.source.backup().With(c.sourceAccess()), identityFile)...)
 }
 
 // copyArgs returns the arguments that bring the source to the new server.
@@ -164,9 +167,9 @@ func (c *initCommand) copyArgs() []string {
 	}
 	switch {
 	case c.source.restores && o.Datastore != "":
-		return slices.Concat(args, accessArgs(c.sourceAccess(), c.source.from), []string{"--datastore=" + o.Datastore, "--datastore-name=" + o.DatastoreName})
+		return slices.Concat(args, c.sourceArgs(), []string{"--datastore=" + o.Datastore, "--datastore-name=" + o.DatastoreName})
 	case c.source.restores:
-		return slices.Concat(args, accessArgs(c.sourceAccess(), c.source.from), []string{"--data-dir=" + o.DataDir})
+		return slices.Concat(args, c.sourceArgs(), []string{"--data-dir=" + o.DataDir})
 	case o.Datastore == "":
 		return append(args, "--from="+c.source.from, "--to=dir:"+o.DataDir)
 	}
@@ -177,19 +180,15 @@ func (c *initCommand) copyArgs() []string {
 	return append(args, "--from="+c.source.from, "--to="+o.Datastore+separator+"datastore-name="+url.QueryEscape(o.DatastoreName))
 }
 
-// sourceAccess returns the flags for a backup. It prefers the server's copies of files, because a pipe can be read only once.
-func (c *initCommand) sourceAccess() *config.Options {
-	o := c.backup.Server
-	if c.opts.BackupIdentityFile != "" {
-		o.BackupIdentityFile = c.opts.BackupIdentityFile
+// sourceAccess returns the way to a bucket in --from. It prefers the server's copies of files, because a pipe can be read only once.
+func (c *initCommand) sourceAccess() destination.Access {
+	a, copies := c.backup.Server.BucketAccess(), c.opts.BucketAccess().S3
+	a.Getenv = c.p.Getenv
+	a.S3.CAFile = cmp.Or(copies.CAFile, a.S3.CAFile)
+	if a.S3.CredentialsFile != "" && c.p.Getenv("AWS_PROFILE") == "" {
+		a.S3.CredentialsFile = cmp.Or(copies.CredentialsFile, a.S3.CredentialsFile)
 	}
-	if c.opts.BackupS3CAFile != "" {
-		o.BackupS3CAFile = c.opts.BackupS3CAFile
-	}
-	if o.BackupS3CredentialsFile != "" && c.opts.BackupS3CredentialsFile != "" && c.p.Getenv("AWS_PROFILE") == "" {
-		o.BackupS3CredentialsFile = c.opts.BackupS3CredentialsFile
-	}
-	return &o
+	return a
 }
 
 // restored is what "keelson restore" reports.

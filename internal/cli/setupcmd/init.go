@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -13,11 +12,11 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
-	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -134,14 +133,10 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	return c.reportNoCopy()
 }
 
-// bucket returns the URL of the first place that is in a bucket, or "".
-func (c *initCommand) bucket() string {
-	for _, name := range []string{c.backup.Server.BackupTo, c.backup.Server.Witness} {
-		if source.InBucket(name) {
-			return name
-		}
-	}
-	return ""
+// inS3 returns the first place that the flags put in S3, if there is one.
+func (c *initCommand) inS3() (destination.Destination, bool) {
+	witnessAt, _ := c.backup.Server.WitnessDestination() // checkPlaces reports the error
+	return destination.FirstS3(c.backup.Server.BackupDestination(), witnessAt)
 }
 
 // checkFlags refuses flags that are empty or would have no effect.
@@ -158,13 +153,17 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 	if err := c.source.complete(f); err != nil {
 		return err
 	}
+	if err := c.checkPlaces(); err != nil {
+		return err
+	}
+	_, inS3 := c.inS3()
 	for _, rule := range []struct {
 		flags  []string
 		useful bool
 		needs  string
 	}{
-		{flaggroup.BucketFlags, c.bucket() != "" || source.InBucket(c.source.from), "a bucket in --backup-to, --witness or --from"},
-		{[]string{"backup-s3-sse", "backup-s3-sse-kms-key-id"}, c.bucket() != "", "a bucket in --backup-to or --witness"},
+		{flaggroup.BucketFlags, inS3 || c.source.backup().IsS3(), "a bucket in --backup-to, --witness or --from"},
+		{[]string{"backup-s3-sse", "backup-s3-sse-kms-key-id"}, inS3, "a bucket in --backup-to or --witness"},
 		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
 		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},
 		{[]string{"datastore-name", "datastore-password-file"}, o.Datastore != "", "--datastore"},
@@ -186,9 +185,14 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 	if err := agekeys.CheckPath(o.BackupIdentityFile); err != nil {
 		return command.AsUsage(err)
 	}
-	for _, name := range []*string{&o.BackupTo, &o.Witness} {
-		err := new(config.Options).SetBackupPlace(*name)
-		if err == nil && *name != "" && !source.InBucket(*name) {
+	return nil
+}
+
+// checkPlaces refuses a --backup-to or a --witness that names no destination, and makes their directories absolute.
+func (c *initCommand) checkPlaces() error {
+	for _, name := range []*string{&c.backup.Server.BackupTo, &c.backup.Server.Witness} {
+		d, err := destination.Parse(*name)
+		if err == nil && d.Dir() != "" {
 			if first, _, _ := strings.Cut(*name, "/"); strings.HasPrefix(first, "~") || strings.Contains(first, ":") {
 				return command.UsageError("%q is not a directory on this machine: mount a share first, and give the full path", *name)
 			}
@@ -281,34 +285,28 @@ func (c *initCommand) describeBackup() error {
 	return c.setFile(sharedsettings.BackupIdentity, o.BackupIdentityFile)
 }
 
-func (c *initCommand) describeBucket(ctx context.Context) error {
-	if c.bucket() == "" {
+func (c *initCommand) describeBucket(ctx context.Context) (err error) {
+	d, ok := c.inS3()
+	if !ok {
 		return nil
 	}
-	o, err := bucketOptions(c.backup.Server, c.bucket())
-	if err != nil {
-		return err
-	}
 	// A file that the caller names is used as it is, since it may name a role. But the service would read its default profile.
-	named := o.BackupS3CredentialsFile != "" && c.p.Getenv("AWS_PROFILE") == ""
-	if named {
-		err = c.setFile(sharedsettings.BucketCredentials, o.BackupS3CredentialsFile)
+	if file := d.Access().S3.CredentialsFile; file != "" && c.p.Getenv("AWS_PROFILE") == "" {
+		err = c.setFile(sharedsettings.BucketCredentials, file)
 	} else {
-		err = c.useCallerKeys(ctx, o)
+		err = c.useCallerKeys(ctx, d)
 	}
 	if err != nil {
 		return err
 	}
-	sharedsettings.PinBucketService(&o, c.p.Getenv)
-	if strings.Contains(o.BackupS3Endpoint, "@") {
+	s3 := d.WithGetenv(c.p.Getenv).Pinned().Access().S3
+	if s3.HasLogin() {
 		return command.UsageError("the bucket's endpoint takes no credentials: give them as --backup-s3-credentials-file")
 	}
-	c.file.setIfAny("backup-s3-endpoint", o.BackupS3Endpoint)
-	c.file.setIfAny("backup-s3-region", o.BackupS3Region)
-	c.file.setIfAny("backup-s3-addressing", o.BackupS3Addressing)
-	c.file.setIfAny("backup-s3-sse", o.BackupS3SSE)
-	c.file.setIfAny("backup-s3-sse-kms-key-id", o.BackupS3SSEKMSKeyID)
-	return c.setFile(sharedsettings.BucketCA, o.BackupS3CAFile)
+	for key, value := range s3.WithoutFiles().All() {
+		c.file.set(key, value)
+	}
+	return c.setFile(sharedsettings.BucketCA, s3.CAFile)
 }
 
 func (c *initCommand) write(ctx context.Context) error {
@@ -320,12 +318,16 @@ func (c *initCommand) write(ctx context.Context) error {
 	if err := c.writeDraft(); err != nil {
 		return err
 	}
-	for _, p := range slices.DeleteFunc(c.places(), place.inBucket) {
-		if err := c.place.MakeDir(p.name); err != nil {
+	for _, p := range c.places() {
+		dir := p.at.Dir()
+		if dir == "" {
+			continue
+		}
+		if err := c.place.MakeDir(dir); err != nil {
 			return err
 		}
 		if p.witness { // the probe stays, and shows join that the share is mounted
-			if err := c.service.act(func() error { return witness.Probe(ctx, witness.NewDir(p.name)) }); err != nil {
+			if err := c.service.act(func() error { return witness.Probe(ctx, witness.NewDir(dir)) }); err != nil {
 				return fmt.Errorf("%v cannot be used: %w", p, err)
 			}
 		}
@@ -364,7 +366,7 @@ func (c *initCommand) ending() ending {
 	if len(c.opts.BackupRecipients) > 0 && c.opts.BackupIdentityFile == "" {
 		b.WriteString("Keep the secret key of --backup-recipient too. Nobody can restore without it.\n")
 	}
-	if c.backupPlace().name == "" {
+	if !c.backupPlace().at.IsSet() {
 		b.WriteString("The server has no backup, because --backup-to was not given.\n")
 	}
 	next := func(why string, words ...string) {

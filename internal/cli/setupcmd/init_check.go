@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
@@ -96,14 +97,14 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 	if c.opts.Datastore != "" {
 		missing = append(missing, "the database has no store named "+c.opts.DatastoreName)
 	}
-	if p := c.backupPlace(); p.name == "" {
+	if p := c.backupPlace(); !p.at.IsSet() {
 		missing = append(missing, "--backup-to is not given")
 	} else if found, err := c.hasBackup(ctx); err != nil {
 		return err
 	} else if found {
 		return c.checkOldBackup(ctx)
 	} else {
-		missing = append(missing, p.name+" holds no backup")
+		missing = append(missing, p.at.String()+" holds no backup")
 	}
 	if c.empty || c.founder.CA == nil || !trust.IsOwnCA(c.founder.CA.Cert) {
 		return nil
@@ -118,21 +119,16 @@ func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	if c.founder.CA == nil {
 		return fmt.Errorf(`%s holds a backup already. If its cluster still runs, add this machine with keelson member invite and keelson join. If
 all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates. For a new
-store, give another destination as --backup-to`, p.name, condition.Command("--from", p.name))
+store, give another destination as --backup-to`, p.at, condition.Command("--from", p.at.String()))
 	}
 	if c.empty {
-		return fmt.Errorf("%s holds a backup, which the server would restore: leave --empty out, or give another destination as --backup-to", p.name)
+		return fmt.Errorf("%s holds a backup, which the server would restore: leave --empty out, or give another destination as --backup-to", p.at)
 	}
 	if !c.opts.RestoreIfEmpty {
-		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.name)
+		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.at)
 	}
-	// --backup-dir and --backup-s3-bucket stand only for the continuous backup, as the server's own restore does.
-	args := append(accessArgs(&c.opts, p.name)[1:], "--dry-run")
-	if p.inBucket() {
-		args = append(args, "--backup-s3-bucket="+c.opts.BackupS3Bucket, "--backup-s3-prefix="+c.opts.BackupS3Prefix)
-	} else {
-		args = append(args, "--backup-dir="+p.name)
-	}
+	// The server's own restore reads only the continuous backup.
+	args := slices.Concat(p.at.ContinuousFlags(), accessArgs(p.at, c.opts.BackupIdentityFile), []string{"--dry-run"})
 	content, err := c.restore(ctx, args...)
 	if err != nil {
 		return fmt.Errorf("the server could not restore %v by itself: %w\nChoose what to restore with --from", p, err)

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -262,11 +263,15 @@ func (c *joinCommand) describeShared(ctx context.Context, shared sharedsettings.
 	if token(inDirectory("")) != "" {
 		c.file.set("auth-token", token)
 	}
-	for _, p := range []place{{name: texts["backup-to"]}, {name: texts["witness"]}} {
-		if _, has := shared.Files[sharedsettings.BucketCredentials]; p.inBucket() && !has {
-			o, err := bucketOptions(config.Options{BackupS3Endpoint: texts["backup-s3-endpoint"], BackupS3Region: texts["backup-s3-region"]}, p.name)
-			return cmp.Or(err, c.useCallerKeys(ctx, o))
-		}
+	backups, errBackups := destination.Parse(texts["backup-to"])
+	witness, errWitness := destination.Parse(texts["witness"])
+	if err := cmp.Or(errBackups, errWitness); err != nil {
+		return err
+	}
+	_, hasKeys := shared.Files[sharedsettings.BucketCredentials]
+	if d, ok := destination.FirstS3(backups, witness); ok && !hasKeys {
+		service := destination.S3Settings{Endpoint: texts["backup-s3-endpoint"], Region: texts["backup-s3-region"]}
+		return c.useCallerKeys(ctx, d.With(destination.Access{S3: service, Machine: c.p.Machine}))
 	}
 	return nil
 }

@@ -12,15 +12,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/server"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // This file checks the places of the backup and the witness.
@@ -30,29 +28,28 @@ const placeTime = time.Minute
 
 // place is the directory or the bucket of the backup or of the witness.
 type place struct {
-	// name is a path or an s3:// URL.
-	name    string
+	at      destination.Destination
 	witness bool
 }
 
 func (p place) String() string {
 	if p.witness {
-		return "the witness " + p.name
+		return "the witness " + p.at.String()
 	}
-	return "the backup " + p.name
+	return "the backup " + p.at.String()
 }
 
-func (p place) inBucket() bool { return source.InBucket(p.name) }
-
-func (s *setup) backupPlace() place {
-	if o := &s.opts; o.BackupS3Bucket != "" {
-		return place{name: backup.Scheme + o.BackupS3Bucket + "/" + o.BackupS3Prefix}
-	}
-	return place{name: s.opts.BackupDir}
+// isMissing reports whether there is no destination, or a directory that does not exist.
+func (p place) isMissing() bool {
+	dir := p.at.Dir()
+	return !p.at.IsSet() || dir != "" && nearestExisting(dir) != dir
 }
+
+func (s *setup) backupPlace() place { return place{at: s.opts.BackupDestination()} }
 
 func (s *setup) places() []place {
-	return slices.DeleteFunc([]place{s.backupPlace(), {s.opts.Witness, true}}, func(p place) bool { return p.name == "" })
+	witnessAt, _ := s.opts.WitnessDestination() // loadSettings has checked it
+	return slices.DeleteFunc([]place{s.backupPlace(), {witnessAt, true}}, func(p place) bool { return !p.at.IsSet() })
 }
 
 // checkPlace proves that the service can use a place. A directory may be missing.
@@ -60,7 +57,7 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
 	check := s.checkDir
-	if p.inBucket() {
+	if p.at.InBucket() {
 		check = s.checkBucket
 	}
 	if err := check(ctx, p); err != nil {
@@ -72,13 +69,13 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 // checkShared proves that the service can use the same place as the other members. It implements rule 6.
 func (s *setup) checkShared(ctx context.Context, p place) error {
 	const mount = "Mount the members' share at the same path. With a local directory, each machine would see different files"
-	if p.inBucket() {
+	if p.at.InBucket() {
 		return s.checkPlace(ctx, p)
 	}
-	if nearestExisting(p.name) != p.name {
+	if p.isMissing() {
 		return fmt.Errorf("%v is missing on this machine. %s", p, mount)
 	}
-	if entries, err := os.ReadDir(p.name); err == nil && len(entries) == 0 && (p.witness || s.opts.BackupContinuous != 0) {
+	if entries, err := os.ReadDir(p.at.Dir()); err == nil && len(entries) == 0 && (p.witness || s.opts.BackupContinuous != 0) {
 		remedy := "check the backup with keelson status on a member"
 		if p.witness { // init and member invite leave a file there, but only on the first machine
 			remedy = "create any file in that directory on a member"
@@ -92,32 +89,33 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
-	if dir := s.sandboxed(p.name, hiddenDirs); dir != "" {
+	path := p.at.Dir()
+	if dir := s.sandboxed(path, hiddenDirs); dir != "" {
 		return fmt.Errorf("the service's sandbox hides %s. %s", dir, elsewhere)
 	}
-	if dir := s.sandboxed(p.name, readOnlyDirs); dir != "" {
+	if dir := s.sandboxed(path, readOnlyDirs); dir != "" {
 		return fmt.Errorf("%s is read-only in the service's sandbox. %s", dir, elsewhere)
 	}
-	if within(s.place.DataDir, p.name) || within(s.place.PKIDir, p.name) {
+	if within(s.place.DataDir, path) || within(s.place.PKIDir, path) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
 	var probe func(dir string) error
-	existing := nearestExisting(p.name)
+	existing := nearestExisting(path)
 	if p.witness {
 		probe = func(dir string) error { return witness.Probe(ctx, witness.NewDir(dir)) }
 		if s.place.UnderSystemd && !mounts.Differ(existing, nearestExisting(s.place.StateDir)) {
-			s.p.Warn(p.name, "the witness is on the disk of the data. It belongs on a share that both machines mount")
+			s.p.Warn(path, "the witness is on the disk of the data. It belongs on a share that both machines mount")
 		}
 	}
-	if err := s.checkReach(p.name); err != nil {
+	if err := s.checkReach(path); err != nil {
 		return err
 	}
-	if existing != p.name {
+	if existing != path {
 		return mayCreateIn(existing, probe)
 	}
-	err := s.service.act(func() error { return mayCreateIn(p.name, probe) })
+	err := s.service.act(func() error { return mayCreateIn(path, probe) })
 	if errors.Is(err, fs.ErrPermission) {
-		return s.explainDenial(p.name, "write to")
+		return s.explainDenial(path, "write to")
 	}
 	return err
 }
@@ -163,39 +161,27 @@ func mayCreateIn(dir string, probe func(dir string) error) error {
 	return errors.Join(err, os.RemoveAll(temp))
 }
 
-// bucketOptions returns o with an s3:// URL as its place.
-func bucketOptions(o config.Options, url string) (config.Options, error) {
-	o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix = "", "", ""
-	err := o.SetBackupPlace(url)
-	return o, err
-}
-
 // openAsService calls fn with a place, as the service would open it.
 func (s *setup) openAsService(p place, fn func(source.Place) error) error {
 	return s.service.act(func() error {
-		if !p.inBucket() {
-			return fn(backup.NewReadDir(p.name))
-		}
-		o, err := bucketOptions(s.opts, p.name)
+		opened, err := s.asService(p).Open()
 		if err != nil {
 			return err
 		}
-		bucket, err := backup.OpenS3(server.BackupS3(o, s.launch.Getenv))
-		if err != nil {
-			return err
-		}
-		return fn(bucket)
+		return fn(opened)
 	})
 }
+
+// asService returns the destination of a place with the service's variables.
+func (s *setup) asService(p place) destination.Destination { return p.at.WithGetenv(s.launch.Getenv) }
 
 func (s *setup) checkBucket(ctx context.Context, p place) error {
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"} {
 		if s.place.UnderSystemd && s.p.Getenv(name) != "" && s.launch.Getenv(name) == "" {
-			s.p.Warn(name, "the service lacks this variable, so it may fail to reach "+p.name+". Set the variable with: systemctl edit keelson")
+			s.p.Warn(name, "the service lacks this variable, so it may fail to reach "+p.at.String()+". Set the variable with: systemctl edit keelson")
 		}
 	}
-	return s.openAsService(p, func(opened source.Place) error {
-		bucket := opened.(*backup.S3)
+	return s.openAsService(p, func(bucket source.Place) error {
 		probe := "keelson-probe-" + rand.Text()
 		if err := bucket.ListObjects(ctx, probe, func(string, int64) {}); err != nil {
 			return err
@@ -205,13 +191,17 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 			s.p.Note(fmt.Sprintf("The service can list %v. A dry run does not try to write there.", p))
 			return nil
 		case p.witness:
-			return witness.NewProof(witness.NewBucket(bucket)).Renew(ctx)
+			records, err := witness.Open(s.asService(p))
+			if err != nil {
+				return err
+			}
+			return witness.NewProof(records).Renew(ctx)
 		}
 		if err := bucket.PutObject(ctx, probe, []byte("keelson has tested that it can write here\n")); err != nil {
 			return err
 		}
 		if err := bucket.RemoveObject(ctx, probe); err != nil {
-			s.p.Warn(p.name, "the object "+probe+" stays there, and old backups may stay too: "+err.Error())
+			s.p.Warn(p.at.String(), "the object "+probe+" stays there, and old backups may stay too: "+err.Error())
 		}
 		return nil
 	})
@@ -220,7 +210,7 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 // listBackups calls fn with the catalog of the place for backups, unless there is no such place.
 func (s *setup) listBackups(ctx context.Context, fn func(context.Context, source.Place, *archive.Catalog) error) error {
 	p := s.backupPlace()
-	if p.name == "" || !p.inBucket() && nearestExisting(p.name) != p.name {
+	if p.isMissing() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
@@ -268,7 +258,7 @@ func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 		return 0, err
 	}
 	p := s.backupPlace()
-	s.p.Note(fmt.Sprintf("%s holds a backup already, which reaches revision %d. %s", p.name, reached, staysOff))
+	s.p.Note(fmt.Sprintf("%s holds a backup already, which reaches revision %d. %s", p.at, reached, staysOff))
 	if s.dryRun || quiet == 0 {
 		return reached, nil
 	}

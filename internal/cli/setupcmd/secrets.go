@@ -9,10 +9,9 @@ import (
 	"path/filepath"
 	"unicode/utf8"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/service/sharedsettings"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -90,17 +89,9 @@ func readLimited(path string, limit int64) ([]byte, error) {
 	return content, err
 }
 
-// useCallerKeys gives the service the caller's credentials for the bucket of o. If there are none, the service may have its own.
-func (s *setup) useCallerKeys(ctx context.Context, o config.Options) error {
-	o.Machine, o.BackupS3CAFile = s.p.Machine, "" // that file may be a pipe
-	bucket, err := backup.OpenS3(server.BackupS3(o, s.p.Getenv))
-	if errors.Is(err, backup.ErrNoCredentials) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	keys, err := bucket.ExportCredentials(ctx)
+// useCallerKeys gives the service the caller's credentials for the bucket of d. If there are none, the service may have its own.
+func (s *setup) useCallerKeys(ctx context.Context, d destination.Destination) error {
+	keys, err := d.WithGetenv(s.p.Getenv).ExportCredentials(ctx)
 	if keys == nil {
 		return err
 	}

@@ -78,11 +78,11 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 		product += " " + found.Version
 	}
 	c.p.Note(fmt.Sprintf("The source is %s with %s, and has %s at revision %d.", product, units.Count(found.Members, "member"), display.Bytes(found.Size), found.Revision))
-	if p := c.backupPlace(); p.name != "" && !shares {
+	if p := c.backupPlace(); p.at.IsSet() && !shares {
 		if has, err := c.hasBackup(ctx); err != nil {
 			return err
 		} else if has {
-			return fmt.Errorf("%s holds a backup already, and a standby begins empty: give another destination as --backup-to", p.name)
+			return fmt.Errorf("%s holds a backup already, and a standby begins empty: give another destination as --backup-to", p.at)
 		}
 	}
 	return nil

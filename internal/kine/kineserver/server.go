@@ -135,8 +135,6 @@ func (c Config) options(table takeover.Options, p Program) (config.Options, erro
 		return o, cmp.Or(c.parseErr, err)
 	case o.Datastore+o.DataDir != "" || o.DatastoreName != config.Default().DatastoreName:
 		return o, errors.New("only --endpoint names the store: unset KEELSON_DATASTORE and KEELSON_DATASTORE_NAME, and their flags")
-	case o.BackupS3Bucket != "" && p.Host.OpenBucket == nil:
-		return o, instance.ErrS3
 	case c.GRPCServer != nil:
 		return o, errors.New("GRPCServer is not supported: leave it nil")
 	case c.CompactIntervalJitter < 0 || c.CompactIntervalJitter > 100:

@@ -45,7 +45,7 @@ func settingsOf(o config.Options) settings {
 			enabled:    o.BackupContinuous != 0 || o.BackupSchedule != "",
 			continuous: o.BackupContinuous,
 			recipients: o.BackupRecipients,
-			place:      fmt.Sprintln(o.BackupDir, o.BackupS3Endpoint, o.BackupS3Bucket, o.BackupS3Prefix),
+			place:      fmt.Sprintln(cmp.Or(o.BackupDir, o.BackupTo), o.BackupS3Endpoint, o.BackupS3Bucket, o.BackupS3Prefix),
 		},
 		idleTime:       o.IdleTime,
 		requestTimeout: o.RequestTimeout(),
@@ -68,15 +68,8 @@ func describeFlags(o config.Options) (dataFlags, backupFlags []string) {
 	if o.BackupContinuous == 0 && o.BackupSchedule == "" {
 		return dataFlags, nil
 	}
-	for _, f := range [][2]string{
-		{"dir", absolute(o.BackupDir)}, {"s3-bucket", o.BackupS3Bucket}, {"s3-prefix", o.BackupS3Prefix},
-		{"s3-endpoint", shown(&o, "backup-s3-endpoint")}, {"s3-region", o.BackupS3Region}, {"s3-addressing", o.BackupS3Addressing},
-	} {
-		if f[1] != "" {
-			backupFlags = append(backupFlags, "--backup-"+f[0]+"="+f[1])
-		}
-	}
-	return dataFlags, backupFlags
+	d := o.BackupDestination()
+	return dataFlags, append(d.ContinuousFlags(), d.Access().S3.ForReading().WithoutFiles().Flags()...)
 }
 
 // shown returns a flag's value without its secrets.

@@ -14,7 +14,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
@@ -26,14 +25,6 @@ const (
 	// closeTimeout is how long Close waits. Package embed promises that Close returns within two seconds.
 	closeTimeout = 1900 * time.Millisecond
 )
-
-// ErrS3 means that the options ask for S3 backups, which this server cannot make. Callers must check for S3 options before they take
-// over kine's data, because the server's own check runs only after the takeover.
-var ErrS3 = errors.New(`this binary cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
-
-// OpenBucket is the Host.OpenBucket of an embedded server. It is nil, unless the program imports package embed/s3, which sets it
-// before main runs.
-var OpenBucket func(config.Options, func(string) string) (backup.Target, error)
 
 // Instance is a running server. Its methods are safe for concurrent use.
 type Instance struct {
@@ -88,6 +79,9 @@ func Configure(o *config.Options, address string) error {
 	o.AdvertiseClientURLs = config.Default().AdvertiseClientURLs // the advertised URL is replaced after binding
 	o.EnsureDefaults()
 	if err := o.Validate(); err != nil {
+		return err
+	}
+	if err := o.BackupDestination().CheckClient(); err != nil { // the server would notice only after the takeover of kine's data
 		return err
 	}
 	if err := process.CheckTracing(o); err != nil {

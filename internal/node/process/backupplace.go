@@ -12,49 +12,30 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // backupPlace is the directory or bucket that the flags name for backups.
 type backupPlace struct {
-	dir, bucket string
+	destination.Destination
 	// storeDirs hold the server's live data.
 	storeDirs []string
-	// openBucket is nil in a program without the code for S3.
-	openBucket func() (backup.Target, error)
 }
-
-func (p backupPlace) isSet() bool { return p.dir != "" || p.bucket != "" }
 
 // openTarget returns the directory or bucket for backups. It does not access it. It may hang or be unmounted, and that must not delay
 // the server's start.
-func (p backupPlace) openTarget() (backup.Target, error) {
-	switch {
-	case p.dir != "":
-		return backup.NewWriteDir(p.dir).Beside(p.storeDirs...), nil
-	case p.openBucket == nil:
-		return nil, errors.New("an embedded server cannot make backups to S3: give --backup-to a directory")
-	}
-	return p.openBucket()
-}
+func (p backupPlace) openTarget() (backup.Target, error) { return p.OpenTarget(p.storeDirs...) }
 
 // openObjects returns the directory or bucket of the continuous backup. It does no I/O there.
 func (p backupPlace) openObjects() (archive.Objects, error) {
-	target, err := p.openTarget()
-	if err != nil {
-		return nil, err
-	}
-	place, ok := target.(archive.Objects)
-	if !ok {
-		return nil, fmt.Errorf("%s cannot hold a continuous backup", target)
-	}
-	return place, nil
+	return destination.AsStorage(p.openTarget())
 }
 
 // listSnapshots lists the scheduled backups in the place's target. Call archive.List first: it finds the parent directory, and a
 // missing directory is then an empty one.
 func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([]backup.Backup, error) {
 	snapshots, err := target.List(ctx)
-	if p.dir != "" && errors.Is(err, fs.ErrNotExist) {
+	if !p.InBucket() && errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	return snapshots, err
@@ -84,7 +65,7 @@ func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog
 
 // auditSettings returns what the promise of a restore needs to know of the flags.
 func (p backupPlace) auditSettings(remedies audit.Remedies, identityFile string, recipients []string) audit.Settings {
-	return audit.Settings{Dir: p.dir, DataDirs: p.storeDirs, Remedies: remedies, CheckKey: func() error {
+	return audit.Settings{Dir: p.Dir(), DataDirs: p.storeDirs, Remedies: remedies, CheckKey: func() error {
 		keys, err := rereadIdentities(identityFile)
 		if len(keys) == 0 {
 			return err

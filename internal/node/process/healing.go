@@ -9,7 +9,6 @@ import (
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/heal"
-	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -22,7 +21,7 @@ func (a *assembly) healingOptions(continuous *ship.Options) heal.Options {
 		o.Identities = func() ([]age.Identity, error) { return rereadIdentities(f.BackupIdentityFile) }
 	}
 	if continuous != nil || a.schedule != nil {
-		o.SourceFlags = restore.SourceFlags(f)
+		o.SourceFlags = f.BackupDestination().ReadFlags()
 	}
 	if note, ok := a.log.(heal.Note); ok {
 		o.Note = note

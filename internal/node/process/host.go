@@ -8,9 +8,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -18,7 +18,6 @@ import (
 type Host struct {
 	Logger         *slog.Logger
 	OwnsProcess    bool
-	OpenBucket     func(config.Options, func(string) string) (backup.Target, error)
 	AdvertiseBound bool
 	SocketMode     fs.FileMode
 	StopTimeout    time.Duration
@@ -26,6 +25,8 @@ type Host struct {
 	MinRevisions   int64
 	// Database is server.Host.Postgres.
 	Database datastore.Tuning
+	// OpenS3 takes the place of the registered client of s3://. Optional.
+	OpenS3 destination.Opener
 	// Connect takes the place of the driver for Postgres. Only the simulator sets it.
 	Connect func(context.Context) (equals.Remote, error)
 }
@@ -55,6 +56,13 @@ func tellSupervisor(state string) error {
 // schema returns the place of the store in the database of --datastore.
 func (h Host) schema(o *config.Options) datastore.Schema {
 	return datastore.SchemaOf(o, h.Database, h.Logger)
+}
+
+// reaching returns d with the program's own client for S3, if it has one.
+func (h Host) reaching(d destination.Destination) destination.Destination {
+	access := d.Access()
+	access.OpenS3 = h.OpenS3
+	return d.With(access)
 }
 
 // connect opens the log of --datastore.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"path/filepath"
 	"runtime"
 
@@ -138,12 +137,7 @@ func (h *Hosting) Flags(t Tenant) config.Options {
 	} else {
 		o.DatastoreName = t.Location
 	}
-	if o.BackupDir != "" {
-		o.BackupDir = filepath.Join(o.BackupDir, t.ID)
-	}
-	if o.BackupS3Bucket != "" {
-		o.BackupS3Prefix = path.Join(o.BackupS3Prefix, t.ID)
-	}
+	o.SetBackupDestination(o.BackupDestination().Sub(t.ID))
 	o.QuotaBackendBytes = cmp.Or(t.Quota, o.QuotaBackendBytes)
 	return o
 }

@@ -7,14 +7,12 @@ import (
 	"errors"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -39,7 +37,7 @@ func (h *Hosting) Destination(t Tenant) restore.Destination {
 func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 	o := h.Flags(Tenant{ID: folder})
 	place := backupPlaceOf(&o, h.host)
-	if !place.isSet() {
+	if !place.IsSet() {
 		return nil, nil
 	}
 	return place.openObjects()
@@ -47,14 +45,10 @@ func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 
 // AuditBackup is audit.Unloaded.Evidence for a store. The host must have a place for backups.
 func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) condition.Evidence {
-	objects, err := h.Backups(t.ID)
-	place, ok := objects.(source.Place)
-	if !ok {
-		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination cannot be opened: " + audit.Cause(err)}
-	}
 	o := h.Flags(t)
-	if o.BackupDir != "" {
-		place = backup.NewReadDir(o.BackupDir) // it creates no folder
+	place, err := backupPlaceOf(&o, h.host).Open() // it creates no folder
+	if err != nil {
+		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination cannot be opened: " + audit.Cause(err)}
 	}
 	u := audit.Unloaded{Place: place, Reached: reached, Remedies: restore.Remedies{Flags: &o, Hosted: t.Name}, Now: o.Machine.Now()}
 	if o.BackupContinuous != 0 {
@@ -89,7 +83,8 @@ const backupDirCheck = 5 * time.Second
 // KeepBackupDir creates --backup-dir whenever it is missing, until ctx ends. Each store creates only its own folder there, and reports
 // failures. As for a plain server, the parent is never created. The disk may hang, so do not wait for the end.
 func (h *Hosting) KeepBackupDir(ctx context.Context) {
-	for pause := time.Duration(0); h.opts.BackupDir != "" && wait.Sleep(ctx, pause); pause = backupDirCheck {
-		_ = syncdir.Mkdir(h.opts.BackupDir)
+	dir := h.opts.BackupDestination().Dir()
+	for pause := time.Duration(0); dir != "" && wait.Sleep(ctx, pause); pause = backupDirCheck {
+		_ = syncdir.Mkdir(dir)
 	}
 }

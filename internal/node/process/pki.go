@@ -42,7 +42,7 @@ func (a *assembly) openKeeper() (err error) {
 			o.Hosts = append(o.Hosts, host)
 		}
 	}
-	if place := backupPlaceOf(f, a.host); place.isSet() {
+	if place := backupPlaceOf(f, a.host); place.IsSet() {
 		target, err := place.openTarget()
 		if err != nil {
 			return err

@@ -147,7 +147,7 @@ func (p *Process) memberOptions() (cluster.Options, error) {
 	if o.Witness, err = witnessOf(&p.opts, p.host); err != nil {
 		return o, fmt.Errorf("--witness: %w", err)
 	}
-	if place := backupPlaceOf(&p.opts, p.host); place.isSet() {
+	if place := backupPlaceOf(&p.opts, p.host); place.IsSet() {
 		comparer := backupComparer{
 			place:          place,
 			continuous:     p.opts.BackupContinuous != 0,

@@ -181,6 +181,7 @@ type startStep struct {
 func errorOf[T any](_ T, err error) error { return err }
 
 func (p *settingsProof) steps(o *config.Options) []startStep {
+	s3 := o.BucketAccess().S3
 	all := []startStep{
 		{nil, func() error {
 			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
@@ -188,7 +189,7 @@ func (p *settingsProof) steps(o *config.Options) []startStep {
 		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
 		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},
 		{[]string{o.BackupIdentityFile}, func() error { return checkIdentities(o.BackupIdentityFile, o.BackupRecipients) }},
-		{[]string{o.BackupS3CredentialsFile, o.BackupS3CAFile}, func() error { return p.openPlaces(o) }},
+		{[]string{s3.CredentialsFile, s3.CAFile}, func() error { return p.openPlaces(o) }},
 	}
 	if usesDatabase(o) {
 		all = append(all, startStep{[]string{o.DatastorePasswordFile}, p.host.schema(o).Check})
@@ -218,7 +219,7 @@ func checkIdentities(file string, recipients []string) error {
 func (p *settingsProof) openPlaces(o *config.Options) error {
 	err := cmp.Or(errorOf(scheduleSettingsOf(o, p.host)), errorOf(continuousOptionsOf(o, p.host)), errorOf(witnessOf(o, p.host)))
 	if err == nil && o.RestoreIfEmpty {
-		_, err = openForRestore(backupPlaceOf(o, p.host))
+		_, err = backupPlaceOf(o, p.host).Open()
 	}
 	return err
 }

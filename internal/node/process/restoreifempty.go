@@ -69,7 +69,7 @@ type restoreIfEmpty struct {
 
 // check refuses what would fail on the day of a loss, even if the server has data now. It does not touch the place.
 func (r *restoreIfEmpty) check() (err error) {
-	if r.backups, err = openForRestore(r.place); err != nil {
+	if r.backups, err = r.place.Open(); err != nil {
 		return err
 	}
 	if _, err := archive.ParseStoreID(r.storeID); err != nil && r.storeID != "" {
@@ -79,21 +79,6 @@ func (r *restoreIfEmpty) check() (err error) {
 		return err
 	}
 	return agekeys.CheckPair(r.identities, r.recipients)
-}
-
-func openForRestore(place backupPlace) (source.Place, error) {
-	if place.dir != "" {
-		return backup.NewReadDir(place.dir), nil
-	}
-	target, err := place.openTarget()
-	if err != nil {
-		return nil, err
-	}
-	backups, ok := target.(source.Place)
-	if !ok {
-		return nil, fmt.Errorf("--restore-if-empty: %s cannot hold a continuous backup", target)
-	}
-	return backups, nil
 }
 
 // explain publishes why an attempt has decided nothing, and returns the pause before the next. Its error ends the start.

@@ -84,7 +84,7 @@ func (b *scheduledBackups) NewRunner() audit.Schedule {
 
 func (b *scheduledBackups) runnerOptions() backup.Options {
 	snapshots := b.store.Snapshots
-	places := backup.Places{Snapshots: snapshots.Dir(), Backups: b.place.dir, Stores: b.place.storeDirs}
+	places := backup.Places{Snapshots: snapshots.Dir(), Backups: b.place.Dir(), Stores: b.place.storeDirs}
 	b.logger.Info("scheduled backups are on", "schedule", b.scheduleText, "target", b.target.String())
 	return backup.Options{
 		Source: func(ctx context.Context) (*backup.Snapshot, error) {

@@ -123,21 +123,15 @@ func shownSettingsOf(o *config.Options) *nameplate.Settings {
 }
 
 func shownBackupOf(o *config.Options) nameplate.Backup {
-	endpoint, caFile := o.BackupS3Endpoint, o.BackupS3CAFile
-	if o.BackupS3Bucket != "" { // a command cannot read the server's profile
-		endpoint, caFile = backup.S3Options{Endpoint: endpoint, CAFile: caFile, CredentialsFile: o.BackupS3CredentialsFile}.Service()
-	}
+	d := o.BackupDestination().Pinned() // a command cannot read the server's profile
 	// A server refuses a secret in these flags, but its nameplate may be up before that.
-	if strings.Contains(endpoint, "@") || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
+	if d.Access().S3.HasLogin() || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
 		return nameplate.Backup{}
 	}
-	return nameplate.Backup{
-		Dir: absoluteIfSet(o.BackupDir), Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Store: o.BackupStore,
-		Endpoint: endpoint, Region: o.BackupS3Region, Addressing: o.BackupS3Addressing,
-		CredentialsFile: absoluteIfSet(o.BackupS3CredentialsFile), CAFile: absoluteIfSet(caFile),
-		SSE: o.BackupS3SSE, SSEKMSKeyID: o.BackupS3SSEKMSKeyID,
-		IdentityFile: absoluteIfSet(o.BackupIdentityFile), Recipients: o.BackupRecipients, Unencrypted: o.BackupUnencrypted,
-	}
+	b := nameplate.BackupIn(d)
+	b.Store, b.IdentityFile = o.BackupStore, absoluteIfSet(o.BackupIdentityFile)
+	b.Recipients, b.Unencrypted = o.BackupRecipients, o.BackupUnencrypted
+	return b
 }
 
 func waitReporterOf(o *config.Options, host Host) *waitReporter {
@@ -188,44 +182,23 @@ func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
 }
 
 func backupPlaceOf(o *config.Options, host Host) backupPlace {
-	place := backupPlace{dir: o.BackupDir, bucket: o.BackupS3Bucket}
+	place := backupPlace{Destination: host.reaching(o.BackupDestination())}
 	if hasFiles(o) {
 		place.storeDirs = []string{o.DataDir}
 		if o.WALDir != "" {
 			place.storeDirs = append(place.storeDirs, o.WALDir)
 		}
 	}
-	if host.OpenBucket != nil {
-		place.openBucket = func() (backup.Target, error) { return host.OpenBucket(*o, nil) }
-	}
 	return place
 }
 
 // witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
 func witnessOf(o *config.Options, host Host) (witness.Place, error) {
-	if o.Witness == "" {
-		return nil, nil
-	}
-	// Host.OpenBucket opens the place for backups, so put the witness there.
-	at := *o
-	at.BackupDir, at.BackupS3Bucket, at.BackupS3Prefix = "", "", ""
-	switch err := at.SetBackupPlace(o.Witness); {
-	case err != nil:
-		return nil, err
-	case at.BackupDir != "":
-		return witness.NewDir(absoluteIfSet(at.BackupDir)), nil
-	case host.OpenBucket == nil:
-		return nil, errors.New("this binary cannot reach a bucket: give a directory, or set Host.OpenBucket to server.BackupTarget")
-	}
-	target, err := host.OpenBucket(at, nil)
-	if err != nil {
+	d, err := o.WitnessDestination()
+	if err != nil || !d.IsSet() {
 		return nil, err
 	}
-	client, ok := target.(witness.BucketClient)
-	if !ok {
-		return nil, fmt.Errorf("%s cannot be a witness: Host.OpenBucket must return a *backup.S3", target)
-	}
-	return witness.NewBucket(client), nil
+	return witness.Open(host.reaching(d))
 }
 
 // scheduleSettingsOf checks the flags of the scheduled backups. It returns nil without a schedule.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
@@ -29,9 +30,9 @@ func TestWitnessBesideBackups(t *testing.T) {
 		defer server.Close()
 		keys := filepath.Join(t.TempDir(), "credentials")
 		check(os.WriteFile(keys, []byte(simbucket.Credentials), 0o600))
-		host := Host{OpenBucket: func(o config.Options, _ func(string) string) (backup.Target, error) {
+		host := Host{OpenS3: func(d destination.Destination) (backup.Target, error) {
 			return backup.OpenS3(backup.S3Options{
-				Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Machine: o.Machine,
+				Bucket: d.Bucket(), Prefix: d.Prefix(), Machine: d.Access().Machine,
 				Endpoint: "http://" + l.Addr().String(), CredentialsFile: keys, Getenv: func(string) string { return "" },
 			})
 		}}
@@ -71,7 +72,7 @@ func TestWitnessWithoutS3Client(t *testing.T) {
 	if place, err := witnessOf(&config.Options{Witness: missing, BackupS3Bucket: "other"}, Host{}); err != nil || place.String() != missing {
 		t.Errorf("a directory: got %v, %v", place, err)
 	}
-	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupDir: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "OpenBucket") {
+	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupDir: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "embed/s3") {
 		t.Errorf("a bucket: got %v", err)
 	}
 }

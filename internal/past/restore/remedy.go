@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"path/filepath"
 	"slices"
 
@@ -16,7 +15,7 @@ import (
 
 // AcceptCommand returns the line for a shell that accepts a loss in the place of these options.
 func AcceptCommand(o *config.Options, flags ...string) string {
-	return condition.Command(slices.Concat([]string{"keelson", "backup", "accept"}, PlaceFlags(o), flags)...)
+	return condition.Command(slices.Concat([]string{"keelson", "backup", "accept"}, o.BackupDestination().WriteFlags(), flags)...)
 }
 
 // SnapshotCommand returns the line for a shell that makes this server's data from a snapshot in its place.
@@ -26,7 +25,7 @@ func SnapshotCommand(o *config.Options, b backup.Backup) string {
 
 // TimelineCommand is like SnapshotCommand, for a timeline.
 func TimelineCommand(o *config.Options, store archive.StoreID, timeline archive.TimelineID) string {
-	flags := slices.Concat(SourceFlags(o), identityFlags(o), timelineFlags(store, timeline), serverFlags(o))
+	flags := slices.Concat(o.BackupDestination().ReadFlags(), identityFlags(o), timelineFlags(store, timeline), serverFlags(o))
 	return condition.Command(append([]string{"keelson", "restore"}, flags...)...)
 }
 
@@ -35,10 +34,7 @@ func timelineFlags(store archive.StoreID, timeline archive.TimelineID) []string 
 }
 
 func snapshotFlags(o *config.Options, b backup.Backup) []string {
-	flags := []string{"--from=" + filepath.Join(Absolute(o.BackupDir), b.Name())}
-	if o.BackupDir == "" {
-		flags = append([]string{"--from=" + backup.Scheme + path.Join(o.BackupS3Bucket, o.BackupS3Prefix, b.Name())}, accessFlags(*o)...)
-	}
+	flags := o.BackupDestination().FileFlags(b.Name())
 	if b.Encrypted {
 		flags = append(flags, identityFlags(o)...)
 	}
@@ -65,20 +61,6 @@ func serverFlags(o *config.Options) []string {
 		return append(flags, "--name="+o.Name, "--initial-cluster="+o.InitialCluster, "--initial-cluster-token="+o.InitialClusterToken,
 			"--initial-advertise-peer-urls="+o.AdvertisePeerURLs.String())
 	}
-}
-
-// SourceFlags returns the flags with which a command reads the server's backups of either kind.
-func SourceFlags(o *config.Options) []string {
-	if o.BackupDir != "" {
-		return []string{"--from=" + Absolute(o.BackupDir)}
-	}
-	return append([]string{"--from=" + backup.Scheme + path.Join(o.BackupS3Bucket, o.BackupS3Prefix) + "/"}, accessFlags(*o)...)
-}
-
-// accessFlags returns the flags that a reader needs to reach the server's bucket.
-func accessFlags(o config.Options) []string {
-	o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", ""
-	return bucketFlags(&o)
 }
 
 // DataFlags returns the flags that lead a command to the server's data. They hold no password.
@@ -118,7 +100,7 @@ func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) s
 	if r.Hosted != "" {
 		return r.text(choice, choice...)
 	}
-	return r.text(slices.Concat(SourceFlags(r.Flags), identityFlags(r.Flags), choice), choice...)
+	return r.text(slices.Concat(r.Flags.BackupDestination().ReadFlags(), identityFlags(r.Flags), choice), choice...)
 }
 
 // text puts no punctuation behind a command. Only the last one follows "run: ", which is where readers of a remedy look for a command.
@@ -136,7 +118,7 @@ func (r Remedies) OtherStore(own, other archive.StoreID) string {
 	source := []string{"--backup-store=" + other.String()}
 	steps := r.restoreSteps(source) // a host's store keeps its ID
 	if r.Hosted == "" {
-		steps = r.restoreSteps(slices.Concat(SourceFlags(r.Flags), identityFlags(r.Flags), source)) + ". Then run " + retire(own) + " once"
+		steps = r.restoreSteps(slices.Concat(r.Flags.BackupDestination().ReadFlags(), identityFlags(r.Flags), source)) + ". Then run " + retire(own) + " once"
 	}
 	return fmt.Sprintf("If the other store still runs, give it a destination of its own. To continue with its data instead of this store's, %s. "+
 		"To keep this store, and let a restore skip the other store, run: %s", steps, retire(other))
@@ -165,33 +147,6 @@ func hasOtherFounders(o *config.Options) bool {
 	}
 	founders, _, err := datastore.Founding(o)
 	return err == nil && len(founders.Members) > 1
-}
-
-// PlaceFlags returns the flags that lead a command to the server's place for backups.
-func PlaceFlags(o *config.Options) []string {
-	if o.BackupDir != "" {
-		return []string{"--from=" + Absolute(o.BackupDir)}
-	}
-	url := backup.Scheme + o.BackupS3Bucket + "/" + o.BackupS3Prefix
-	flags := []string{"--from=" + url}
-	if new(config.Options).SetBackupPlace(url) != nil { // a URL cannot hold every name
-		flags = []string{"--backup-s3-bucket=" + o.BackupS3Bucket, "--backup-s3-prefix=" + o.BackupS3Prefix}
-	}
-	return append(flags, bucketFlags(o)...)
-}
-
-// bucketFlags returns the flags that say how to reach the server's bucket.
-func bucketFlags(o *config.Options) (flags []string) {
-	for _, f := range [][2]string{
-		{"endpoint", o.BackupS3Endpoint}, {"region", o.BackupS3Region},
-		{"credentials-file", o.BackupS3CredentialsFile}, {"trusted-ca-file", o.BackupS3CAFile},
-		{"addressing", o.BackupS3Addressing}, {"sse", o.BackupS3SSE}, {"sse-kms-key-id", o.BackupS3SSEKMSKeyID},
-	} {
-		if f[1] != "" {
-			flags = append(flags, "--backup-s3-"+f[0]+"="+f[1])
-		}
-	}
-	return flags
 }
 
 // Absolute returns a path that also holds in the operator's working directory, if it can.

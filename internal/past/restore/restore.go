@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server/config"
@@ -306,5 +307,5 @@ func (r *restoration) fill(ctx context.Context, open opener) (drivers.End, error
 
 // Patiently returns the context for a server's restore. Its reads outlast an outage of the bucket, and log what they wait for.
 func Patiently(ctx context.Context, logger *slog.Logger) context.Context {
-	return source.Patiently(ctx, func(err error) { logger.Warn(err.Error()) })
+	return destination.Patiently(ctx, func(err error) { logger.Warn(err.Error()) })
 }

@@ -25,7 +25,7 @@ type continuous struct {
 	machine    machine.Machine
 }
 
-// FromListing returns the continuous backup in a place that the caller has listed. It does not use o.Name and o.S3.
+// FromListing returns the continuous backup in a place that the caller has listed. It does not use o.Name and o.Access.
 // The Source needs no Close.
 func FromListing(listed *archive.Catalog, o Options) (_ *Source, err error) {
 	c := &continuous{listed: listed, timeline: strings.TrimSpace(o.Timeline), warn: o.warn, machine: o.Machine}

@@ -8,11 +8,11 @@ import (
 	"os"
 	"path"
 	"slices"
-	"strings"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // Kind is a kind of source.
@@ -52,21 +52,17 @@ func (o Options) Check(moments ...Moment) error {
 // Find opens the source that o.Name stands for. A file or an object is a snapshot. A directory or a prefix stands for its continuous
 // backup, or for its newest snapshot if it has only snapshots.
 func Find(ctx context.Context, o Options) (*Source, error) {
-	switch err := CheckName(o.Name); {
+	switch d, err := o.at(); {
 	case err != nil:
 		return nil, err
 	case o.Kind == Snapshot:
 		return findSnapshot(ctx, o)
 	case o.Kind == Continuous:
 		return findInPlace(ctx, o)
-	case InBucket(o.Name):
-		return findInBucket(ctx, o)
+	case d.InBucket():
+		return findInBucket(ctx, d, o)
 	}
-	info, err := os.Stat(o.Name)
-	scheme, _, isURL := strings.Cut(o.Name, "://")
-	switch {
-	case err != nil && isURL: // the rest of the URL may have a password
-		return nil, MismatchError(scheme + "://… is not a source: give a snapshot file, a backup directory, or s3://BUCKET/PREFIX")
+	switch info, err := stat(o.Name); {
 	case err != nil:
 		return nil, err
 	case !info.IsDir():
@@ -78,9 +74,9 @@ func Find(ctx context.Context, o Options) (*Source, error) {
 	return findInPlace(ctx, o)
 }
 
-// IsBackup reports whether a name is an s3:// URL, or a directory that has backups.
+// IsBackup reports whether a name is the URL of a bucket, or a directory that has backups.
 func IsBackup(name string) bool {
-	if InBucket(name) {
+	if destination.IsURL(name) {
 		return true
 	}
 	entries, _ := os.ReadDir(name) // what cannot be read has no backups
@@ -91,17 +87,15 @@ func IsBackup(name string) bool {
 }
 
 // findInBucket tells an object from a prefix. The credentials may be good for only one of the two.
-func findInBucket(ctx context.Context, o Options) (*Source, error) {
-	access := o.bucket()
-	key := access.Prefix
-	if key == "" || strings.HasSuffix(key, "/") {
+func findInBucket(ctx context.Context, d destination.Destination, o Options) (*Source, error) {
+	whole, key := d.Object()
+	if key == "" {
 		return findInPlace(ctx, o)
 	}
 	if _, isSnapshot := backup.Parse(path.Base(key)); isSnapshot {
 		return findSnapshot(ctx, o)
 	}
-	access.Prefix = ""
-	bucket, err := backup.OpenS3(access)
+	bucket, err := whole.Open()
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/internal/storage/standing"
 )
@@ -73,7 +74,7 @@ func (s *Source) addNeighbours(place string, found []History, err error) {
 
 // lookBeside adds the neighbours of the snapshot o.Name if it is a scheduled one, or a link to one.
 func (s *Source) lookBeside(ctx context.Context, o Options) {
-	if !isScheduled(o.Name) && !InBucket(o.Name) {
+	if !isScheduled(o.Name) && !destination.IsURL(o.Name) {
 		o.Name, _ = filepath.EvalSymlinks(o.Name) // the file has just been opened
 	}
 	if !isScheduled(o.Name) {

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"os"
 	"path"
-	"strings"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // Place is a directory or a folder in a bucket. It holds snapshots and continuous backups.
@@ -20,34 +20,37 @@ type Place interface {
 	archive.Objects
 }
 
-// InBucket reports whether a name is an s3:// URL.
-func InBucket(name string) bool { return strings.HasPrefix(name, backup.Scheme) }
-
-// CheckName refuses an s3:// URL that has credentials. Call it before the name is printed. A secret key may contain slashes.
+// CheckName refuses a URL that has credentials. Call it before the name is printed.
 func CheckName(name string) error {
-	o := Options{Name: name}.bucket()
-	if InBucket(name) && strings.ContainsAny(o.Bucket, ":@") && strings.Contains(name, "@") {
-		return MismatchError("s3://BUCKET/PREFIX takes no credentials: give them as --backup-s3-credentials-file")
-	}
-	return nil
+	_, err := Options{Name: name}.at()
+	return err
 }
 
-// bucket returns the options for the URL in o.Name.
-func (o Options) bucket() backup.S3Options {
-	o.S3.Bucket, o.S3.Prefix, _ = strings.Cut(strings.TrimPrefix(o.Name, backup.Scheme), "/")
-	return o.S3
+// at returns where o.Name leads.
+func (o Options) at() (destination.Destination, error) {
+	d, err := destination.ParseSource(o.Name)
+	if err != nil {
+		return d, MismatchError(err.Error())
+	}
+	return d.With(o.Access), nil
+}
+
+// stat is os.Stat for the name of a source. Its error leaves out a URL of an unknown scheme, which may have a password.
+func stat(name string) (fs.FileInfo, error) {
+	info, err := os.Stat(name)
+	if url := destination.OnlyScheme(name); err != nil && url != "" {
+		return nil, MismatchError(url + " is not a source: give a snapshot file, a backup directory, or s3://BUCKET/PREFIX")
+	}
+	return info, err
 }
 
 // OpenPlace returns the place o.Name. It creates no directory. Reads from a bucket outlast an outage.
 func OpenPlace(o Options) (Place, error) {
-	if !InBucket(o.Name) {
-		return backup.NewReadDir(o.Name), nil
-	}
-	bucket, err := backup.OpenS3(o.bucket())
+	d, err := o.at()
 	if err != nil {
 		return nil, err
 	}
-	return &patientBucket{bucket, o.warn}, nil
+	return d.OpenPatiently(o.warn)
 }
 
 // OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
@@ -70,31 +73,4 @@ func Snapshots(ctx context.Context, place backup.Target) ([]backup.Backup, error
 	}
 	backup.Sort(all)
 	return all, nil
-}
-
-// Patiently returns a context whose reads outlast an outage of the bucket. They tell warn what they wait for.
-func Patiently(ctx context.Context, warn func(error)) context.Context {
-	return backup.WithWarnings(backup.WithPatience(ctx), warn)
-}
-
-// patientBucket adds patience to each read. The reads of keelson at have the contexts of its clients.
-type patientBucket struct {
-	*backup.S3
-	warn func(error)
-}
-
-func (b *patientBucket) List(ctx context.Context) ([]backup.Backup, error) {
-	return b.S3.List(Patiently(ctx, b.warn))
-}
-
-func (b *patientBucket) Open(ctx context.Context, name string) (io.ReadCloser, error) {
-	return b.S3.Open(Patiently(ctx, b.warn), name)
-}
-
-func (b *patientBucket) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
-	return b.S3.ReadObject(Patiently(ctx, b.warn), name, offset, length)
-}
-
-func (b *patientBucket) ScanObjects(ctx context.Context, prefix string, begin func() func(string, int64) string) error {
-	return b.S3.ScanObjects(Patiently(ctx, b.warn), prefix, begin)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotlog"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/internal/storage/standing"
 )
@@ -153,13 +153,17 @@ func (s *snapshot) close() error { return s.file.Close() }
 // OpenFile opens the snapshot o.Name. No temporary file keeps a name. Errors include advice for the user.
 func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
 	name := o.Name
-	if InBucket(name) && strings.HasSuffix(name, ".age") {
+	d, err := o.at()
+	if err != nil {
+		return nil, err
+	}
+	if d.InBucket() && strings.HasSuffix(name, ".age") {
 		// Do not download what cannot be read.
 		if keys, err := o.identities(); len(keys) == 0 {
 			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, snapshotfile.ErrNoIdentity))
 		}
 	}
-	path, cleanup, err := backup.Fetch(Patiently(ctx, o.warn), name, o.TempDir, o.S3)
+	path, cleanup, err := d.Fetch(destination.Patiently(ctx, o.warn), o.TempDir)
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +179,7 @@ func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
 }
 
 func openSnapshotFile(ctx context.Context, path string, o snapshotfile.Options) (*etcdfile.File, error) {
-	info, err := os.Stat(path)
+	info, err := stat(path)
 	if err != nil {
 		return nil, err
 	}

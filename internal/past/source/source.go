@@ -6,20 +6,20 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Options say which source is meant, and how to read it.
 type Options struct {
-	// Name is a path or an s3:// URL.
+	// Name is a path or a URL, for destination.ParseSource.
 	Name string
 	// Kind is what Name must be. The zero value lets Find decide.
 	Kind Kind
-	// S3 says how to reach a bucket. Its Bucket and Prefix come from Name.
-	S3 backup.S3Options
+	// Access says how to reach a bucket.
+	Access destination.Access
 	// Identities returns the secret keys. It may be called more than once. Optional.
 	Identities func() ([]age.Identity, error)
 	// Store and Timeline choose within a continuous backup. Optional.

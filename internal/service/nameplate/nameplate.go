@@ -81,6 +81,7 @@ type Backup struct {
 	Dir             string   `json:"dir,omitempty"`
 	Bucket          string   `json:"bucket,omitempty"`
 	Prefix          string   `json:"prefix,omitempty"`
+	URL             string   `json:"url,omitempty"` // of a scheme other than s3
 	Endpoint        string   `json:"endpoint,omitempty"`
 	Region          string   `json:"region,omitempty"`
 	Addressing      string   `json:"addressing,omitempty"`

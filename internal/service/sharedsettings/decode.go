@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -74,7 +75,7 @@ func isAllowed(key string, value any) bool {
 	text, _ := value.(string)
 	switch key {
 	case "backup-to", "witness":
-		return strings.HasPrefix(text, "s3://") || filepath.IsAbs(text)
+		return destination.IsURL(text) || filepath.IsAbs(text)
 	case "auth-token":
 		return text == "" || !slices.ContainsFunc(strings.Split(text, ","), func(option string) bool { return !isPlainTokenOption(option) })
 	}

@@ -6,13 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -66,26 +65,23 @@ func Encode(o config.Options, getenv func(string) string) ([]byte, error) {
 
 // makePortable changes the options to mean the same on another machine. It returns the paths of their files, by the keys of FileKeys.
 func makePortable(o *config.Options, getenv func(string) string) (paths map[string]string, err error) {
-	o.BackupTo = cmp.Or(o.BackupTo, o.BackupDir)
-	if o.BackupS3Bucket != "" {
-		o.BackupTo = strings.TrimSuffix("s3://"+o.BackupS3Bucket+"/"+o.BackupS3Prefix, "/")
+	backups := o.BackupDestination()
+	witness, err := o.WitnessDestination()
+	if err != nil {
+		return nil, err
 	}
-	for _, place := range []*string{&o.BackupTo, &o.Witness} {
-		switch {
-		case strings.HasPrefix(*place, "s3://"):
-			PinBucketService(o, getenv)
-		case *place != "":
-			if *place, err = filepath.Abs(*place); err != nil {
-				return nil, err
-			}
-		}
+	o.BackupTo = backups.Absolute().Setting()
+	o.Witness = cmp.Or(witness.Absolute().Dir(), o.Witness)
+	if d, ok := destination.FirstS3(backups, witness); ok {
+		o.SetS3Settings(d.WithGetenv(getenv).Pinned().Access().S3)
 	}
+	s3 := o.BucketAccess().S3
 	paths = map[string]string{
-		BucketCA: o.BackupS3CAFile, BackupIdentity: o.BackupIdentityFile, RootPassword: o.InitialRootPasswordFile,
+		BucketCA: s3.CAFile, BackupIdentity: o.BackupIdentityFile, RootPassword: o.InitialRootPasswordFile,
 		StandbyCA: o.StandbyCAFile, StandbyCert: o.StandbyCertFile, StandbyKey: o.StandbyKeyFile,
 	}
 	if getenv("AWS_PROFILE") == "" { // the newcomer would read another profile
-		paths[BucketCredentials] = o.BackupS3CredentialsFile
+		paths[BucketCredentials] = s3.CredentialsFile
 	}
 	options := strings.Split(o.AuthToken, ",")
 	o.AuthToken = strings.Join(slices.DeleteFunc(options, func(option string) bool {
@@ -96,15 +92,6 @@ func makePortable(o *config.Options, getenv func(string) string) (paths map[stri
 		return !isPlainTokenOption(option)
 	}), ",")
 	return paths, nil
-}
-
-// PinBucketService fills in the endpoint, the CA file and the region that the variables and files of AWS name. Another user or machine
-// would not find them there.
-func PinBucketService(o *config.Options, getenv func(string) string) {
-	o.BackupS3Endpoint, o.BackupS3CAFile = backup.S3Options{
-		Endpoint: o.BackupS3Endpoint, CAFile: o.BackupS3CAFile, CredentialsFile: o.BackupS3CredentialsFile, Getenv: getenv,
-	}.Service()
-	o.BackupS3Region = cmp.Or(o.BackupS3Region, getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"))
 }
 
 func isPlainTokenOption(option string) bool {

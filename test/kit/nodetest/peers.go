@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -123,7 +124,7 @@ func (s *Site) StartWith(i int, more ...string) {
 	assert.OK(s.t, err)
 	s.Logs[i] = new(testlog.Log)
 	bucket := s.Bucket
-	host := process.Host{Logger: s.Logs[i].Logger(), OpenBucket: func(config.Options, func(string) string) (backup.Target, error) { return bucket, nil }}
+	host := process.Host{Logger: s.Logs[i].Logger(), OpenS3: func(destination.Destination) (backup.Target, error) { return bucket, nil }}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {

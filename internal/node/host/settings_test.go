@@ -1,0 +1,19 @@
+package host
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
+	o := config.Options{
+		BackupSchedule: "@daily", BackupS3Bucket: "b", BackupS3Prefix: "/p/", BackupS3Endpoint: "host:9000",
+		BackupS3CredentialsFile: "/keys", BackupS3SSE: "AES256",
+	}
+	_, flags := describeFlags(o)
+	assert.Equal(t, strings.Join(flags, " "), "--backup-s3-bucket=b --backup-s3-prefix=/p/ --backup-s3-endpoint=host:9000")
+	assert.Equal(t, settingsOf(o).backup.place, " host:9000 b /p/\n")
+}

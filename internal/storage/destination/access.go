@@ -1,0 +1,127 @@
+package destination
+
+import (
+	"cmp"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/base/machine"
+)
+
+// Access says how to reach a bucket. A server has one for its backups and its witness together.
+type Access struct {
+	// S3 counts only for s3://.
+	S3 S3Settings
+	// Getenv looks up the variables that a client may take its settings and credentials from. The default is os.Getenv.
+	Getenv func(name string) string
+	// Machine replaces the system's network and wall clock. Only tests set it.
+	Machine machine.Machine
+	// OpenS3 takes the place of the registered client of s3://. Optional.
+	OpenS3 Opener
+}
+
+// S3Settings has the values of the flags that begin with --backup-s3. backup.S3Options explains them.
+type S3Settings struct {
+	Endpoint, Region, Addressing string
+	CredentialsFile, CAFile      string
+	SSE, SSEKMSKeyID             string
+}
+
+// With returns d with the means to reach it. It implements invariant 3.
+func (d Destination) With(a Access) Destination {
+	if !d.IsS3() {
+		a.S3, a.OpenS3 = S3Settings{}, nil
+	}
+	d.access = a
+	return d
+}
+
+// WithGetenv returns d with the variables of another process.
+func (d Destination) WithGetenv(getenv func(string) string) Destination {
+	d.access.Getenv = getenv
+	return d
+}
+
+// Access returns the means to reach d.
+func (d Destination) Access() Access { return d.access }
+
+func (a Access) getenv(name string) string {
+	if a.Getenv == nil {
+		return os.Getenv(name)
+	}
+	return a.Getenv(name)
+}
+
+// FirstS3 returns the first destination that is in S3. A server's settings of S3 count only if it has one.
+func FirstS3(all ...Destination) (Destination, bool) {
+	if i := slices.IndexFunc(all, Destination.IsS3); i >= 0 {
+		return all[i], true
+	}
+	return Destination{}, false
+}
+
+// S3Options returns the options of an S3 client for d.
+func (d Destination) S3Options() backup.S3Options {
+	o := d.access.s3Options()
+	o.Bucket, o.Prefix = d.bucket, d.path
+	return o
+}
+
+func (a Access) s3Options() backup.S3Options {
+	s := a.S3
+	return backup.S3Options{
+		Endpoint: s.Endpoint, Region: s.Region, Addressing: s.Addressing, CredentialsFile: s.CredentialsFile, CAFile: s.CAFile,
+		SSE: s.SSE, SSEKMSKeyID: s.SSEKMSKeyID, Getenv: a.Getenv, Machine: a.Machine,
+	}
+}
+
+// Pinned returns d with the endpoint, the CA file and the region that the variables and files of AWS name. Another user or machine
+// would not find them there.
+func (d Destination) Pinned() Destination {
+	return d.pinned(d.access)
+}
+
+// PinnedByVariables is like Pinned, but reads no file. It is for the settings of a server that must not choose what the caller reads.
+func (d Destination) PinnedByVariables() Destination {
+	return d.pinned(Access{
+		S3: S3Settings{Endpoint: d.access.S3.Endpoint, CAFile: d.access.S3.CAFile},
+		Getenv: func(name string) string {
+			if !strings.Contains(name, "ENDPOINT_URL") {
+				return ""
+			}
+			return d.access.getenv(name)
+		},
+	})
+}
+
+// pinned takes the endpoint and the CA file from service.
+func (d Destination) pinned(service Access) Destination {
+	if s := &d.access.S3; d.IsS3() {
+		s.Endpoint, s.CAFile = service.s3Options().Service()
+		s.Region = cmp.Or(s.Region, d.access.getenv("AWS_REGION"), d.access.getenv("AWS_DEFAULT_REGION"))
+	}
+	return d
+}
+
+// ForReading returns s without the settings that only an upload needs.
+func (s S3Settings) ForReading() S3Settings {
+	s.SSE, s.SSEKMSKeyID = "", ""
+	return s
+}
+
+// WithoutFiles returns s without the settings that name a file of this machine.
+func (s S3Settings) WithoutFiles() S3Settings {
+	s.CredentialsFile, s.CAFile = "", ""
+	return s
+}
+
+// Absolute returns s with files that also hold in another working directory, if it can.
+func (s S3Settings) Absolute() S3Settings {
+	s.CredentialsFile, s.CAFile = absolute(s.CredentialsFile), absolute(s.CAFile)
+	return s
+}
+
+// HasLogin reports whether the endpoint may have a password. The client refuses such an endpoint.
+func (s S3Settings) HasLogin() bool { return strings.Contains(s.Endpoint, "@") }

@@ -1,0 +1,68 @@
+package destination
+
+import (
+	"iter"
+	"strings"
+)
+
+// This file prints a destination as the flags of a command. Paths are absolute, because the reader has another working directory.
+
+// All yields the name and the value of each setting that is set. The name is that of the flag, and the key in a configuration file.
+func (s S3Settings) All() iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for _, f := range [][2]string{
+			{"endpoint", s.Endpoint}, {"region", s.Region}, {"addressing", s.Addressing},
+			{"credentials-file", s.CredentialsFile}, {"trusted-ca-file", s.CAFile}, {"sse", s.SSE}, {"sse-kms-key-id", s.SSEKMSKeyID},
+		} {
+			if f[1] != "" && !yield("backup-s3-"+f[0], f[1]) {
+				return
+			}
+		}
+	}
+}
+
+// Flags returns the settings as flags. They have no secret.
+func (s S3Settings) Flags() (flags []string) {
+	if s.HasLogin() {
+		s.Endpoint = "URL"
+	} else if end := strings.IndexAny(s.Endpoint, "?#"); end >= 0 { // the client ignores the rest, which may have a token
+		s.Endpoint = s.Endpoint[:end]
+	}
+	for name, value := range s.Absolute().All() {
+		flags = append(flags, "--"+name+"="+value)
+	}
+	return flags
+}
+
+// ReadFlags returns the flags with which a command reads the backups in d, of either kind.
+func (d Destination) ReadFlags() []string {
+	return append([]string{"--from=" + d.Absolute().String()}, d.access.S3.ForReading().Flags()...)
+}
+
+// FileFlags returns the flags with which a command reads one file in d.
+func (d Destination) FileFlags(name string) []string {
+	return append([]string{"--from=" + d.Absolute().File(name)}, d.access.S3.ForReading().Flags()...)
+}
+
+// WriteFlags returns the flags of a command that also writes to d, such as keelson backup accept.
+func (d Destination) WriteFlags() []string {
+	name := d.Absolute().String()
+	flags := []string{"--from=" + name}
+	if _, err := Parse(name); err != nil { // a URL cannot hold every name
+		flags = d.ContinuousFlags()
+	}
+	return append(flags, d.access.S3.Flags()...)
+}
+
+// ContinuousFlags names d by the flags that stand only for its continuous backup, if its scheme has such flags. The caller adds those
+// of S3Settings.
+func (d Destination) ContinuousFlags() []string {
+	switch f := d.Absolute().Fields(); {
+	case f.Bucket != "":
+		return []string{"--backup-s3-bucket=" + f.Bucket, "--backup-s3-prefix=" + f.Prefix}
+	case f.URL != "":
+		return []string{"--backup-to=" + f.URL}
+	default:
+		return []string{"--backup-dir=" + f.Dir}
+	}
+}

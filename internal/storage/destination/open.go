@@ -1,0 +1,136 @@
+package destination
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/keelson-io/keelson/backup"
+)
+
+// Open returns the storage of d. It creates no directory, and sends no request.
+func (d Destination) Open() (Storage, error) {
+	if d.Dir() != "" {
+		return backup.NewReadDir(d.path), nil
+	}
+	return AsStorage(d.OpenTarget())
+}
+
+// OpenTarget returns what a server writes its backups to. It does not access the place, which may hang or be unmounted. A directory is
+// created at its first use, and leaves room for the live data in storeDirs.
+//
+// The result is a Storage, unless Access.OpenS3 has returned a target that holds only snapshots.
+func (d Destination) OpenTarget(storeDirs ...string) (backup.Target, error) {
+	switch err := d.CheckClient(); {
+	case err != nil:
+		return nil, err
+	case d.InBucket():
+		return d.opener()(d)
+	case d.IsSet():
+		return backup.NewWriteDir(d.path).Beside(storeDirs...), nil
+	}
+	return nil, errors.New("no destination is given")
+}
+
+// Create is OpenTarget for a command. It creates a directory now, and checks that it is writable.
+func (d Destination) Create() (backup.Target, error) {
+	if d.Dir() != "" {
+		return backup.OpenDir(d.path)
+	}
+	return d.OpenTarget()
+}
+
+// AsStorage takes the results of OpenTarget, and refuses a target that holds only snapshots.
+func AsStorage(target backup.Target, err error) (Storage, error) {
+	if err != nil {
+		return nil, err
+	}
+	storage, ok := target.(Storage)
+	if !ok {
+		return nil, fmt.Errorf("%s cannot hold a continuous backup", target)
+	}
+	return storage, nil
+}
+
+// Fetch makes the file that d names available on this machine. An object is downloaded into tempDir, and cleanup removes it.
+func (d Destination) Fetch(ctx context.Context, tempDir string) (path string, cleanup func(), _ error) {
+	bucket, key := d.Object()
+	switch {
+	case !d.InBucket():
+		return d.path, func() {}, nil
+	case key == "":
+		return "", nil, fmt.Errorf("backup: %s does not have the form %s://BUCKET/KEY; keelson backup list shows the names", d, d.scheme)
+	}
+	target, err := bucket.OpenTarget()
+	if err != nil {
+		return "", nil, err
+	}
+	return backup.Download(ctx, target, key, tempDir)
+}
+
+// ExportCredentials returns the keys that the client of d would use, as a file for --backup-s3-credentials-file. It returns nil if
+// there are none, or if the machine's role applies.
+func (d Destination) ExportCredentials(ctx context.Context) ([]byte, error) {
+	d.access.S3.CAFile = "" // that file may be a pipe
+	target, err := d.OpenTarget()
+	if errors.Is(err, backup.ErrNoCredentials) {
+		return nil, nil
+	}
+	client, ok := target.(interface {
+		ExportCredentials(context.Context) ([]byte, error)
+	})
+	if err != nil || !ok {
+		return nil, err
+	}
+	return client.ExportCredentials(ctx)
+}
+
+// Patiently returns a context whose reads outlast an outage of a bucket. They tell warn what they wait for.
+func Patiently(ctx context.Context, warn func(error)) context.Context {
+	return backup.WithWarnings(backup.WithPatience(ctx), warn)
+}
+
+// OpenPatiently is like Open, and each read from a bucket is made Patiently. The reads of keelson at have the contexts of its clients.
+func (d Destination) OpenPatiently(warn func(error)) (Storage, error) {
+	storage, err := d.Open()
+	if err != nil || !d.InBucket() {
+		return storage, err
+	}
+	p := &patient{storage, warn}
+	if s, ok := storage.(scanner); ok {
+		return &patientScanner{p, s}, nil
+	}
+	return p, nil
+}
+
+type patient struct {
+	Storage
+	warn func(error)
+}
+
+func (p *patient) List(ctx context.Context) ([]backup.Backup, error) {
+	return p.Storage.List(Patiently(ctx, p.warn))
+}
+
+func (p *patient) Open(ctx context.Context, name string) (io.ReadCloser, error) {
+	return p.Storage.Open(Patiently(ctx, p.warn), name)
+}
+
+func (p *patient) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	return p.Storage.ReadObject(Patiently(ctx, p.warn), name, offset, length)
+}
+
+// scanner is a Storage that can list without keeping the names. See backup.S3.ScanObjects.
+type scanner interface {
+	ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error
+}
+
+type patientScanner struct {
+	*patient
+	scanner scanner
+}
+
+func (p *patientScanner) ScanObjects(ctx context.Context, prefix string, begin func() func(string, int64) string) error {
+	return p.scanner.ScanObjects(Patiently(ctx, p.warn), prefix, begin)
+}

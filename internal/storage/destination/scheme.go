@@ -1,0 +1,62 @@
+package destination
+
+import (
+	"context"
+	"errors"
+	"strconv"
+
+	"github.com/keelson-io/keelson/backup"
+)
+
+// SchemeS3 is the scheme of S3, which the released options know by name.
+const SchemeS3 = "s3"
+
+// Scheme is a kind of bucket. Its destinations are written as NAME://BUCKET/PREFIX.
+type Scheme struct {
+	// Open must return a Storage. To serve as a witness, that needs the methods of witness.BucketClient too.
+	Open Opener
+	// Variables are those of a server that a command with --local may take over. None may name a file or a program.
+	Variables []string
+}
+
+// Opener returns the client for a folder in a bucket. It sends no request, because the server must start while the bucket is down.
+type Opener func(Destination) (backup.Target, error)
+
+// Storage is an open destination. It holds snapshots, and the objects of a continuous backup. archive.Objects has the contract of
+// the methods for objects, and backup.ListIn implements List.
+//
+// Both kinds share one set of names: Open and Remove must also reach what PutObject has stored. ListObjects must take any prefix.
+type Storage interface {
+	backup.Target
+	PutObject(ctx context.Context, name string, data []byte) error
+	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
+	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
+	RemoveObject(ctx context.Context, name string) error
+}
+
+var schemes = map[string]Scheme{}
+
+// Register adds a scheme, whose name is in lower case. Call it from an init function.
+func Register(name string, s Scheme) {
+	if _, taken := schemes[name]; taken {
+		panic("destination: the scheme " + strconv.Quote(name) + " is registered twice")
+	}
+	schemes[name] = s
+}
+
+var errNoS3 = errors.New(`this binary cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
+
+// CheckClient returns an error if d is in a bucket whose client this program lacks.
+func (d Destination) CheckClient() error {
+	if d.InBucket() && d.opener() == nil {
+		return errNoS3 // no other scheme is known without its client
+	}
+	return nil
+}
+
+func (d Destination) opener() Opener {
+	if d.access.OpenS3 != nil {
+		return d.access.OpenS3
+	}
+	return schemes[d.scheme].Open
+}

@@ -1,0 +1,66 @@
+package architecture
+
+import (
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+// Only package destination parses, prints and opens a destination, and only the edges know how the released options spell one.
+func TestDestinationIsAValue(t *testing.T) {
+	for _, rule := range []struct {
+		pattern *regexp.Regexp
+		does    string
+		// edges are files and folders.
+		edges []string
+	}{
+		{regexp.MustCompile(`"s3(://|:)?"|\bbackup\.Scheme\b`), "builds or splits a URL", nil},
+		{regexp.MustCompile(`\bbackup\.(OpenS3|Fetch|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
+			"server/node.go",                   // the released BackupTarget
+			"internal/past/audit/scheduled.go", // reads the Runner's directory without writing to it
+		}},
+		{regexp.MustCompile(`\.Backup(Dir|S3[A-Z]\w*)\b`), "reads the loose options", []string{
+			"server/config", "server/node.go", "embed/options.go",
+			"internal/cli/flaggroup/place.go", "internal/cli/flaggroup/installed.go", // the flags of the commands
+			"internal/node/host/settings.go", // the stored name of the receipts
+		}},
+	} {
+		eachFile(t, func(file, text string) {
+			isEdge := slices.Contains(rule.edges, file) || slices.Contains(rule.edges, path.Dir(file))
+			isProduct := !strings.HasPrefix(file, "test/") && !strings.HasSuffix(file, "_test.go")
+			isOwner := path.Dir(file) == "backup" || strings.Contains(file, "/destination/")
+			if found := rule.pattern.FindString(text); found != "" && isProduct && !isOwner && !isEdge {
+				t.Errorf("%s %s with %s: use a destination.Destination", file, rule.does, found)
+			}
+		}, ".go")
+	}
+}
+
+func TestOnlyAnImportLinksTheS3Client(t *testing.T) {
+	slow.Test(t)
+	const program = `package main
+import ("context"; "MODULE/embed"; "MODULE/embed/kine/app"; "MODULE/server"; "MODULE/server/config"; IMPORT)
+func main() { embed.Start(context.Background(), embed.Config{}); app.New().Run(nil); server.OpenIn(context.Background(), config.Options{}, server.Host{}) }`
+	tags, err := os.ReadFile("../../cmd/keelson/build-tags")
+	assert.OK(t, err)
+	for more, want := range map[string]bool{"": false, `_ "` + module + `embed/s3"`: true} {
+		file := filepath.Join(t.TempDir(), "main.go")
+		assert.OK(t, os.WriteFile(file, []byte(strings.NewReplacer("MODULE/", module, "IMPORT", more).Replace(program)), 0o600))
+		out, err := exec.CommandContext(t.Context(), "go", "build", "-tags", strings.TrimSpace(string(tags)),
+			"-ldflags=-s -dumpdep", "-o", os.DevNull, file).CombinedOutput()
+		if err != nil {
+			t.Fatalf("go build: %v. The output ends with:\n%s", err, out[max(0, len(out)-2000):])
+		}
+		if got := strings.Contains(string(out), "backup.(*S3).send"); got != want {
+			t.Errorf("with the import %q, the S3 client is linked: %v", more, got)
+		}
+	}
+}
