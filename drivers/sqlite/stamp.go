@@ -101,7 +101,9 @@ func checkStamps(db *os.File, u undo) error {
 	if u.saves > 0 {
 		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer. It can
 		// also destroy the block of the trailer, or that of the header.
-		consistent = (!isSQLite(header[:]) || u.explains(first)) && (!hasLast || u.explains(last) || u.endsInZeros(last)) && info.Size() >= u.bytes
+		headerFits := !isSQLite(header[:]) || u.explains(first)
+		trailerFits := !hasLast || u.explains(last) || u.endsInZeros(last)
+		consistent = headerFits && trailerFits && info.Size() >= u.bytes
 	}
 	if !consistent {
 		return errMixed

@@ -22,7 +22,7 @@ type machine struct {
 	dir string
 	*pki.Admin
 	witness bool
-	place   *installed.Place
+	place   *installed.Layout
 	// witnessPlace is the value of --witness.
 	witnessPlace destination.Destination
 }

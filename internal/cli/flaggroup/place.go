@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Place holds the flags that name a place for backups, and say how to read it.
-type Place struct {
+// DestinationFlags holds the flags that name a place for backups, and say how to read it.
+type DestinationFlags struct {
 	// Server has the options that a server would have for this place.
 	Server config.Options
 	// EmptyIsNone takes an empty --from as if it were left out, as releases of keelson repair have.
@@ -48,7 +48,7 @@ var (
 )
 
 // DefineBucket defines the flags that say how to reach a bucket. They are the server's.
-func (s *Place) DefineBucket(f *command.Flags) {
+func (s *DestinationFlags) DefineBucket(f *command.Flags) {
 	s.flags = f
 	o := &s.Server
 	o.Machine = f.Program.Machine
@@ -62,16 +62,16 @@ func (s *Place) DefineBucket(f *command.Flags) {
 }
 
 // DefineIdentity defines the flag for the secret key.
-func (s *Place) DefineIdentity(f *command.Flags) {
+func (s *DestinationFlags) DefineIdentity(f *command.Flags) {
 	f.Server("--backup-identity-file FILE", "the file with the age key that decrypts the backup", &s.Server.BackupIdentityFile)
 }
 
 // DefineToRead defines the flags of a command that reads a whole place.
-func (s *Place) DefineToRead(f *command.Flags) {
+func (s *DestinationFlags) DefineToRead(f *command.Flags) {
 	s.defineFrom(f, "--from BACKUP", "the backups: a directory, or s3://BUCKET/PREFIX")
 }
 
-func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
+func (s *DestinationFlags) defineFrom(f *command.Flags, syntax, text string) {
 	s.reads = true
 	f.Own(syntax, text, &s.from)
 	s.DefineIdentity(f)
@@ -80,7 +80,7 @@ func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
 }
 
 // DefineToWrite defines the flags of a command that makes a backup.
-func (s *Place) DefineToWrite(f *command.Flags) {
+func (s *DestinationFlags) DefineToWrite(f *command.Flags) {
 	f.Server("--backup-to BACKUP", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
 	r := &recipientsFlag{list: &s.Server.BackupRecipients}
 	f.Server("--backup-recipient KEY", "encrypt the backup to this age public key. Repeat the flag for more keys", r)
@@ -91,14 +91,14 @@ func (s *Place) DefineToWrite(f *command.Flags) {
 }
 
 // DefineSSE defines the flags that a bucket may demand for each upload.
-func (s *Place) DefineSSE(f *command.Flags) {
+func (s *DestinationFlags) DefineSSE(f *command.Flags) {
 	s.writes = true
 	f.Server("--backup-s3-sse KIND", "ask the bucket to encrypt the upload: AES256 or aws:kms", &s.Server.BackupS3SSE)
 	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
 }
 
 // defineSeparate defines the flags that name a directory and a bucket separately.
-func (s *Place) defineSeparate(f *command.Flags) {
+func (s *DestinationFlags) defineSeparate(f *command.Flags) {
 	DefineLocal(f)
 	s.DefineBucket(f)
 	f.Under(command.OtherSpellings, func() {
@@ -109,7 +109,7 @@ func (s *Place) defineSeparate(f *command.Flags) {
 }
 
 // choose returns the one of namingFlags that counts, and its value. The command line wins over the variables.
-func (s *Place) choose(snapshot string) (flag, value string, _ error) {
+func (s *DestinationFlags) choose(snapshot string) (flag, value string, _ error) {
 	var rival string
 	for i, text := range []string{s.from, snapshot, s.backupTo, s.Server.BackupDir, s.Server.BackupS3Bucket} {
 		switch name := namingFlags[i]; {
@@ -132,12 +132,12 @@ func (s *Place) choose(snapshot string) (flag, value string, _ error) {
 }
 
 // prefixCounts reports whether --backup-s3-prefix is set, and another flag does not override it.
-func (s *Place) prefixCounts(other string) bool {
+func (s *DestinationFlags) prefixCounts(other string) bool {
 	return s.Server.BackupS3Prefix != "" && !s.flags.Overrides(other, "backup-s3-prefix")
 }
 
 // require returns a usage error unless the flags and variables name exactly one place. It leaves only that place in the options.
-func (s *Place) require() error {
+func (s *DestinationFlags) require() error {
 	flag, value, err := s.choose("")
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func (s *Place) require() error {
 }
 
 // warnWithoutBucket warns of the flags of S3 if name leads elsewhere. Releases have accepted them.
-func (s *Place) warnWithoutBucket(name string) {
+func (s *DestinationFlags) warnWithoutBucket(name string) {
 	d, err := destination.ParseSource(name)
 	for _, flag := range slices.Concat([]string{"backup-s3-prefix"}, BucketFlags) {
 		if err == nil && !d.IsS3() && s.flags.Given(flag) {
@@ -175,10 +175,10 @@ func (s *Place) warnWithoutBucket(name string) {
 	}
 }
 
-func (s *Place) placeName() string { return s.Server.BackupDestination().String() }
+func (s *DestinationFlags) placeName() string { return s.Server.BackupDestination().String() }
 
 // Open returns the place that the flags name. It creates no directory.
-func (s *Place) Open() (source.Place, error) {
+func (s *DestinationFlags) Open() (destination.Storage, error) {
 	if err := s.borrowPlace(""); err != nil {
 		return nil, err
 	}
@@ -197,7 +197,7 @@ func (s *Place) Open() (source.Place, error) {
 const orLocal = "On the machine of a running server, --local finds its backup"
 
 // Target returns the place for a new backup. Call Open first.
-func (s *Place) Target() (backup.Target, error) {
+func (s *DestinationFlags) Target() (backup.Target, error) {
 	target, err := s.Server.BackupDestination().With(s.opening()).Create()
 	if dir, ok := target.(*backup.Dir); ok && err == nil && s.borrowed.writesDir {
 		dir.GiveFilesTo(s.borrowed.server.UID())
@@ -206,7 +206,7 @@ func (s *Place) Target() (backup.Target, error) {
 }
 
 // Access returns the options that read a path or a URL.
-func (s *Place) Access(name string) source.Options {
+func (s *DestinationFlags) Access(name string) source.Options {
 	s.borrowFor(name)
 	p := s.flags.Program
 	var printing sync.Mutex
@@ -224,7 +224,7 @@ func (s *Place) Access(name string) source.Options {
 }
 
 // Identities returns the secret keys, or nil if neither a flag nor --local names any. It reads the file only once, because it may be a pipe.
-func (s *Place) Identities() (_ []age.Identity, err error) {
+func (s *DestinationFlags) Identities() (_ []age.Identity, err error) {
 	if s.keys == nil {
 		s.keys, err = agekeys.Identities(s.Server.BackupIdentityFile)
 	}
@@ -235,7 +235,7 @@ func (s *Place) Identities() (_ []age.Identity, err error) {
 }
 
 // IdentitiesText returns the secret keys as lines, for a host.
-func (s *Place) IdentitiesText() (text string, _ error) {
+func (s *DestinationFlags) IdentitiesText() (text string, _ error) {
 	if s.Server.BackupIdentityFile == "" { // the host has its own keys already
 		return "", nil
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
-// This file fills in the flags of a Place from the server of --local. settings.go has the rules.
+// This file fills in the DestinationFlags from the server of --local. settings.go has the rules.
 
-// borrowed is what a Place has taken from that server, beside the values of flags.
+// borrowed is what the DestinationFlags have taken from that server, beside the values of flags.
 type borrowed struct {
 	// tried is set at the first attempt. server is nil if that has failed.
 	tried  bool
@@ -47,7 +47,7 @@ func sourceFlagsOf(b nameplate.Backup) []string {
 	return flags
 }
 
-func (s *Place) namingFlag() string {
+func (s *DestinationFlags) namingFlag() string {
 	if s.reads {
 		return "from"
 	}
@@ -55,7 +55,7 @@ func (s *Place) namingFlag() string {
 }
 
 // borrowPlace takes the server's destination, if no flag or variable names one.
-func (s *Place) borrowPlace(snapshot string) error {
+func (s *DestinationFlags) borrowPlace(snapshot string) error {
 	if flag, _, err := s.choose(snapshot); err != nil || flag != "" || !Local(s.flags) {
 		return err
 	}
@@ -94,7 +94,7 @@ func (s *Place) borrowPlace(snapshot string) error {
 
 // borrowFor takes the server's settings for a place or a file that the caller has named. The command may need none of them, so a
 // failure is only a warning.
-func (s *Place) borrowFor(name string) {
+func (s *DestinationFlags) borrowFor(name string) {
 	if s.borrowed.tried || !Local(s.flags) {
 		return
 	}
@@ -123,7 +123,7 @@ func (s *Place) borrowFor(name string) {
 
 // borrowAccess lets d inherit from the destination of a running server, under the rules of package local. If one of the server's
 // files cannot be used, d inherits no credentials. It still gets the endpoint, or the caller's own would go to another service.
-func (s *Place) borrowAccess(d, its destination.Destination, withCredentials bool) (err error) {
+func (s *DestinationFlags) borrowAccess(d, its destination.Destination, withCredentials bool) (err error) {
 	server, lent := s.borrowed.server, its.Access()
 	lent.Getenv = nil
 	if d.Access().S3.CAFile == "" {
@@ -144,7 +144,7 @@ func (s *Place) borrowAccess(d, its destination.Destination, withCredentials boo
 }
 
 // inherit fills in the flags for the bucket of d from a server's settings.
-func (s *Place) inherit(d destination.Destination, server destination.Access) {
+func (s *DestinationFlags) inherit(d destination.Destination, server destination.Access) {
 	if !s.writes {
 		server.S3 = server.S3.ForReading()
 	}
@@ -156,7 +156,7 @@ func (s *Place) inherit(d destination.Destination, server destination.Access) {
 }
 
 // borrowStore takes the settings that hold only for the server's own destination.
-func (s *Place) borrowStore() {
+func (s *DestinationFlags) borrowStore() {
 	o, b := &s.Server, s.borrowed.server.Settings.Backup
 	if s.Store == "" && s.flags.FirstGiven("backup-store", "other-store") == "" {
 		s.Store = b.Store
@@ -171,7 +171,7 @@ func (s *Place) borrowStore() {
 }
 
 // borrowIdentities takes the server's secret keys. The backup may not be encrypted, so a failure is only a note.
-func (s *Place) borrowIdentities() {
+func (s *DestinationFlags) borrowIdentities() {
 	server := s.borrowed.server
 	if server == nil || server.Settings.Backup.IdentityFile == "" || s.flags.Given("backup-identity-file") {
 		return
@@ -183,13 +183,13 @@ func (s *Place) borrowIdentities() {
 }
 
 // named returns where a name leads, with the caller's flags and variables. An invalid name leads nowhere, and is refused when it is opened.
-func (s *Place) named(name string) destination.Destination {
+func (s *DestinationFlags) named(name string) destination.Destination {
 	d, _ := destination.ParseSource(name)
 	return d.With(s.opening())
 }
 
 // opening returns the files and the variables with which a bucket is opened.
-func (s *Place) opening() destination.Access {
+func (s *DestinationFlags) opening() destination.Access {
 	a := s.Server.BucketAccess()
 	a.S3.CredentialsFile = cmp.Or(s.borrowed.credentialsFile, a.S3.CredentialsFile)
 	a.S3.CAFile = cmp.Or(s.borrowed.caFile, a.S3.CAFile)

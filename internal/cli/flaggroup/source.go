@@ -19,7 +19,7 @@ const sourceHelp = "a snapshot file, a backup directory, or s3://BUCKET/PREFIX"
 
 // Source holds the flags that name the past of a store.
 type Source struct {
-	Place
+	DestinationFlags
 	Timeline string
 
 	snapshot   string

@@ -12,7 +12,7 @@ import (
 )
 
 // MakeDir creates a private directory for the server, unless the path exists. The directory never has its name without its owner.
-func (p *Place) MakeDir(path string) error {
+func (p *Layout) MakeDir(path string) error {
 	if !missing(path) {
 		return syncdir.Path(path)
 	}

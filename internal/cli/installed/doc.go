@@ -11,5 +11,5 @@
 //  4. The machine is reached only through Program.Root and Program.Systemctl. A Program without them has no package, so a test cannot
 //     touch the machine on which it runs.
 //
-// A Place keeps no state, and is safe for concurrent use.
+// A Layout keeps no state, and is safe for concurrent use.
 package installed

@@ -34,7 +34,7 @@ func Systemctl(ctx context.Context, args ...string) (string, error) {
 	return string(out), err
 }
 
-func (p *Place) systemctl(ctx context.Context, args ...string) (string, error) {
+func (p *Layout) systemctl(ctx context.Context, args ...string) (string, error) {
 	if !p.UnderSystemd {
 		return "", errNoService
 	}
@@ -53,7 +53,7 @@ type unit map[string][]string
 
 func (u unit) one(name string) string { return strings.Join(u[name], " ") }
 
-func (p *Place) show(ctx context.Context) (unit, error) {
+func (p *Layout) show(ctx context.Context) (unit, error) {
 	ctx, cancel := context.WithTimeout(ctx, showTimeout)
 	defer cancel()
 	out, err := p.systemctl(ctx, "show", "--property="+properties)
@@ -100,7 +100,7 @@ func (s State) Stopped() bool { return s.Active == "inactive" || s.Active == "fa
 func (s State) Failed() bool { return s.Active == "failed" || strings.HasPrefix(s.Sub, "auto-restart") }
 
 // State asks systemd. It returns ErrNotInstalled if there is no service.
-func (p *Place) State(ctx context.Context) (State, error) {
+func (p *Layout) State(ctx context.Context) (State, error) {
 	u, err := p.show(ctx)
 	if err != nil {
 		return State{}, err
@@ -112,7 +112,7 @@ func (p *Place) State(ctx context.Context) (State, error) {
 }
 
 // Active reports whether the service runs, starts, stops, or waits for a restart. It is false with --dir.
-func (p *Place) Active(ctx context.Context) (bool, error) {
+func (p *Layout) Active(ctx context.Context) (bool, error) {
 	if !p.UnderSystemd {
 		return false, nil
 	}
@@ -121,7 +121,7 @@ func (p *Place) Active(ctx context.Context) (bool, error) {
 }
 
 // Start enables the service and starts it. It does not wait for the server, which may wait for others without end: poll State.
-func (p *Place) Start(ctx context.Context) error {
+func (p *Layout) Start(ctx context.Context) error {
 	if _, err := p.systemctl(ctx, "enable"); err != nil {
 		return err
 	}
@@ -129,14 +129,14 @@ func (p *Place) Start(ctx context.Context) error {
 }
 
 // Resume is Start for a service that must stay enabled or disabled, as it is.
-func (p *Place) Resume(ctx context.Context) error {
+func (p *Layout) Resume(ctx context.Context) error {
 	_, _ = p.systemctl(ctx, "reset-failed") // lifts the limit on starts. It fails if systemd has not loaded the unit
 	_, err := p.systemctl(ctx, "start", "--no-block")
 	return err
 }
 
 // Stop stops the service, and returns when the server has exited.
-func (p *Place) Stop(ctx context.Context) error {
+func (p *Layout) Stop(ctx context.Context) error {
 	_, err := p.systemctl(ctx, "stop")
 	return err
 }

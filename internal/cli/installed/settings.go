@@ -44,7 +44,7 @@ func (l Launch) Getenv(name string) string {
 
 // Options returns the settings with which the server would start now, completed and checked. The package's unedited keelson.env is a
 // valid file of settings here: see Edited. The error may be ErrNotInstalled or ErrNoSettings.
-func (p *Place) Options() (config.Options, error) {
+func (p *Layout) Options() (config.Options, error) {
 	l, err := p.Launch()
 	if err != nil {
 		return config.Options{}, err
@@ -61,13 +61,13 @@ func (p *Place) Options() (config.Options, error) {
 
 // Edited reports whether the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order
 // and quotes do not count. A keelson.yaml counts only once the service uses it. With --dir, Edited reports whether that file exists.
-func (p *Place) Edited() (bool, error) {
+func (p *Layout) Edited() (bool, error) {
 	l, err := p.Launch()
 	return l.edited, err
 }
 
 // Launch returns the arguments and the variables with which the server would start now.
-func (p *Place) Launch() (Launch, error) {
+func (p *Layout) Launch() (Launch, error) {
 	if !p.UnderSystemd {
 		_, err := os.Stat(p.ConfigFile)
 		l := Launch{Args: []string{"--config-file", p.ConfigFile}, found: err == nil, edited: err == nil}
@@ -115,7 +115,7 @@ func ofServer(variable string) bool {
 }
 
 // addFiles adds the variables of one EnvironmentFile to env. systemctl prints it as "PATTERN (ignore_errors=yes)".
-func (p *Place) addFiles(l *Launch, env variables, entry string) error {
+func (p *Layout) addFiles(l *Launch, env variables, entry string) error {
 	pattern, optional := strings.CutSuffix(entry, " (ignore_errors=yes)")
 	pattern = strings.TrimSuffix(pattern, " (ignore_errors=no)")
 	paths := []string{pattern}

@@ -48,7 +48,7 @@ To restore the backup, use 'keelson restore'.`,
 }
 
 type backupCommand struct {
-	place      flaggroup.Place
+	place      flaggroup.DestinationFlags
 	client     flaggroup.Client
 	lostQuorum bool // accept a server that may lag behind its cluster
 	dryRun     bool

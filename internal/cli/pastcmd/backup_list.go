@@ -32,7 +32,7 @@ including purged stores, and the folder of each.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
 
-type backupListCommand struct{ place flaggroup.Place }
+type backupListCommand struct{ place flaggroup.DestinationFlags }
 
 func (c *backupListCommand) Define(f *command.Flags) {
 	c.place.TakesHost = true

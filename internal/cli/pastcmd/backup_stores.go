@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // This file prints the stores in a host's destination for "keelson backup list".
@@ -24,7 +24,7 @@ type hostedJSON struct {
 }
 
 // listHosted returns the stores by name. Of those with one name, the oldest comes first.
-func listHosted(ctx context.Context, place source.Place) (stores []hostedJSON, _ error) {
+func listHosted(ctx context.Context, place destination.Storage) (stores []hostedJSON, _ error) {
 	histories, err := (&catalogbackup.Backup{Place: place}).List(ctx)
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
 		for id, present := range histories[name].Stores {

@@ -144,7 +144,7 @@ func (o *verifyOutput) Snapshot(s proof.Snapshot) {
 	o.Print(s, fmt.Sprintf("snapshot %s: %s", s.Name, text))
 }
 
-func (o *verifyOutput) Timeline(v *archive.Verdict) {
+func (o *verifyOutput) Timeline(v *archive.Findings) {
 	t, id := v.Timeline, v.Timeline.ID.String()
 	line := fmt.Sprintf("timeline %s: read %s, %s", id, units.Count(t.Objects, "object"), display.Bytes(t.Bytes))
 	if v.Compared > 0 {

@@ -28,7 +28,7 @@ import (
 
 // installation is the installed server on which "restore --local" works.
 type installation struct {
-	*installed.Place
+	*installed.Layout
 	p      *command.Program
 	opts   config.Options
 	getenv func(string) string // the server's variables
@@ -45,7 +45,7 @@ const labelPrefix = "before-restore-"
 
 func findInstallation(ctx context.Context, p *command.Program, dir string) (_ *installation, err error) {
 	in := &installation{p: p, getenv: p.Getenv, label: labelPrefix + p.Machine.Now().UTC().Format("20060102-150405")}
-	if in.Place, err = installed.At(p, dir); err != nil {
+	if in.Layout, err = installed.At(p, dir); err != nil {
 		return nil, err
 	}
 	if in.opts, err = in.Options(); err != nil {

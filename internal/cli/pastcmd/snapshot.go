@@ -46,7 +46,7 @@ encrypted file is decrypted into an unnamed temporary file there.`,
 	NewRunner: func() command.Runner { return new(statusCommand) },
 }
 
-type statusCommand struct{ place flaggroup.Place }
+type statusCommand struct{ place flaggroup.DestinationFlags }
 
 func (c *statusCommand) Define(f *command.Flags) {
 	f.Output("the fields of etcdutl", command.FormatTable, "fields")

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/migrate"
 )
 
@@ -23,7 +24,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	read := func(place source.Place) error {
+	read := func(place destination.Storage) error {
 		found, err := pki.ReadExcerpts(ctx, place)
 		c.founder.Excerpts = append(c.founder.Excerpts, found...)
 		return err
@@ -47,7 +48,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 }
 
 // openSourcePlace calls fn with the backup destination that --from is, or lies in. It does nothing for any other source.
-func (c *initCommand) openSourcePlace(fn func(source.Place) error) error {
+func (c *initCommand) openSourcePlace(fn func(destination.Storage) error) error {
 	if c.source.from == "" {
 		return nil
 	}

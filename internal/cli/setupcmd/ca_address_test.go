@@ -14,7 +14,7 @@ func TestStatusUsesACertifiedAddress(t *testing.T) {
 	for network, want := range map[string]string{"10.0.0.0/8": "10.0.0.1", "0.0.0.0/0": loopback} {
 		_, permitted, _ := net.ParseCIDR(network)
 		root := testcert.Root("corp", func(c *testcert.Cert) { c.PermittedIPRanges = []*net.IPNet{permitted} })
-		s := &setup{at: address{"10.0.0.1", defaultPort}, place: new(installed.Place)}
+		s := &setup{at: address{"10.0.0.1", defaultPort}, place: new(installed.Layout)}
 		s.place.PKIDir = t.TempDir()
 		self := pki.Self{Name: "a", Address: trust.Address{ClientURL: s.at.clientURL()}}
 		if err := (pki.Founder{Dir: s.place.PKIDir, Self: self, CA: &trust.Signer{Cert: root.Certificate, Key: root.Key}}).Found(t.Context()); err != nil {

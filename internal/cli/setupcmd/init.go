@@ -62,7 +62,7 @@ type initCommand struct {
 	*setup
 	tools  Tools
 	flags  machineFlags
-	backup flaggroup.Place // its Server has all flags that are the server's
+	backup flaggroup.DestinationFlags // its Server has all flags that are the server's
 	source dataSource
 	caFile string
 	empty  bool

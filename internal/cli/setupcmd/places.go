@@ -162,7 +162,7 @@ func mayCreateIn(dir string, probe func(dir string) error) error {
 }
 
 // openAsService calls fn with a place, as the service would open it.
-func (s *setup) openAsService(p place, fn func(source.Place) error) error {
+func (s *setup) openAsService(p place, fn func(destination.Storage) error) error {
 	return s.service.act(func() error {
 		opened, err := s.asService(p).Open()
 		if err != nil {
@@ -181,7 +181,7 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 			s.p.Warn(name, "the service lacks this variable, so it may fail to reach "+p.at.String()+". Set the variable with: systemctl edit keelson")
 		}
 	}
-	return s.openAsService(p, func(bucket source.Place) error {
+	return s.openAsService(p, func(bucket destination.Storage) error {
 		probe := "keelson-probe-" + rand.Text()
 		if err := bucket.ListObjects(ctx, probe, func(string, int64) {}); err != nil {
 			return err
@@ -208,14 +208,14 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 }
 
 // listBackups calls fn with the catalog of the place for backups, unless there is no such place.
-func (s *setup) listBackups(ctx context.Context, fn func(context.Context, source.Place, *archive.Catalog) error) error {
+func (s *setup) listBackups(ctx context.Context, fn func(context.Context, destination.Storage, *archive.Catalog) error) error {
 	p := s.backupPlace()
 	if p.isMissing() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	err := s.openAsService(p, func(opened source.Place) error {
+	err := s.openAsService(p, func(opened destination.Storage) error {
 		catalog, err := archive.List(ctx, opened)
 		if err != nil {
 			return err
@@ -230,7 +230,7 @@ func (s *setup) listBackups(ctx context.Context, fn func(context.Context, source
 
 // hasBackup reports whether the place for backups holds one of any kind, or the rest of one.
 func (s *setup) hasBackup(ctx context.Context) (found bool, err error) {
-	err = s.listBackups(ctx, func(ctx context.Context, opened source.Place, catalog *archive.Catalog) error {
+	err = s.listBackups(ctx, func(ctx context.Context, opened destination.Storage, catalog *archive.Catalog) error {
 		snapshots, err := source.Snapshots(ctx, opened)
 		found = len(catalog.Stores)+len(catalog.Strays)+len(snapshots) > 0
 		return err
@@ -244,7 +244,7 @@ const staysOff = "No machine of the old cluster may run again."
 func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 	var quiet time.Duration
 	look := func() (extents []restore.Extent, err error) {
-		err = s.listBackups(ctx, func(ctx context.Context, _ source.Place, catalog *archive.Catalog) (err error) {
+		err = s.listBackups(ctx, func(ctx context.Context, _ destination.Storage, catalog *archive.Catalog) (err error) {
 			for _, store := range catalog.Stores {
 				extents, quiet = append(extents, restore.ExtentOf(store)), max(quiet, restore.QuietTime(store, s.opts.BackupContinuous))
 			}

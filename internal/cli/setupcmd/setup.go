@@ -42,7 +42,7 @@ type setup struct {
 	p     *command.Program
 	tools Tools
 
-	place   *installed.Place
+	place   *installed.Layout
 	launch  installed.Launch // before this run has changed it
 	service account
 	self    pki.Self

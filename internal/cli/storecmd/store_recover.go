@@ -43,7 +43,7 @@ the others, and exits with 1.`,
 
 type storeRecoverCommand struct {
 	flaggroup.Host
-	place   flaggroup.Place
+	place   flaggroup.DestinationFlags
 	request adminpb.StoreRecoverRequest
 }
 

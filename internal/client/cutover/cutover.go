@@ -170,7 +170,7 @@ func (r *run) prove(ctx context.Context) error {
 	return r.withServerInCharge(ctx, func(s *server) error {
 		proof, err := s.Prove(ctx, new(standbypb.ProveRequest))
 		if err == nil {
-			r.result.Proof = &Proof{Revision: proof.Revision, Keys: proof.Keys, Bytes: proof.Bytes}
+			r.result.Proof = &Match{Revision: proof.Revision, Keys: proof.Keys, Bytes: proof.Bytes}
 		}
 		return err
 	})

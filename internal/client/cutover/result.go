@@ -62,7 +62,7 @@ type Result struct {
 	Uncounted []string `json:"not_counted,omitempty"`
 	// Uncompared says which settings of the source may differ from the standby's without a refusal.
 	Uncompared []string `json:"settings_not_compared,omitempty"`
-	Proof      *Proof   `json:"proof,omitempty"`
+	Proof      *Match   `json:"proof,omitempty"`
 	Leases     int64    `json:"leases,omitempty"`
 
 	// Revision and PauseSeconds describe the cutover. They are 0 if its response was lost.
@@ -72,8 +72,8 @@ type Result struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Proof says that the copy and the source are equal at a revision.
-type Proof struct {
+// Match says that the copy and the source are equal at a revision.
+type Match struct {
 	Revision int64 `json:"revision"`
 	Keys     int64 `json:"keys"`
 	Bytes    int64 `json:"bytes"`

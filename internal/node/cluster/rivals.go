@@ -130,7 +130,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	l.finishMove()
 	survey := l.ask(ctx)
 	l.lastSurvey.Store(new(slices.Clone(survey)))
-	var v selfmanage.Verdict
+	var v selfmanage.Reaction
 	if len(survey) > 0 {
 		l.learnForks(survey)
 		for _, a := range survey {

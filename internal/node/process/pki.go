@@ -47,7 +47,7 @@ func (a *assembly) openKeeper() (err error) {
 		if err != nil {
 			return err
 		}
-		o.Backup, _ = target.(pki.Place) // an embedder's target may hold only snapshots
+		o.Backup, _ = target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
 	}
 	if a.keeper, err = pki.OpenKeeper(o); err != nil {
 		return fmt.Errorf("--pki-dir: %w", err)

@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -56,7 +57,7 @@ type restoreIfEmpty struct {
 	// destination is where the data go. Its flags are only passed on to package restore.
 	destination restore.Destination
 
-	backups    source.Place // the open place
+	backups    destination.Storage // the open place
 	identities []age.Identity
 	logger     *slog.Logger
 	reasons    reminder.Reminder

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
@@ -78,7 +79,7 @@ func (b *scheduledBackups) State() *usagepb.BackupState {
 
 func (b *scheduledBackups) NewRunner() audit.Schedule {
 	b.runner = backup.NewRunner(b.runnerOptions())
-	place, _ := b.target.(source.Place)
+	place, _ := b.target.(destination.Storage)
 	return audit.Schedule{Runner: b.runner, Place: place, Keep: b.keep}
 }
 

@@ -213,11 +213,12 @@ func compareBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) (gone ma
 			return nil, errors.Join(err, ctx.Err())
 		}
 		v := ix.Get(c.Key, ix.Rev)
+		precedes := v != nil && v.Create == c.Create && v.Count < c.Count // the copy has an earlier version of the same key
 		switch {
 		case c.Key == "" && whole > 0 && c.Main > ix.Rev:
 			return nil, diverged("the source has raised its revision to %d, as a restore does, and the copy has revision %d", c.Main, whole)
 		case c.Key == "" || c.Tombstone():
-		case c.Main <= ix.Rev && !sameVersion(v, &c), c.Main > ix.Rev && c.Create <= whole && (v == nil || v.Create != c.Create || v.Count >= c.Count):
+		case c.Main <= ix.Rev && !sameVersion(v, &c), c.Main > ix.Rev && c.Create <= whole && !precedes:
 			return nil, diverged("the source has diverged from the copy: the key %.200q differs", c.Key)
 		default:
 			delete(gone, c.Key)

@@ -24,8 +24,8 @@ type VerifyOptions struct {
 	Progress func(done, total int64)
 }
 
-// Verdict is what Store.Verify has found in a timeline.
-type Verdict struct {
+// Findings is what Store.Verify has found in a timeline.
+type Findings struct {
 	// Timeline is from the last listing.
 	Timeline *Timeline
 	// Stretches are the parts of the spans that passed, the oldest first.
@@ -51,7 +51,7 @@ type Stretch struct {
 // that the place could not be read. A server may merge and remove objects meanwhile.
 //
 // Verify needs memory for one object, and for two indexes of the store.
-func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Verdict, error) {
+func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error) {
 	timelines, err := s.Named(o.Timeline)
 	if err != nil {
 		return nil, err
@@ -65,14 +65,14 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Verdict, error)
 			o.Progress(done, max(done, total))
 		}
 	}
-	var verdicts []*Verdict
+	var verdicts []*Findings
 	for _, t := range slices.Backward(timelines) {
-		v := &verifier{Verdict: Verdict{Timeline: t}, options: o, store: s, progress: progress, read: map[string]bool{}}
+		v := &verifier{Findings: Findings{Timeline: t}, options: o, store: s, progress: progress, read: map[string]bool{}}
 		if err := v.run(ctx); err != nil {
 			return nil, err
 		}
 		if v.Timeline != nil {
-			verdicts = append(verdicts, &v.Verdict)
+			verdicts = append(verdicts, &v.Findings)
 		}
 	}
 	return verdicts, nil
@@ -80,7 +80,7 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Verdict, error)
 
 // verifier checks one timeline.
 type verifier struct {
-	Verdict
+	Findings
 	options  VerifyOptions
 	store    *Store
 	progress func(bytes int64)
@@ -146,7 +146,7 @@ func (t *Timeline) all() []*Object {
 	return objects
 }
 
-// unused returns Verdict.Unused. The sources of a merged object do not count.
+// unused returns Findings.Unused. The sources of a merged object do not count.
 func (t *Timeline) unused() (n int) {
 	for _, b := range t.Bases {
 		if !slices.ContainsFunc(t.Spans, func(s Span) bool { return slices.Contains(s.Bases, b) }) {

@@ -171,7 +171,7 @@ func storeIn(t *testing.T, place Objects) *Store {
 	return c.Stores[0]
 }
 
-func verdictOf(t *testing.T, place Objects, o VerifyOptions) *Verdict {
+func verdictOf(t *testing.T, place Objects, o VerifyOptions) *Findings {
 	t.Helper()
 	verdicts, err := storeIn(t, place).Verify(t.Context(), o)
 	if err != nil || len(verdicts) == 0 {
@@ -181,7 +181,7 @@ func verdictOf(t *testing.T, place Objects, o VerifyOptions) *Verdict {
 }
 
 // stretchesOf formats the revisions of the stretches. A question mark stands for one that was not replayed.
-func stretchesOf(v *Verdict) string {
+func stretchesOf(v *Findings) string {
 	var all []string
 	for _, s := range v.Stretches {
 		all = append(all, fmt.Sprintf("%d-%d%s", s.First.Revision, s.Last.Revision, map[bool]string{false: "?"}[s.Replayed]))

@@ -177,7 +177,7 @@ func TestBadObjects(t *testing.T) {
 }
 
 // checkReport checks that Verify reports a damage, with the key and without it.
-func (s *sample) checkReport(t *testing.T, place *shelf, short, how string, key age.Identity) (v *Verdict) {
+func (s *sample) checkReport(t *testing.T, place *shelf, short, how string, key age.Identity) (v *Findings) {
 	for _, o := range []VerifyOptions{{ChecksumsOnly: true}, {Identities: []age.Identity{key}}} {
 		v = verdictOf(t, place, o)
 		report := fmt.Sprint(v.Faults)
@@ -199,7 +199,7 @@ func (s *sample) checkReport(t *testing.T, place *shelf, short, how string, key 
 }
 
 // checkMoments checks that each moment is right or is refused. Those that are proved, or that an error offers, must be right.
-func (s *sample) checkMoments(t *testing.T, place *shelf, v *Verdict, key age.Identity) {
+func (s *sample) checkMoments(t *testing.T, place *shelf, v *Findings, key age.Identity) {
 	errs := map[int64]error{}
 	for rev := range int64(sampleLast + 2) { // 0 is the newest moment
 		keys, at, err := s.keysAt(t, storeIn(t, place), OpenOptions{At: Moment{Revision: rev}, Identities: []age.Identity{key}})

@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // LossID names one loss of files. It is random, so an acceptance never covers a later loss.
@@ -30,7 +31,7 @@ func (id LossID) mark() string { return "keelson-lost-" + id.String() + string(b
 
 // PrepareAccept returns a function that accepts a loss. The store is that of a continuous backup, or "" for snapshots.
 // The acceptance lies with its kind of backup, because a server's credentials may be good for only that kind.
-func PrepareAccept(ctx context.Context, place source.Place, store string, id LossID) (accept func() error, _ error) {
+func PrepareAccept(ctx context.Context, place destination.Storage, store string, id LossID) (accept func() error, _ error) {
 	if store == "" {
 		all, err := source.Snapshots(ctx, place)
 		if err == nil && len(all) == 0 {

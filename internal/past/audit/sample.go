@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -152,7 +152,7 @@ func readAll(ctx context.Context, files []file, wholeBytes int64) []error {
 }
 
 // checkSnapshot returns backup.ErrAltered or etcdfile.ErrHash if a snapshot is damaged.
-func checkSnapshot(ctx context.Context, place source.Place, b backup.Backup, wholeBytes int64) error {
+func checkSnapshot(ctx context.Context, place destination.Storage, b backup.Backup, wholeBytes int64) error {
 	const (
 		startBytes = 64 << 10 // covers the header of age
 		sector     = 512
@@ -181,7 +181,7 @@ func checkSnapshot(ctx context.Context, place source.Place, b backup.Backup, who
 	return nil
 }
 
-func checkSum(ctx context.Context, place source.Place, b backup.Backup, want []byte) error {
+func checkSum(ctx context.Context, place destination.Storage, b backup.Backup, want []byte) error {
 	stored, err := place.Open(ctx, b.Name())
 	if err != nil {
 		return err

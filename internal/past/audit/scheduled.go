@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -22,7 +23,7 @@ import (
 type Schedule struct {
 	Runner *backup.Runner
 	// Place, Keep and Cluster are those of the Runner.
-	Place   source.Place
+	Place   destination.Storage
 	Keep    backup.Keep
 	Cluster uint64
 	// Continuous is set if the store has a continuous backup too. A plain restore then takes that one.

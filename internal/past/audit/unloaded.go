@@ -10,11 +10,12 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // Unloaded describes a store that does not run.
 type Unloaded struct {
-	Place source.Place
+	Place destination.Storage
 	// Store is the ID in its continuous backup, or 0 if it has only snapshots. The only store of a place counts under any ID.
 	Store archive.StoreID
 	// Reached is a revision that the continuous backup has had, or 0 if none is known.

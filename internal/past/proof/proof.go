@@ -17,11 +17,12 @@ import (
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // Options say what to prove.
 type Options struct {
-	Place source.Place
+	Place destination.Storage
 	// Store chooses among several continuous backups. Timeline limits the proof to one timeline, without the snapshots. Optional.
 	Store, Timeline string
 	Identities      []age.Identity
@@ -40,7 +41,7 @@ type Options struct {
 
 // Observer is told what a proof finds.
 type Observer interface {
-	Timeline(*archive.Verdict)
+	Timeline(*archive.Findings)
 	Snapshot(Snapshot)
 	Compared(Comparison)
 	// Fault gets "" for a fault that is not of one timeline.
@@ -50,15 +51,15 @@ type Observer interface {
 	Note(string)
 }
 
-// Verdict is the conclusion of a proof.
-type Verdict string
+// Conclusion is what a proof comes to.
+type Conclusion string
 
 // The verdicts.
 const (
-	Proved    Verdict = "proved"
-	Checksums Verdict = "checksums" // all that Options.ChecksumsOnly checks is right
-	Unproved  Verdict = "unproved"
-	Faulty    Verdict = "faulty"
+	Proved    Conclusion = "proved"
+	Checksums Conclusion = "checksums" // all that Options.ChecksumsOnly checks is right
+	Unproved  Conclusion = "unproved"
+	Faulty    Conclusion = "faulty"
 )
 
 // Outcome says how a server compares with its backup.
@@ -76,9 +77,9 @@ const (
 
 // Result sums a proof up. Scripts read its JSON.
 type Result struct {
-	Verdict Verdict `json:"verdict"`
-	Store   string  `json:"store"`
-	Faults  int     `json:"faults"`
+	Verdict Conclusion `json:"verdict"`
+	Store   string     `json:"store"`
+	Faults  int        `json:"faults"`
 	// Snapshots counts those without a fault.
 	Snapshots int     `json:"snapshots,omitempty"`
 	Server    Outcome `json:"server"`
@@ -168,7 +169,7 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 	if source.Contested(st) && c.Timeline == "" {
 		c.fault("", source.Explain(archive.ErrContested))
 	}
-	if !slices.ContainsFunc(verdicts, func(v *archive.Verdict) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
+	if !slices.ContainsFunc(verdicts, func(v *archive.Findings) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
 		c.fault("", errors.New("no moment can be restored: no base is complete"))
 	}
 	switch {

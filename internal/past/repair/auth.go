@@ -92,8 +92,11 @@ func (p *plan) secure() (*mvcc.Metadata, error) {
 		outdated := on && p.auth.users[name] < suspect
 		var kept, taken []string
 		for _, role := range u.Roles {
-			switch isRoot := role == mvcc.RootName; {
-			case isRoot && name == mvcc.RootName, !outdated && (isRoot || p.ix.Role(role) != nil && !(on && p.auth.roles[role] < suspect)):
+			isRoot := role == mvcc.RootName
+			roleOutdated := on && p.auth.roles[role] < suspect
+			roleIntact := isRoot || p.ix.Role(role) != nil && !roleOutdated
+			switch {
+			case isRoot && name == mvcc.RootName, !outdated && roleIntact:
 				kept = append(kept, role)
 			default:
 				taken = append(taken, role)

@@ -116,7 +116,7 @@ func (f files) exchangeDatabase(kept string) error {
 }
 
 // replace moves the old files of a place from beside path to beside kept. It then moves the new file to path.
-func (f files) replace(place datadir.Place, path, kept string) error {
+func (f files) replace(place datadir.Anchor, path, kept string) error {
 	for _, old := range place.Repaired() {
 		if err := f.move(old.Beside(path), old.Beside(kept)); err != nil {
 			return err

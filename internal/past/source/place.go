@@ -10,15 +10,8 @@ import (
 	"path"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/destination"
 )
-
-// Place is a directory or a folder in a bucket. It holds snapshots and continuous backups.
-type Place interface {
-	backup.Target
-	archive.Objects
-}
 
 // CheckName refuses a URL that has credentials. Call it before the name is printed.
 func CheckName(name string) error {
@@ -45,7 +38,7 @@ func stat(name string) (fs.FileInfo, error) {
 }
 
 // OpenPlace returns the place o.Name. It creates no directory. Reads from a bucket outlast an outage.
-func OpenPlace(o Options) (Place, error) {
+func OpenPlace(o Options) (destination.Storage, error) {
 	d, err := o.at()
 	if err != nil {
 		return nil, err
@@ -54,7 +47,7 @@ func OpenPlace(o Options) (Place, error) {
 }
 
 // OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
-func OpenPlaceOf(o Options) (Place, error) {
+func OpenPlaceOf(o Options) (destination.Storage, error) {
 	folder, file := path.Split(o.Name)
 	if _, isSnapshot := backup.Parse(file); isSnapshot {
 		o.Name = cmp.Or(folder, ".")

@@ -24,8 +24,8 @@ type History struct {
 	StartingPair bool
 }
 
-// Verdict says what a member does about the other histories in a survey.
-type Verdict struct {
+// Reaction says what a member does about the other histories in a survey.
+type Reaction struct {
 	// Rivals are the servers that serve another history, or keep one.
 	Rivals Survey
 	// Forked is set if a fork lies between this member and another. A report of the member's removal is then no ordinary one.
@@ -93,7 +93,14 @@ func (h History) relate(x *peerspb.State) (r relation) {
 // itself, if a has a majority without it.
 func wouldFollow(a, b *peerspb.State) bool {
 	voters := len(filter(a.Members, func(m *peerspb.Member) bool { return !m.Learner }))
-	return a.Leader != a.Member && !IsOnlyVoter(a) && (a.Leader == b.Member || a.Leader == 0 && lists(b, a.Member) && (voters <= 2 || !IsOnlyVoter(b)))
+	switch {
+	case a.Leader == a.Member, IsOnlyVoter(a):
+		return false
+	case a.Leader == b.Member:
+		return true
+	}
+	leadsOnlyItself := IsOnlyVoter(b) && voters > 2
+	return a.Leader == 0 && lists(b, a.Member) && !leadsOnlyItself
 }
 
 func lineageOf(s *peerspb.State) *lineage.Lineage { return lineage.Decode(s.GetLineage()) }
@@ -106,10 +113,13 @@ func Lacks(member, other *peerspb.State) bool {
 // isOldCopy implements H8. a must not have removed b, and removed says that b has removed a.
 // Two members that have both gone on alone are left to the rules of a pair.
 func isOldCopy(a, b *peerspb.State, removed bool) bool {
-	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member) {
+	bothAlone := IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member)
+	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || bothAlone {
 		return false
 	}
-	return lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind || removed || lists(b, a.Member) && !lists(a, b.Member)
+	behind := lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind
+	joinedLater := lists(b, a.Member) && !lists(a, b.Member)
+	return behind || removed || joinedLater
 }
 
 // IsOnlyVoter reports whether a member commits by itself.
@@ -160,7 +170,7 @@ func filter[T any](all []T, keep func(T) bool) []T {
 func (h History) Shares(a Answer) bool { return a.isMember() && !h.relate(a.State).apart }
 
 // Judge compares the member's history with those in a survey that the member has made. peers is its --peers.
-func (h History) Judge(s Survey, peers Peers) (v Verdict) {
+func (h History) Judge(s Survey, peers Peers) (v Reaction) {
 	for _, a := range s {
 		if a.isSuperseded() {
 			v.Rivals = append(v.Rivals, a)
@@ -169,7 +179,9 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 			continue
 		}
 		r := h.relate(a.State)
-		if h.Leader == 0 && a.State.CallerRemoved && len(r.ours) == 0 && r.split(h.Member) == nil && !r.unrecorded && r.why == "" {
+		byFork := len(r.ours) > 0 || r.split(h.Member) != nil || r.unrecorded
+		byLineage := r.why != ""
+		if h.Leader == 0 && a.State.CallerRemoved && !byFork && !byLineage {
 			continue // an ordinary removal, whatever has happened since
 		}
 		v.Forked = v.Forked || len(r.theirs)+len(r.ours) > 0

@@ -425,6 +425,8 @@ func (f *Facts) checkStore() Step {
 	s, forced := f.Store, f.Force || f.State() == Recovering
 	named := slices.DeleteFunc(slices.Clone(s.Index.Members()), func(m *mvcc.Member) bool { return m.Name != f.Name })
 	owner, members := s.Index.MemberByID(s.Member), s.Index.Members()
+	neverSaved := len(members) == 0 && s.Index.End.Position == 0
+	hasOthers := len(f.Peers) > 1 || f.Others > 0 || f.Existing
 	switch misplaced := s.HasRaftLog && owner != nil && !forced && f.isAnother(owner, named); {
 	case misplaced && len(f.Peers) == 0:
 		return exit(f.wrongVolume(owner.Name))
@@ -433,7 +435,7 @@ func (f *Facts) checkStore() Step {
 		return exit(&Transition{To: Misplaced, Why: f.wrongVolume(owner.Name).Text, Own: own})
 	case s.HasRaftLog:
 		return do(Serve)
-	case len(members) == 0 && s.Index.End.Position == 0 && !forced && (len(f.Peers) > 1 || f.Others > 0 || f.Existing):
+	case neverSaved && hasOthers && !forced:
 		// A new member has lost its Raft log before its first save. Adopt would make it a second cluster.
 		return exit(fmt.Errorf("%w (looked for in %s)", errUnsaved, f.Dir.RaftDir()))
 	case len(members) <= 1 && !s.HadRaftLog: // a restore, or a single server of an older version

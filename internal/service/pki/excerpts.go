@@ -18,8 +18,8 @@ import (
 
 // This file keeps the record's public part in the destination of the backup. It implements the rules EX5 to EX7.
 
-// Place is the destination of a backup. *backup.Dir and *backup.S3 implement it.
-type Place interface {
+// ExcerptStorage is the destination of a backup. *backup.Dir and *backup.S3 implement it.
+type ExcerptStorage interface {
 	PutObject(ctx context.Context, name string, data []byte) error
 	// ReadObject returns fs.ErrNotExist for a missing object.
 	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
@@ -51,7 +51,7 @@ func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + exce
 type Excerpts = []*trust.Excerpt
 
 // ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
-func ReadExcerpts(ctx context.Context, place Place) (all Excerpts, err error) {
+func ReadExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err error) {
 	for range listings {
 		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -60,7 +60,7 @@ func ReadExcerpts(ctx context.Context, place Place) (all Excerpts, err error) {
 	return all, err
 }
 
-func readExcerptsOnce(ctx context.Context, place Place) (all Excerpts, _ error) {
+func readExcerptsOnce(ctx context.Context, place ExcerptStorage) (all Excerpts, _ error) {
 	var names []string
 	err := place.ListObjects(ctx, excerptFolder, func(name string, _ int64) {
 		if strings.HasSuffix(name, excerptSuffix) {

@@ -16,7 +16,7 @@ import (
 
 // slowPlace has one object, and delays each listing. It refuses writes.
 type slowPlace struct {
-	Place
+	ExcerptStorage
 	delay time.Duration
 	text  []byte
 }

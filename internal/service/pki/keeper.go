@@ -31,7 +31,7 @@ type KeeperOptions struct {
 	// Witness is set if two machines make a pair.
 	Witness bool
 	// Backup is the destination of the server's backups, or nil.
-	Backup Place
+	Backup ExcerptStorage
 	// Settings returns what a newcomer takes over from this server.
 	Settings   func() ([]byte, error)
 	Machine    machine.Machine

@@ -56,11 +56,11 @@ var (
 	etcdGuard  = file(inMember, "snap", kept)        // see Guard
 )
 
-// A Place says what the name of a File is added to.
-type Place int
+// An Anchor says what the name of a File is added to.
+type Anchor int
 
 const (
-	inMember Place = iota
+	inMember Anchor = iota
 	BesideDatabase
 	BesideRaft
 )
@@ -81,14 +81,14 @@ const (
 
 // File is a row of the table above.
 type File struct {
-	place Place
+	place Anchor
 	name  string
 	fate  fate
 }
 
 var table []File
 
-func file(place Place, name string, fate fate) File {
+func file(place Anchor, name string, fate fate) File {
 	table = append(table, File{place, name, fate})
 	return table[len(table)-1]
 }
@@ -100,7 +100,7 @@ func (f File) In(dataDir string) string { return filepath.Join(dataDir, Member, 
 func (f File) Beside(path string) string { return path + f.name }
 
 // Repaired returns the files of a place that a repair moves away, in that order.
-func (p Place) Repaired() (files []File) {
+func (p Anchor) Repaired() (files []File) {
 	for _, f := range table {
 		if f.place == p && f.fate&repaired != 0 {
 			files = append(files, f)

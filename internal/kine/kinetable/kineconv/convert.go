@@ -118,7 +118,9 @@ func (k *Converter) Add(c *kinetable.Change) error {
 //
 // The prev_revision of a create is not checked, because older kine versions set it to an unrelated row.
 func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives bool) {
-	if c.ID <= k.compact || !lives && (c.Created || c.PrevRevision == 0) || lives && !c.Created && c.PrevRevision == before.last {
+	begins := !lives && (c.Created || c.PrevRevision == 0)
+	continues := lives && !c.Created && c.PrevRevision == before.last
+	if c.ID <= k.compact || begins || continues {
 		return
 	}
 	if k.broken++; k.broken == 1 {

@@ -22,9 +22,9 @@ var (
 	ErrNoSettings = errors.New("there are no settings")
 )
 
-// Place is the layout of one server. Its paths are absolute, and say where "keelson init" puts things. Settings that somebody has
+// Layout has the files of one server. Its paths are absolute, and say where "keelson init" puts things. Settings that somebody has
 // edited may name other paths: see Options.
-type Place struct {
+type Layout struct {
 	// SettingsDir has ConfigFile and EnvFile.
 	SettingsDir string
 	ConfigFile  string
@@ -53,7 +53,7 @@ func DefineDir(f *command.Flags, dir *string) {
 }
 
 // At returns the layout of --dir, or that of the package if dir is "". It reads no file, and does not ask systemd.
-func At(p *command.Program, dir string) (*Place, error) {
+func At(p *command.Program, dir string) (*Layout, error) {
 	if dir != "" {
 		dir, err := filepath.Abs(dir)
 		if err != nil {
@@ -70,8 +70,8 @@ func At(p *command.Program, dir string) (*Place, error) {
 	return place, nil
 }
 
-func layout(p *command.Program, settings, state string) *Place {
-	return &Place{
+func layout(p *command.Program, settings, state string) *Layout {
+	return &Layout{
 		SettingsDir: settings, ConfigFile: filepath.Join(settings, "keelson.yaml"),
 		StateDir: state, DataDir: filepath.Join(state, "data"), PKIDir: filepath.Join(state, "pki"),
 		program: p,
@@ -79,7 +79,7 @@ func layout(p *command.Program, settings, state string) *Place {
 }
 
 // StartCommand returns the line with which a user starts the server.
-func (p *Place) StartCommand() string {
+func (p *Layout) StartCommand() string {
 	if p.UnderSystemd {
 		return "systemctl start keelson"
 	}
@@ -87,7 +87,7 @@ func (p *Place) StartCommand() string {
 }
 
 // Owner returns the user and the group that the server runs as. With --dir they are the directory's, or the caller's if it is missing.
-func (p *Place) Owner() (uid, gid int, err error) {
+func (p *Layout) Owner() (uid, gid int, err error) {
 	if !p.UnderSystemd {
 		info, err := os.Stat(p.StateDir)
 		if errors.Is(err, os.ErrNotExist) {

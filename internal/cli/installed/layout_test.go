@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/fakesystemd"
 )
 
-func packagePlace(t *testing.T) (*installed.Place, *fakesystemd.Machine) {
+func packagePlace(t *testing.T) (*installed.Layout, *fakesystemd.Machine) {
 	m := fakesystemd.New(t, func(ctx context.Context, _, _ []string) int {
 		<-ctx.Done()
 		return 0
