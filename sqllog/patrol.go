@@ -42,8 +42,10 @@ const (
 func (s *Store) Patrol(ctx context.Context, interval time.Duration) error {
 	s.damages.interval.Store(int64(interval))
 	var rechecks sync.WaitGroup
-	rechecks.Go(func() { defer contain.Catch(ctx); s.recheck(ctx) })
 	defer rechecks.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop() // or a panic in a round would wait for the rechecks, and nobody would hear of it
+	rechecks.Go(func() { defer contain.Catch(ctx); s.recheck(ctx) })
 	delay := min(patrolDelay, interval)
 	for pause := delay; interval > 0 && wait.Sleep(ctx, pause); {
 		start := time.Now()
@@ -51,6 +53,7 @@ func (s *Store) Patrol(ctx context.Context, interval time.Duration) error {
 			pause = interval - time.Since(start)
 		}
 	}
+	<-ctx.Done()
 	return nil
 }
 

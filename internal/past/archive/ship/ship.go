@@ -220,6 +220,8 @@ func (s *Shipper) Run(ctx context.Context) {
 	ctx = backup.WithWarnings(ctx, func(err error) { s.logger.Warn(err.Error()) })
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop() // or a panic of the uploader would wait for the keeper, and nobody would hear of it
 	keeping.Go(func() { defer contain.Catch(ctx); (&keeper{Shipper: s}).run(ctx) })
 	work, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
