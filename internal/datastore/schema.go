@@ -11,7 +11,7 @@ import (
 )
 
 // Tuning is what a program says about the connections to a database, beyond the flags. server.Host releases the type.
-// The zero value has the defaults.
+// The zero value has the defaults. SchemaOf overwrites URL, Name, PasswordFile and Logger.
 type Tuning = postgres.Options
 
 // EmbeddedTuning returns the tuning for a program that hands Keelson the URL of its own database. The role may then have a search path,

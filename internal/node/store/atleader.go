@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"google.golang.org/grpc/status"
 
@@ -27,15 +28,19 @@ func (s *Store) LeadersPart(method string) LeadersPart {
 
 // AtLeader runs a method where the log can be written, and waits until this server has the result. After an error the outcome is unknown.
 func (s *Store) AtLeader(ctx context.Context, method string, request []byte) (response []byte, _ error) {
-	if s.raft == nil {
-		return s.LeadersPart(method)(ctx, s.Data, request)
+	part := s.LeadersPart(method)
+	switch {
+	case part == nil:
+		return nil, fmt.Errorf("no attachment answers %s", method)
+	case s.raft == nil:
+		return part(ctx, s.Data, request)
 	}
 	leader, err := s.raft.Leader(ctx)
 	switch {
 	case err != nil:
 		return nil, err
 	case leader == nil:
-		return s.LeadersPart(method)(ctx, s.Data, request)
+		return part(ctx, s.Data, request)
 	}
 	switch a, err := leader.Answer(ctx, method, request); {
 	case err != nil:

@@ -40,7 +40,7 @@ const (
 	// WithFront is the span of the front's tasks. It begins after Offer.
 	WithFront
 	// PastLastWrite begins like AfterLaunch. It ends when the store has made and synced its last write. The store can be read and
-	// written until the task has returned.
+	// written until the task has returned, unless the log or the commit loop has failed.
 	PastLastWrite
 )
 

@@ -15,15 +15,16 @@
 //
 //  1. [Open] loads the log, calls Attachment.Open, and then starts the group. So no attachment observes an update before it is open,
 //     and the Guard knows all that it must ask before it lets a write pass.
-//  2. [Store.Run] starts the log and the commit loop, and has the group find the IDs.
+//  2. [Store.Run] starts the log and the commit loop, and has the group find the IDs. The Guard starts now if the leases have rested,
+//     because their expiries need it.
 //  3. The hub, the lessor, the compactor and the tasks of [WithEngine] start.
 //  4. The group launches. If it gives the start up, no other task starts, and no Offer is called.
-//  5. The Guard and the tasks of [AfterLaunch] and [PastLastWrite] start.
+//  5. The Guard, unless it runs, and the tasks of [AfterLaunch] and [PastLastWrite] start.
 //  6. The store calls Attachment.Offer and then Front.Attach. The front's tasks and those of [WithFront] start.
 //
 // A stop begins when the context of Run ends, or a task fails. Each step waits for the one before.
 //
-//  7. The front and all tasks but those of PastLastWrite end.
+//  7. The front and the tasks of steps 3 and 6 end, and so do those of AfterLaunch.
 //  8. The store makes its last writes: it records the leases, and syncs the relaxed writes.
 //  9. The tasks of PastLastWrite end.
 //  10. The Guard, the group's tasks, the commit loop and the log end, and Run returns.
