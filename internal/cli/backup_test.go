@@ -2,9 +2,13 @@ package cli
 
 import (
 	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -112,5 +116,20 @@ func TestBackupListOfAHost(t *testing.T) {
 		if o.code != 0 || !strings.HasSuffix(got, want) || strings.Contains(o.stderr, "no backups") {
 			t.Errorf("%s: unexpected result: %+v", format, o)
 		}
+	}
+}
+
+// In a URL, this bucket of Ceph and its prefix would look like a login.
+func TestBucketThatNoURLCanName(t *testing.T) {
+	var asked atomic.Value
+	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		asked.Store(r.URL.Path + r.URL.Query().Get("prefix"))
+		_, _ = io.WriteString(w, "<ListBucketResult></ListBucketResult>")
+	}))
+	defer bucket.Close()
+	o := run(t, []string{"AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b"}, "backup", "list",
+		"--backup-s3-endpoint="+bucket.URL, "--backup-s3-region=here", "--backup-s3-bucket=tenant:bucket", "--backup-s3-prefix=ops@site")
+	if got, _ := asked.Load().(string); !strings.HasPrefix(got, "/tenant:bucket/ops@site/") {
+		t.Errorf("the command has listed %q, and gives %+v", got, o)
 	}
 }

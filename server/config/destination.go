@@ -6,7 +6,8 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
-// This file converts the released options into a destination.Destination, and back. No other package reads those fields.
+// This file converts the released options into a destination.Destination, and back. test/architecture lists the few other
+// files that may read those fields.
 
 // BackupDestination returns the directory or the bucket of the backups, if there is one.
 func (o *Options) BackupDestination() destination.Destination {

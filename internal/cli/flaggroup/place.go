@@ -191,7 +191,8 @@ func (s *DestinationFlags) Open() (destination.Storage, error) {
 	if err := s.require(); err != nil {
 		return nil, err
 	}
-	return source.OpenPlace(s.Access(s.placeName()))
+	o := s.Access(s.placeName())
+	return s.Server.BackupDestination().With(o.Access).OpenPatiently(o.Warn) // a URL cannot hold every name
 }
 
 const orLocal = "On the machine of a running server, --local finds its backup"

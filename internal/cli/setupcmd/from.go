@@ -133,7 +133,10 @@ func (d *dataSource) identity() string {
 
 // accessArgs returns the flags with which restore reads a backup that other flags name.
 func accessArgs(from destination.Destination, identityFile string) []string {
-	args := from.Access().S3.ForReading().Flags()
+	var args []string
+	for name, value := range from.Access().S3.ForReading().All() { // not Flags, which hides a login from a reader
+		args = append(args, "--"+name+"="+value)
+	}
 	if identityFile != "" {
 		args = append(args, "--backup-identity-file="+identityFile)
 	}

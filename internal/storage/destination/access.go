@@ -123,5 +123,5 @@ func (s S3Settings) Absolute() S3Settings {
 	return s
 }
 
-// HasLogin reports whether the endpoint may have a password. The client refuses such an endpoint.
+// HasLogin reports whether the endpoint may have a password.
 func (s S3Settings) HasLogin() bool { return strings.Contains(s.Endpoint, "@") }

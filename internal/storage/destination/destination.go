@@ -150,6 +150,9 @@ func (d Destination) Sub(folder string) Destination {
 	if d.IsSet() {
 		d.path = path.Join(d.path, folder)
 	}
+	if d.InBucket() && d.path == "." {
+		d.path = ""
+	}
 	return d
 }
 

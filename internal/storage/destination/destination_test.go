@@ -99,6 +99,7 @@ func TestSub(t *testing.T) {
 	assert.Equal(t, S3("b", "a//b").Sub("id").String(), "s3://b/a/b/id/")
 	assert.Equal(t, S3("b", "a//b").Sub("").String(), "s3://b/a/b/")
 	assert.Equal(t, S3("b", "").Sub("").String(), "s3://b/")
+	assert.Equal(t, S3("b", "./").Sub("").String(), "s3://b/")
 	assert.Equal(t, Dir("/mnt/").Sub("id").String(), "/mnt/id")
 	assert.Equal(t, Destination{}.Sub("id").IsSet(), false)
 }

@@ -21,7 +21,7 @@ func (s S3Settings) All() iter.Seq2[string, string] {
 	}
 }
 
-// Flags returns the settings as flags. They have no secret.
+// Flags returns the settings as flags to print. They have no secret, so they may not work until a person has completed them.
 func (s S3Settings) Flags() (flags []string) {
 	if s.HasLogin() {
 		s.Endpoint = "URL"

@@ -44,7 +44,7 @@ func Register(name string, s Scheme) {
 	schemes[name] = s
 }
 
-var errNoS3 = errors.New(`this binary cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
+var errNoS3 = errors.New(`this binary has no client for S3: give a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
 
 // CheckClient returns an error if d is in a bucket whose client this program lacks.
 func (d Destination) CheckClient() error {
