@@ -35,6 +35,8 @@ type PairState struct {
 	// Voters is the number of voters. Voting is set if this member is one of them.
 	Voters int
 	Voting bool
+	// Since is an applied index from which on the configuration has not changed. It is that of the last change, or of a later marker.
+	Since uint64
 	// Partner is the other voter of a pair, or 0.
 	Partner uint64
 	// Lost is set if the partner has failed, as far as this member can tell.
@@ -62,7 +64,10 @@ func (p Pair) State() (PairState, <-chan struct{}) {
 
 func (n *node) publishPair() {
 	conf := n.conf.Load()
-	s := PairState{Voters: len(conf.GetVoters()), Voting: isVoter(conf, n.id), Partner: n.partner(), Lost: n.pair.contact.lost, Pact: n.pair.pact}
+	s := PairState{
+		Voters: len(conf.GetVoters()), Voting: isVoter(conf, n.id), Since: n.confIndex,
+		Partner: n.partner(), Lost: n.pair.contact.lost, Pact: n.pair.pact,
+	}
 	if old := n.pair.published.Load(); old == nil || *old != s {
 		n.pair.published.Store(new(s))
 		n.pair.changed.All()

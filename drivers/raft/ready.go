@@ -321,6 +321,7 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 		n.isRemoved = true
 		close(n.removed)
 	}
+	n.publishPair() // after a linearizable read, a member compares PairState.Since with the records of its witness
 	n.confChanged.All()
 	return nil
 }
