@@ -92,7 +92,7 @@ var allowed = map[string]string{
 	"internal/node/host/catalog":        "drivers",
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
-	"internal/node/cluster/witness":     "internal/storage/destination",
+	"internal/node/cluster/witness":     "internal/rules/oldcopy internal/storage/destination",
 	"internal/client/etcdclient":        "etcdfile",
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
@@ -100,6 +100,7 @@ var allowed = map[string]string{
 	"internal/client/cutover":           "internal/service/health internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
 	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
 	"internal/past/repair":              "drivers drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/rules/oldcopy":            "",
 	"internal/rules/selfmanage":         "internal/protocol/peerspb",
 	"internal/rules/trust":              "internal/rules/selfmanage",
 	"internal/service/pki":              "internal/rules/selfmanage internal/rules/trust",
@@ -142,7 +143,7 @@ var allowed = map[string]string{
 	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
 		internal/node/store server/history/historypb sqllog sqllog/mvcc`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
-		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
+		internal/rules/start internal/rules/oldcopy internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory etcdfile internal/datastore internal/node/cluster

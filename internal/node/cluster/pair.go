@@ -16,11 +16,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/rules/oldcopy"
 )
 
 // The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
-// pair_witness.go asks the witness, pair_old.go and pair_later.go notice old copies, pair_calls.go has the calls between the two, and
+// pair_witness.go asks the witness, pair_old.go gathers the facts for package oldcopy, pair_calls.go has the calls between the two, and
 // pair_conditions.go tells the operator.
 
 // pair is the kind of a cluster with --witness. It adds to the kind of a managed cluster.
@@ -38,8 +38,7 @@ type pair struct {
 	place witness.Place
 	proof *witness.Proof
 	began time.Time
-	first firstPact
-	later laterPairs
+	age   startCheck
 
 	// stopping is set once this member has begun a planned stop.
 	stopping   atomic.Bool
@@ -48,10 +47,10 @@ type pair struct {
 	lookAgain chan struct{}
 
 	// Only keepWhole uses these fields.
-	nextPact string    // has its first record, and nobody holds it
-	outdated []oldPact // pacts that the next new one replaces
-	// changesAtNextPact is the number of changes of members that the record of nextPact names.
-	changesAtNextPact int
+	nextPact string           // has its first record, and nobody holds it
+	outdated []oldcopy.Memory // pacts that the next new one replaces
+	// stageOfNextPact is what the record of nextPact names.
+	stageOfNextPact oldcopy.Stage
 	// A partner has caught up if it has reached goal, a recent commit index. goal is 0 while no partner catches up.
 	goal      uint64
 	goalSetAt time.Time
@@ -80,12 +79,12 @@ type pairFindings struct {
 
 // oldPact is a pact that is replaced, with the token of one member. With recovered it is ended whoever has won it.
 type oldPact struct {
-	id, token string
+	oldcopy.Memory
 	recovered bool
 }
 
 func (p *pair) tasks() []store.Task {
-	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.watchFirstPact, p.report)
+	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.watchAge, p.report)
 }
 
 func (p *pair) register(g *grpc.Server) {
@@ -95,6 +94,14 @@ func (p *pair) register(g *grpc.Server) {
 
 func (p *pair) awaitReady(ctx context.Context) bool {
 	return p.kind.awaitReady(ctx) && p.awaitCounted(ctx)
+}
+
+// fork notes a forced start even if it removes nobody. P10 would otherwise stop the next start.
+func (p *pair) fork(ctx context.Context, removeOthers func() error) error {
+	if err := p.addPlaceholder(ctx); err != nil {
+		return err
+	}
+	return p.kind.fork(ctx, removeOthers)
 }
 
 func (p *pair) note(change func(*pairFindings)) {
@@ -186,39 +193,6 @@ func (p *pair) welcome(ctx context.Context, id uint64) error {
 	return err
 }
 
-// yieldsTo stops an only voter if the other's side shows that it runs on an old copy of its disk (P7).
-func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) bool {
-	s := p.side()
-	switch {
-	case !s.Solo():
-		return false
-	case s.Pact.Partner == id && other.GetHeld() && other.GetIndex() > s.Pact.Index:
-		p.supersede(ctx, fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", p.nameOf(id)))
-	case other.GetSolo() && (other.Index > s.Pact.Index || other.Index == s.Pact.Index && !p.isAheadOf(other)):
-		why := fmt.Sprintf("%s has also taken over, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id))
-		p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Lineage: other.Lineage})
-	default:
-		return false
-	}
-	return true
-}
-
-// isAheadOf reports whether this member has all writes of its partner, and more.
-func (p *pair) isAheadOf(other *peerspb.Side) bool {
-	return lineage.Compare(p.store.Index().Lineage(), lineage.Decode(other.Lineage)) == lineage.Ahead
-}
-
-func (p *pair) supersede(ctx context.Context, why string) {
-	p.supersedeWith(ctx, &peerspb.Supersession{Why: why})
-}
-
-func (p *pair) supersedeWith(ctx context.Context, note *peerspb.Supersession) {
-	p.superseded.Do(func() {
-		own, _ := p.managed.state(context.WithoutCancel(ctx), nil) // the note also works without it
-		p.managed.giveWay(note, own)
-	})
-}
-
 // agree compares the pacts of the two members. The leader makes a new one if need be.
 func (p *pair) agree(ctx context.Context, term uint64, s raft.PairState) error {
 	ctx, cancel := p.withinTerm(ctx, term)
@@ -240,15 +214,15 @@ func (p *pair) agree(ctx context.Context, term uint64, s raft.PairState) error {
 
 // renew implements P1.
 func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *peerspb.Side) error {
-	for _, old := range []oldPact{{id: s.Pact.ID, token: s.Pact.Token}, {id: other.Pact, token: other.Token}} {
-		if witness.CheckPact(old.id) == nil && !slices.Contains(p.outdated, old) {
+	for _, old := range []oldcopy.Memory{{ID: s.Pact.ID, Token: s.Pact.Token}, {ID: other.Pact, Token: other.Token}} {
+		if witness.CheckPact(old.ID) == nil && !slices.Contains(p.outdated, old) {
 			p.outdated = lastOf(append(p.outdated, old), maxToEnd)
 		}
 	}
 	if other.Unfit != "" {
 		return fmt.Errorf("%s is not fit: %s", p.nameOf(s.Partner), other.Unfit)
 	}
-	if err := p.checkAge(ctx); err != nil {
+	if err := p.checkAgeForPact(ctx); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(p.findings().toEnd, func(x oldPact) bool { return x.recovered }) {
@@ -264,7 +238,8 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if err != nil {
 		return err
 	}
-	if p.stageOf(p.store.Index()).Changes != p.changesAtNextPact { // a third member can come and go before keepWhole notices it
+	// A third member can come and go before keepWhole notices it, and so can the partner.
+	if now, named := p.stage(), p.stageOfNextPact; now.Changes != named.Changes || now.Index != named.Index {
 		p.dropNextPact()
 		return errors.New("the members have changed while the pair was agreeing on its witness")
 	}
@@ -273,7 +248,9 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if r.Index, err = p.log.Pair().Bind(ctx, raft.Round{ID: r.Pact, Term: term, Partner: s.Partner}); err != nil {
 		return err
 	}
-	p.endLater(p.outdated...)
+	for _, old := range p.outdated {
+		p.endLater(oldPact{Memory: old})
+	}
 	p.outdated = nil
 	if _, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Accept(ctx, r) }); err != nil {
 		return err
@@ -284,7 +261,7 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 
 // dropNextPact gives up the unused pact. Its record is from an earlier pair, and would not show the next pair to an old copy (P10).
 func (p *pair) dropNextPact() {
-	p.endLater(oldPact{id: p.nextPact})
+	p.endLater(oldPact{Memory: oldcopy.Memory{ID: p.nextPact}})
 	p.nextPact = ""
 }
 

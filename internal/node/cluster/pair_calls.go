@@ -98,9 +98,10 @@ type pairService struct {
 }
 
 // Look implements peerspb.PairServer.
-func (x pairService) Look(context.Context, *peerspb.LookRequest) (*peerspb.Side, error) {
+func (x pairService) Look(ctx context.Context, _ *peerspb.LookRequest) (*peerspb.Side, error) {
 	s := x.p.side()
 	side := &peerspb.Side{Pact: s.Pact.ID, Index: s.Pact.Index, Held: s.Pact.Held(), Token: s.Pact.Token, Solo: s.Solo(), Unfit: x.p.unfit()}
+	side.WithThird = s.Pact.ID != "" && s.Pact.Partner != peer.From(ctx)
 	if side.Solo {
 		side.Lineage = x.p.store.Index().Lineage().Encode()
 	}
@@ -113,7 +114,7 @@ func roundOf(ctx context.Context, r *peerspb.PactRequest) raft.Round {
 
 // Release implements peerspb.PairServer.
 func (x pairService) Release(ctx context.Context, r *peerspb.PactRequest) (*peerspb.Ticket, error) {
-	if err := x.p.checkAge(ctx); err != nil {
+	if err := x.p.checkAgeForPact(ctx); err != nil {
 		return nil, err
 	}
 	if err := x.p.findPact(ctx, r.Pact); err != nil {

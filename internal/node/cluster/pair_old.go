@@ -3,120 +3,255 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
-	"sync/atomic"
+	"sync"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/oldcopy"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file implements P9: a member does not go on in silence if the witness shows that its data are old. pair_later.go has P10.
+// This file gathers the facts for oldcopy.Judge, and carries its verdicts out. It has the occasions of P7, P9 and P10, and decides nothing.
 
-// firstPact is what a member knows of the pact with which it has started.
-type firstPact struct {
-	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
-	id string
-	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
-	used      atomic.Pointer[witness.Standing]
-	explained atomic.Bool
+// describe returns what this member knows of itself.
+func (p *pair) describe() oldcopy.Member {
+	ix, s := p.store.Index(), p.side()
+	added, removed := len(ix.Members())+len(ix.RemovedMembers()), len(ix.RemovedMembers())
+	m := oldcopy.Member{
+		Lineage: ix.Lineage(), Revision: ix.Rev, Changes: added + removed, Voters: s.Voters, Voting: s.Voting, Since: s.Since,
+		Pact: oldcopy.LastPact{ID: s.Pact.ID, Partner: s.Pact.Partner, Index: s.Pact.Index, Token: s.Pact.Token, Held: s.Pact.Held()},
+	}
+	for _, f := range p.managed.ownForks() {
+		m.Forks = append(m.Forks, oldcopy.Fork{ID: f.Id, Recovery: f.Recovery, Overrules: f.Overrules})
+	}
+	for _, other := range p.log.Members() {
+		if other.ID != p.Self().Member {
+			m.Others = append(m.Others, other.ID)
+		}
+	}
+	return m
 }
 
-func (p *pair) tune(o *raft.Options) {
-	p.kind.tune(o)
-	asked := o.MayVote
-	o.MayVote = func() bool { return asked() && (p.first.used.Load() == nil || p.first.explained.Load()) }
+func (p *pair) stage() oldcopy.Stage {
+	m := p.describe()
+	return m.Stage()
 }
 
-// watchFirstPact repeats checkAge until that has decided.
-func (p *pair) watchFirstPact(ctx context.Context) error {
-	for warned := false; p.member.ended() == nil; {
-		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
-		err := p.checkAge(errand)
-		cancel()
-		if err != nil && p.first.explained.Load() && p.later.stages.Load() == nil && !warned && ctx.Err() == nil && p.member.ended() == nil {
-			p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
-			warned = true
+// sideOf converts the answer of a member. The answer is nil if that member runs without --witness.
+func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
+	return &oldcopy.Side{
+		ID: id, Name: p.nameOf(id), Solo: s.GetSolo(), Lineage: lineage.Decode(s.GetLineage()), WithThird: s.GetWithThird(),
+		Pact: oldcopy.LastPact{ID: s.GetPact(), Index: s.GetIndex(), Token: s.GetToken(), Held: s.GetHeld()},
+	}
+}
+
+// decide judges the facts for the member as it is now, and stops the member if it is old.
+func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Verdict {
+	f.Member = p.describe()
+	v := oldcopy.Judge(*f)
+	f.Partner = nil // the next step takes time
+	if f.StartedWith != "" {
+		p.age.noteVerdict(v)
+		if v.Next != oldcopy.ReadOwn && v.Next != oldcopy.AskPartner {
+			f.StartedWith = ""
 		}
-		pause := claimBackoff.Max
-		if p.first.used.Load() != nil && !p.first.explained.Load() {
-			pause = busyInterval // only the partner is asked, and an election waits for its answer
+	}
+	if v.Next == oldcopy.Stop {
+		p.supersede(ctx, v)
+	}
+	return v
+}
+
+func (p *pair) supersede(ctx context.Context, v oldcopy.Verdict) {
+	note := &peerspb.Supersession{Why: v.Why, Revision: v.Revision, Lineage: v.Lineage.Encode()}
+	for _, id := range v.Forks {
+		noteFork(note, id)
+	}
+	p.superseded.Do(func() {
+		own, _ := p.managed.state(context.WithoutCancel(ctx), nil) // the note also works without it
+		p.managed.giveWay(note, own)
+	})
+}
+
+// examine adds facts until the member is judged, and returns nil if it may serve. After an error the verdict names the failed step.
+func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Verdict, err error) {
+	for err == nil {
+		switch v = p.decide(ctx, f); v.Next {
+		case oldcopy.Stop:
+			err = errors.New(v.Why)
+		case oldcopy.Serve:
+			return v, p.overrule(ctx, v.End)
+		case oldcopy.ReadOwn:
+			f.Own, f.Current = oldcopy.Pact{}, false
+			if f.Member.Pact.ID != "" {
+				f.Own, err = p.witness().Look(ctx, f.Member.Pact.ID)
+			}
+		case oldcopy.List:
+			f.Pacts, err = p.witness().Pacts(ctx)
+			f.Listed, f.Current = err == nil, false
+		case oldcopy.CatchUp:
+			_, err = p.store.Linearizable(ctx)
+			f.Current = err == nil
+		case oldcopy.AskPartner:
+			f.Partner, err = p.askPartner(ctx, f.Member.Pact.Partner)
 		}
-		if err == nil || !wait.Sleep(ctx, pause) {
-			break
+	}
+	return v, err
+}
+
+func (p *pair) overrule(ctx context.Context, pacts []string) error {
+	for _, id := range pacts {
+		if err := p.witness().Overrule(ctx, id); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// checkAge returns nil once neither P9 nor P10 stops this member.
-func (p *pair) checkAge(ctx context.Context) error {
-	if err := p.checkFirstPact(ctx); err != nil {
-		return err
-	}
-	return p.checkLaterPairs(ctx)
-}
-
-var errOldPact = errors.New("the witness says that both members have old data")
-
-// checkFirstPact returns nil once the pact of the start is known to hide no writes. It stops this member if the pact may hide some.
-func (p *pair) checkFirstPact(ctx context.Context) error {
-	if p.first.explained.Load() {
-		return nil
-	}
-	err := p.explainFirstPact(ctx)
-	if err == nil {
-		p.first.explained.Store(true)
-	}
-	return err
-}
-
-func (p *pair) explainFirstPact(ctx context.Context) error {
-	matters := func(s raft.PairState) bool {
-		return p.first.id != "" && s.Pact.ID == p.first.id && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
-	}
-	if !matters(p.side()) {
-		return nil
-	}
-	used := p.first.used.Load()
-	if used == nil {
-		standing, err := p.witness().Look(ctx, p.first.id)
-		if err != nil || !usedWithout(standing, p.side()) {
-			return err
-		}
-		used = &standing
-		p.first.used.Store(used)
-	}
+func (p *pair) askPartner(ctx context.Context, id uint64) (*oldcopy.Side, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	other, err := p.look(ctx, p.side().Pact.Partner)
-	switch s := p.side(); {
-	case errors.Is(err, errNoWitness), !matters(s), !usedWithout(*used, s):
-		return nil
-	case err != nil:
-		return err
-	case other.Solo, other.Pact == "", other.Index > s.Pact.Index, used.WonBy(other.Token):
-		return nil
-	case other.Held && !s.Pact.Held(): // this member may have caught up since, so it is for the partner to stop
-		return nil
+	other, err := p.look(ctx, id)
+	if err != nil && !errors.Is(err, errNoWitness) {
+		return nil, err
 	}
-	why := fmt.Sprintf("%v: an old copy of a disk was put back, and only the newer disk has all writes%s", errOldPact, describeClaim(*used))
-	p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: used.At.Reached()})
-	return errOldPact
+	return p.sideOf(id, other), nil
 }
 
-// describeClaim returns a sentence for the end of a message, or "".
-func describeClaim(s witness.Standing) string {
-	if !s.At.Known || s.Spent() {
-		return ""
-	}
-	return fmt.Sprintf(". %s took over after revision %d", s.Claimant, s.At.Tally.Revision)
+// yieldsTo stops an only voter if the other's answer shows that it is old (P7). It does not wait for the witness.
+func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) bool {
+	return p.decide(ctx, &oldcopy.Facts{Partner: p.sideOf(id, other)}).Next == oldcopy.Stop
 }
 
-// usedWithout reports whether the witness shows a use of a member's pact that the member does not know of. A member that has given its
-// pact up, or is alone, may have seen it spent. Only a recovery, or a leader whose pair has forgotten the pact, ends it.
-func usedWithout(standing witness.Standing, s raft.PairState) bool {
-	stranger := standing.Token != "" && !standing.Spent() && standing.Token != s.Pact.Token
-	return standing.Known && (stranger || !s.Solo() && (standing.Ended || s.Pact.Held() && standing.Spent()))
+// startCheck is the state of P9 and P10 in one run of a member. It is safe for concurrent use.
+type startCheck struct {
+	mu sync.Mutex
+	// facts has the questions that are open, and what the witness has answered so far. Buckets charge for each request.
+	facts oldcopy.Facts
+	// doubted is set while the partner must explain a use of the pact (P9).
+	doubted bool
+	// presumed is the Presumed of the last attempt that failed.
+	presumed oldcopy.Step
+}
+
+func (c *startCheck) with(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+}
+
+// noteVerdict ends P9 with the first verdict that has got past it.
+func (c *startCheck) noteVerdict(v oldcopy.Verdict) {
+	c.with(func() {
+		switch v.Next {
+		case oldcopy.ReadOwn, oldcopy.Stop:
+		case oldcopy.AskPartner:
+			c.doubted = c.facts.StartedWith != ""
+		default:
+			c.facts.StartedWith, c.doubted = "", false
+		}
+	})
+}
+
+func (c *startCheck) mayVote() (may bool) {
+	c.with(func() { may = !c.doubted })
+	return may
+}
+
+func (p *pair) tune(o *raft.Options) {
+	p.kind.tune(o)
+	asked := o.MayVote
+	o.MayVote = func() bool { return asked() && p.age.mayVote() }
+}
+
+// beginAgeCheck notes which questions the start has raised.
+func (p *pair) beginAgeCheck(s raft.PairState) {
+	f := oldcopy.Facts{Starting: p.forcing != nil || s.Voting}
+	if p.forcing == nil && !s.Solo() && p.isPair() {
+		f.StartedWith = s.Pact.ID
+	}
+	p.age.with(func() { p.age.facts = f })
+}
+
+// checkAgeBeforeServing makes a first, brief attempt, and leaves the rest to watchAge. But a member that is presumed old waits here.
+func (p *pair) checkAgeBeforeServing(ctx context.Context, s raft.PairState) {
+	brief, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	switch {
+	case p.forcing != nil: // P10 needs the fork
+	case !s.Solo(): // P10 needs a leader
+		var f oldcopy.Facts
+		if p.age.with(func() { f.StartedWith = p.age.facts.StartedWith }); f.StartedWith != "" {
+			_, _ = p.examine(brief, &f)
+			p.age.with(func() { p.age.facts.Own = f.Own })
+		}
+	default:
+		if v, err := p.checkAge(brief); err != nil {
+			p.repeatAgeCheck(ctx, v, func(last oldcopy.Verdict) bool { return last.Presumed == oldcopy.Stop })
+		}
+	}
+}
+
+// watchAge repeats checkAge until that has decided.
+func (p *pair) watchAge(ctx context.Context) error {
+	p.repeatAgeCheck(ctx, oldcopy.Verdict{}, func(oldcopy.Verdict) bool { return true })
+	return nil
+}
+
+func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Verdict, while func(last oldcopy.Verdict) bool) {
+	for warned := false; while(v) && p.member.ended() == nil; {
+		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		var err error
+		v, err = p.checkAge(errand)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		p.age.with(func() { p.age.presumed = v.Presumed })
+		pause := claimBackoff.Max
+		switch v.Next {
+		case oldcopy.AskPartner:
+			pause = busyInterval // an election waits for the answer
+		case oldcopy.ReadOwn, oldcopy.List:
+			if !warned {
+				p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
+				warned = true
+			}
+		}
+		wait.Sleep(ctx, pause)
+	}
+}
+
+// checkAge returns nil once neither P9 nor P10 stops this member.
+func (p *pair) checkAge(ctx context.Context) (oldcopy.Verdict, error) {
+	var f oldcopy.Facts
+	if p.age.with(func() { f = p.age.facts }); !f.Starting && f.StartedWith == "" {
+		return oldcopy.Verdict{Next: oldcopy.Serve}, nil
+	}
+	if p.awaitForceDone(ctx); ctx.Err() != nil {
+		return oldcopy.Verdict{}, ctx.Err()
+	}
+	v, err := p.examine(ctx, &f)
+	p.age.with(func() {
+		switch known := &p.age.facts; {
+		case err == nil:
+			*known = oldcopy.Facts{}
+		case f.Listed:
+			known.Own, known.Pacts, known.Listed = f.Own, f.Pacts, true
+		case f.Own.ID != "":
+			known.Own = f.Own
+		}
+	})
+	return v, err
+}
+
+// checkAgeForPact keeps an old copy from making a pact, which would hide its age. A pair whose pact is in force does not lose its
+// failover to a witness that cannot be listed.
+func (p *pair) checkAgeForPact(ctx context.Context) (err error) {
+	var presumed oldcopy.Step
+	if p.age.with(func() { presumed = p.age.presumed }); presumed != oldcopy.Serve {
+		_, err = p.checkAge(ctx)
+	}
+	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/oldcopy"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -64,28 +65,22 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) e
 }
 
 func (p *pair) witness() witness.Witness {
-	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name, Stage: p.stageOf(p.store.Index())}
+	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name, Stage: p.stage()}
 }
 
-// started runs before the member serves. It implements P7, P9 and P10 for a start, and returns a Transition if this member is superseded.
+// started runs before the member serves. It returns a Transition if this member is superseded.
 func (p *pair) started(ctx context.Context) error {
 	p.began = time.Now()
 	s := p.side()
 	if s.Pact.ID != "" && (p.forcing != nil && p.forcing.recovery || p.recoveredWithout(s.Pact.Partner)) {
-		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
+		p.endLater(oldPact{Memory: oldcopy.Memory{ID: s.Pact.ID}, recovered: true})
 	}
-	if p.forcing == nil && !s.Solo() && p.isPair() {
-		p.first.id = s.Pact.ID
-	}
-	p.later.due.Store(p.forcing != nil || s.Voting && (s.Pact.ID == "" || !p.wentAlone(s))) // P7 covers the other case
+	p.beginAgeCheck(s)
 	var asking sync.WaitGroup
 	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
+	asking.Go(func() { p.checkAgeBeforeServing(ctx, s) })
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	// watchFirstPact tries both again. P10 needs a leader, and the fork of a recovery.
-	if p.checkFirstPact(brief) == nil && p.forcing == nil && s.Solo() {
-		_ = p.checkLaterPairs(brief)
-	}
 	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
 		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
 		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {
@@ -93,7 +88,7 @@ func (p *pair) started(ctx context.Context) error {
 		}
 	}
 	asking.Wait()
-	return p.member.ended()
+	return cmp.Or(p.member.ended(), ctx.Err())
 }
 
 // recoveredWithout reports whether a recovery of this history has removed a member.
@@ -187,8 +182,8 @@ func (p *pair) beginPact(ctx context.Context) (err error) {
 	}
 	if err = p.proof.Renew(ctx); err == nil {
 		w := p.witness()
-		p.changesAtNextPact = w.Stage.Changes
-		p.nextPact, err = w.Begin(ctx)
+		p.stageOfNextPact = w.Stage
+		p.nextPact, err = w.Begin(ctx, p.outdated...)
 	}
 	return err
 }
@@ -245,11 +240,13 @@ func (p *pair) watchWitness(ctx context.Context) error {
 }
 
 func (p *pair) endPact(ctx context.Context, pact oldPact) error {
-	standing, err := p.witness().Spend(ctx, pact.id)
-	if err == nil && (pact.recovered || standing.Spent() || standing.WonBy(pact.token)) {
-		err = p.witness().End(ctx, pact.id)
+	if !pact.recovered {
+		return p.witness().Replace(ctx, pact.Memory)
 	}
-	return err
+	if p.awaitForceDone(ctx); ctx.Err() != nil { // the records must name the recovery, or they could pass for the partner's own past
+		return ctx.Err()
+	}
+	return p.witness().Overrule(ctx, pact.ID)
 }
 
 func (p *pair) endPacts(ctx context.Context) error {
@@ -279,11 +276,11 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
 			f.spent = ""
 		}
 	})
+	if _, err := p.examine(ctx, &oldcopy.Facts{Own: standing}); err != nil {
+		return err
+	}
 	switch s = p.side(); {
 	case s.Pact.ID != pact || !s.Solo():
-	case standing.Ended && p.wentAlone(s):
-		why := "the witness says that the cluster has moved on since this member ran alone: a copy of its disk was put back, or its partner was recovered"
-		p.supersede(ctx, why+describeClaim(standing))
 	case standing.Open() && !s.Pact.Held():
 		_, err = p.witness().Spend(ctx, pact)
 	case standing.Open():

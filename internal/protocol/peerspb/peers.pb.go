@@ -1224,7 +1224,9 @@ type Side struct {
 	// unfit says why the member must not be counted on, or is empty.
 	Unfit string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
 	// lineage is as in State. Only an only voter sets it.
-	Lineage       []byte `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	Lineage []byte `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	// with_third says that the pact is not with the caller. Release 0.5 never sets it.
+	WithThird     bool `protobuf:"varint,8,opt,name=with_third,json=withThird,proto3" json:"with_third,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1306,6 +1308,13 @@ func (x *Side) GetLineage() []byte {
 		return x.Lineage
 	}
 	return nil
+}
+
+func (x *Side) GetWithThird() bool {
+	if x != nil {
+		return x.WithThird
+	}
+	return false
 }
 
 type PactRequest struct {
@@ -1534,7 +1543,7 @@ const file_peers_proto_rawDesc = "" +
 	"\x06Vacant\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x04R\x06member\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\x04R\acluster\"\r\n" +
-	"\vLookRequest\"\x9e\x01\n" +
+	"\vLookRequest\"\xbd\x01\n" +
 	"\x04Side\x12\x12\n" +
 	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
@@ -1542,7 +1551,9 @@ const file_peers_proto_rawDesc = "" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12\x12\n" +
 	"\x04solo\x18\x05 \x01(\bR\x04solo\x12\x14\n" +
 	"\x05unfit\x18\x06 \x01(\tR\x05unfit\x12\x18\n" +
-	"\alineage\x18\a \x01(\fR\alineage\"c\n" +
+	"\alineage\x18\a \x01(\fR\alineage\x12\x1d\n" +
+	"\n" +
+	"with_third\x18\b \x01(\bR\twithThird\"c\n" +
 	"\vPactRequest\x12\x12\n" +
 	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x14\n" +

@@ -2,6 +2,7 @@ package witness
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"math"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/rules/oldcopy"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
@@ -114,12 +116,17 @@ func (b dirBucket) ListObjects(_ context.Context, prefix string, fn func(string,
 	})
 }
 
-func TestStagesOfOneCluster(t *testing.T) {
+func TestPactsOfOneCluster(t *testing.T) {
 	last := strings.Repeat("Z", 26) // in any listing
-	newest := Stage{Unended: last, At: lineage.Adopt(1, 5).Point(), Revision: 6, Changes: 4, Forks: []uint64{math.MaxUint64}}
-	isNewest := func(s Stage) bool { return reflect.DeepEqual(s, newest) }
+	newest := oldcopy.Stage{
+		At: lineage.Adopt(1, 5).Point(), Revision: 6, Changes: 4, Forks: []uint64{math.MaxUint64},
+		Ordered: true, Index: 9, Remembers: []oldcopy.Memory{{ID: strings.Repeat("A", 26), Token: strings.Repeat("T", 26)}},
+	}
+	isNewest := func(p oldcopy.Pact) bool {
+		return reflect.DeepEqual(p, oldcopy.Pact{ID: last, Known: true, Begin: newest})
+	}
 	for _, place := range []Place{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
-		w := Witness{Place: place, Cluster: 7, Stage: Stage{At: newest.At}}
+		w := Witness{Place: place, Cluster: 7, Stage: oldcopy.Stage{At: newest.At}}
 		for range 2 * sampledPacts {
 			pact, err := w.Begin(t.Context())
 			if err = errors.Join(err, w.End(t.Context(), pact)); err != nil {
@@ -127,20 +134,64 @@ func TestStagesOfOneCluster(t *testing.T) {
 			}
 		}
 		w.Stage = newest
-		if err := errors.Join(w.create(t.Context(), last, begun, record{}), place.Create(t.Context(), w.folder()+".DS_Store", nil)); err != nil {
+		if err := errors.Join(w.create(t.Context(), last, begun, record{Says: "x"}), place.Create(t.Context(), w.folder()+".DS_Store", nil)); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := w.Stages(t.Context(), ""); err != nil || !slices.ContainsFunc(got, isNewest) {
-			t.Errorf("%T: got %v, %v, want the newest pact among them", place, got, err)
+		if got, err := w.Pacts(t.Context()); err != nil || len(got) != sampledPacts || !slices.ContainsFunc(got, isNewest) {
+			t.Errorf("%T: got %v, %v, want a sample with the newest pact", place, got, err)
 		}
-		if got, err := w.Stages(t.Context(), last); err != nil || len(got) != 2*sampledPacts || slices.ContainsFunc(got, isNewest) {
-			t.Errorf("%T: got %v, %v, want two records of each sampled pact, and not the newest", place, got, err)
-		}
-		if got, err := (Witness{Place: place, Cluster: 8}).Stages(t.Context(), ""); err != nil || got != nil {
+		if got, err := (Witness{Place: place, Cluster: 8}).Pacts(t.Context()); err != nil || got != nil {
 			t.Errorf("%T: another cluster gets %v, %v", place, got, err)
 		}
 	}
-	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Stages(t.Context(), ""); err == nil {
+	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Pacts(t.Context()); err == nil {
 		t.Error("a missing directory counts as an empty one")
+	}
+}
+
+// The largest record must fit, and the decoder of release 0.5 must find its own fields in it.
+func TestReleaseReadsARecord(t *testing.T) {
+	type released struct {
+		Says, By, Token, At string
+		Revision            int64
+		Changes             int
+		Forks               []uint64
+	}
+	w := Witness{Place: NewDir(t.TempDir()), Name: strings.Repeat("<", 300), Stage: oldcopy.Stage{
+		At: lineage.Adopt(math.MaxUint64, 5).Point(), Revision: 6, Changes: 4, Forks: slices.Repeat([]uint64{math.MaxUint64}, 32), Ordered: true, Index: 9,
+	}}
+	old := slices.Repeat([]oldcopy.Memory{{ID: strings.Repeat("A", 64), Token: strings.Repeat("T", 64)}}, 16)
+	old[15].Token = strings.Repeat("T", MaxRecord)
+	pact, err := w.Begin(t.Context(), old...)
+	data, failed := w.Place.Read(t.Context(), w.path(pact, begun))
+	var got released
+	if err = errors.Join(err, failed, json.Unmarshal(data, &got)); err != nil {
+		t.Fatal(err)
+	}
+	want := released{Says: "both members have all writes", By: w.Name[:256], At: w.Stage.At.String(), Revision: 6, Changes: 4, Forks: w.Stage.Forks}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestRecordsOfOtherReleases(t *testing.T) {
+	at := lineage.Adopt(1, 5).Point()
+	stage := `,"at":"` + at.String() + `","revision":6,"changes":2`
+	for name, c := range map[string]struct {
+		fields string
+		want   oldcopy.Stage
+	}{
+		"0.4":             {"", oldcopy.Stage{}},
+		"0.5":             {stage, oldcopy.Stage{At: at, Revision: 6, Changes: 2}},
+		"this one":        {stage + `,"order":{"version":1,"index":7}`, oldcopy.Stage{At: at, Revision: 6, Changes: 2, Ordered: true, Index: 7}},
+		"a later version": {stage + `,"order":{"version":2,"index":7}`, oldcopy.Stage{At: at, Revision: 6, Changes: 2}},
+		"another shape":   {stage + `,"order":[2]`, oldcopy.Stage{At: at, Revision: 6, Changes: 2}},
+	} {
+		w, pact := Witness{Place: NewDir(t.TempDir())}, strings.Repeat("A", 26)
+		err := w.Place.Create(t.Context(), w.path(pact, begun), []byte(`{"says":"x","by":"a"`+c.fields+"}\n"))
+		got, failed := w.Look(t.Context(), pact)
+		if err = errors.Join(err, failed); err != nil || !got.Open() || !reflect.DeepEqual(got.Begin, c.want) {
+			t.Errorf("%s: got %+v, %v, want an open pact with %+v", name, got, err, c.want)
+		}
 	}
 }

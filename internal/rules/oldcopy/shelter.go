@@ -1,0 +1,72 @@
+package oldcopy
+
+import "slices"
+
+// This file implements OC8.
+
+// sheltered reports whether the member goes on in spite of a later record, s of the pact p.
+func (f *Facts) sheltered(p *Pact, s *Stage) bool {
+	m := &f.Member
+	switch {
+	case f.reliesOnPact():
+		// A pact whose members remember none cannot end this one. It has lost the two members that knew it.
+		lostBoth := s == &p.Begin && len(s.Remembers) == 0 && s.Changes > m.Changes
+		isSuccessor := m.mayLeadTo(s) && (lostBoth || f.followsOwn(s))
+		return !isSuccessor
+	case m.Pact.ID != "", m.solo():
+		return false
+	}
+	// This member cannot tell whether anybody ever held a pact in its past, so it cannot count on a successor to end one.
+	return f.hasPairInForce() && !m.mayLeadTo(s)
+}
+
+// reliesOnPact reports whether a successor would have ended the member's pact, and has not. It would also have done so for a member that
+// went alone if the witness was emptied.
+func (f *Facts) reliesOnPact() bool {
+	return f.Own.ID != "" && !f.Own.Ended && (f.Own.Known || f.Member.wentAlone())
+}
+
+// hasPairInForce reports whether the member's history has had a pact, and one that may be of that history is in force.
+func (f *Facts) hasPairInForce() bool {
+	m := &f.Member
+	var wasPair, inForce bool
+	for p, s := range f.records {
+		at := m.place(s)
+		ours := m.Lineage.Related(s.At) && (at == past || at == unordered)
+		wasPair = wasPair || ours
+		inForce = inForce || p.inForce() && (ours || !s.At.Known)
+	}
+	return wasPair && inForce
+}
+
+// mayLeadTo reports whether a record can have followed from the member's data without a recovery or a forced start. After those, OC9
+// decides. A record of release 0.5 says too little, and leaves the shelter as that release had it.
+func (m *Member) mayLeadTo(s *Stage) bool {
+	return s.Ordered && s.Changes >= m.Changes && len(m.forksLacked(s)) == 0
+}
+
+// followsOwn reports whether a record is of a history that has had the member's pact. A clone from before that pact remembers others.
+func (f *Facts) followsOwn(s *Stage) bool {
+	m := &f.Member
+	line := slices.Clone(s.Remembers)
+	for i := 0; i < len(line); i++ {
+		// With another token, the two may be of histories that have parted at the claim. Neither stops the other then (P1, P5).
+		if line[i] == (Memory{m.Pact.ID, m.Pact.Token}) {
+			return true
+		}
+		for _, earlier := range f.replacedBy(line[i].ID) {
+			if !slices.Contains(line, earlier) {
+				line = append(line, earlier)
+			}
+		}
+	}
+	return false
+}
+
+// replacedBy returns the pacts that a listed pact has replaced.
+func (f *Facts) replacedBy(id string) []Memory {
+	if i := slices.IndexFunc(f.Pacts, func(p Pact) bool { return p.ID == id }); i >= 0 {
+		return f.Pacts[i].Begin.Remembers
+	}
+	return nil
+}
