@@ -125,6 +125,7 @@ func (w *world) checkSilent(nodes []*node, why string) {
 
 func (w *world) majorityReturns() {
 	l := w.leaveOne()
+	known := w.witnessRecords()
 	w.amidFaults(func() { w.recoverFrom(l) })
 	w.checkRecovered(l)
 	recovered := w.mark(l.survivor)
@@ -132,7 +133,7 @@ func (w *world) majorityReturns() {
 		w.tell("%v return, but do not reach %s", l.lost, l.survivor)
 		meet := w.separate(l.lost...)
 		w.enableAll(l.lost)
-		w.markApart(l)
+		w.markApart(l, known)
 		w.tell("both sides meet")
 		meet()
 	} else {
@@ -159,13 +160,15 @@ func (w *world) majorityReturns() {
 }
 
 // markApart demands that the old majority writes, unless the witness tells it of the recovery (P10 in drivers/raft/PAIR.md).
-func (w *world) markApart(l *loss) {
+// Only a record can do that which is not among those known before the recovery.
+func (w *world) markApart(l *loss, known []string) {
 	if !w.plan.witness {
 		l.last = w.mark(l.lost...)
 		return
 	}
 	w.await(fmt.Sprint("a write by ", l.lost), func() error {
-		if slices.ContainsFunc(l.lost, func(n *node) bool { return n.reports(condition.Superseded) }) {
+		told := slices.ContainsFunc(w.witnessRecords(), func(name string) bool { return !slices.Contains(known, name) })
+		if told && slices.ContainsFunc(l.lost, func(n *node) bool { return n.reports(condition.Superseded) }) {
 			return nil
 		}
 		m, err := w.tryMark(pick(w.dice, l.lost...))

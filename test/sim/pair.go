@@ -55,6 +55,17 @@ func (w *world) hasRecord(pact string, number int) bool {
 	return slices.ContainsFunc(w.placeNames(), func(name string) bool { return strings.HasSuffix(name, suffix) })
 }
 
+// witnessRecords returns the names of the records of all pacts.
+func (w *world) witnessRecords() []string {
+	if !w.plan.witness {
+		return nil
+	}
+	isOther := func(name string) bool {
+		return !strings.HasPrefix(name, "witness-v1/") || strings.Count(name, "/") != 3
+	}
+	return slices.DeleteFunc(w.placeNames(), isOther)
+}
+
 // isOpen reports whether a pact could still be won.
 func (w *world) isOpen(pact string) bool { return w.hasRecord(pact, 1) && !w.hasRecord(pact, 2) }
 
@@ -277,7 +288,6 @@ func (w *world) unpairedCopiesReturn() {
 	w.checkKept(promiseDurable, safe)
 	putBack := w.images(old)
 	w.pairUp()
-	time.Sleep(time.Minute) // the leader ends the old pact
 	lost := w.mark(w.members()...)
 	each(w.nodes, (*node).wipe)
 	putBack()
