@@ -177,9 +177,9 @@ var allowed = map[string]string{
 		internal/past/source/snapshotlog sqllog/mvcc internal/storage/destination`,
 	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
-	"internal/past/audit":   "backup etcdfile internal/past/archive internal/past/archive/ship internal/past/source sqllog/mvcc",
+	"internal/past/audit":   "backup etcdfile internal/past/archive internal/past/archive/ship internal/past/source internal/storage/destination sqllog/mvcc",
 	"internal/past/heal":    "drivers internal/past/archive internal/protocol/healpb internal/past/source sqllog sqllog/mvcc",
-	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/client/etcdclient sqllog/mvcc",
+	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/storage/destination internal/client/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
