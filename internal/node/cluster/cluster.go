@@ -58,6 +58,10 @@ type Cluster struct {
 	*replica
 	*links
 	kind
+	// manager is nil without --peers, and pair is nil without --witness. A pair needs a manager.
+	manager *manager
+	pair    *pair
+
 	port    peerPort
 	rivalry *rivalry
 	reports *removalReports
@@ -141,9 +145,7 @@ func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents
 	if err := c.bootstrap(ctx, options, step); err != nil {
 		return nil, err
 	}
-	c.kind = newKind(c, o, dir)
-	c.links.routes = c.kind.routes
-	c.kind.tune(&options)
+	c.chooseKind(o, dir, &options)
 	if err := c.openLog(ctx, options); err != nil {
 		return nil, err
 	}
@@ -185,7 +187,9 @@ func (c *Cluster) openLog(ctx context.Context, o raft.Options) error {
 	if c.forcing == nil {
 		return nil
 	}
-	err = c.kind.beginFork(raft.IsForcing(o.Dir))
+	if c.manager != nil {
+		err = c.manager.beginFork(raft.IsForcing(o.Dir))
+	}
 	if _, hasRaftLog := c.log.Identity(); err == nil && hasRaftLog {
 		err = withRemovalAdvice(c.log.ForceNew(ctx, mayForce))
 	}
@@ -218,7 +222,9 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	if err := c.whenLoaded(ctx, c); err != nil {
 		return err
 	}
-	c.kind.loaded(ix)
+	if c.manager != nil {
+		c.manager.loaded(ix)
+	}
 	c.RaiseTerm(lowestTermOf(ix))
 	c.log.StartInTerm(lowestTermOf(ix))
 	c.learnOfCutLog()
@@ -247,7 +253,13 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		return err
 	}
 	c.alarmsChanged(ix)
-	if err := c.kind.started(ctx); err != nil || !c.needsPeerPort(ix) {
+	switch {
+	case c.pair != nil:
+		err = c.pair.started(ctx)
+	case c.manager != nil:
+		err = c.manager.started(ctx)
+	}
+	if err != nil || !c.needsPeerPort(ix) {
 		return err
 	}
 	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.port.bind)

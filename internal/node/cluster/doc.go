@@ -4,8 +4,8 @@
 // Read cluster.go first: it opens the log and starts Raft. group.go has what the store calls. The package must not know the clients'
 // sockets. flags.go has all the flags that it reads. waiter.go serves and asks for a server that is no running member.
 //
-// A cluster is of one of three kinds (kind.go). static.go has the kind without --peers. With --peers the members follow the rules of
-// package selfmanage: see manager.go. With --witness, the files pair*.go let one of two members go on alone: see drivers/raft/PAIR.md.
+// Two flags add to a plain member (kind.go). With --peers a manager follows the rules of package selfmanage: see manager.go. With --witness
+// a pair lets one of two members go on alone: see pair.go and drivers/raft/PAIR.md. Without its flag each is nil, and a reader can skip it.
 //
 // # Members that differ
 //

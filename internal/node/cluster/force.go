@@ -202,13 +202,26 @@ func (c *Cluster) logForcedRevision() {
 		"Restart every client that watches, or start again with --force-new-cluster --force-new-cluster-bump-revision=1000000000", "revision", rev)
 }
 
+// fork calls the function that removes the other members. Only a managed cluster keeps a note of that.
+func (c *Cluster) fork(ctx context.Context, removeOthers func() error) error {
+	if c.manager == nil {
+		return removeOthers()
+	}
+	if c.pair != nil { // a pair notes a forced start even if it removes nobody. P10 would otherwise stop the next start
+		if err := c.addPlaceholder(ctx); err != nil {
+			return err
+		}
+	}
+	return c.manager.fork(ctx, removeOthers)
+}
+
 // removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
 // Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
 func (c *Cluster) removeOthers(ctx context.Context) error {
 	if wait.Closed(c.forcing.done) {
 		return nil
 	}
-	err := c.kind.fork(ctx, func() error {
+	err := c.fork(ctx, func() error {
 		for _, request := range c.forcingRequests(c.store.Index()) {
 			if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
 				return err

@@ -49,8 +49,11 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 		return c.forceDone()
 	}
 	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
-	for _, task := range c.kind.tasks() {
-		spawn(task)
+	if c.manager != nil {
+		c.manager.launch(spawn)
+	}
+	if c.pair != nil {
+		c.pair.launch(spawn)
 	}
 	if !c.witnessed && len(c.absent(c.store.Index())) > 0 {
 		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkOneDisk))
@@ -62,9 +65,10 @@ func (c *Cluster) Announce(ctx context.Context, ready func()) error {
 	if err := c.publish(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
-	if c.kind.awaitReady(ctx) {
-		ready()
+	if c.manager != nil && !c.manager.awaitReady(ctx) || c.pair != nil && !c.pair.awaitCounted(ctx) {
+		return nil
 	}
+	ready()
 	return nil
 }
 
@@ -73,7 +77,9 @@ func (c *Cluster) Announce(ctx context.Context, ready func()) error {
 func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {
 	case <-stop:
-		c.kind.handOver(ctx)
+		if c.pair != nil {
+			c.pair.handOver(ctx)
+		}
 		ctx, cancel := context.WithTimeout(ctx, store.StopTime)
 		defer cancel()
 		c.resign(ctx)
@@ -146,7 +152,28 @@ func (c *Cluster) Resize(ctx context.Context, members int) (selfmanage.Size, err
 	if _, leading := c.Leadership(); !leading {
 		return selfmanage.Size{}, drivers.ErrNotLeader
 	}
-	return c.kind.resize(ctx, members)
+	if c.manager == nil {
+		return selfmanage.Size{}, selfmanage.ErrUnmanaged
+	}
+	return c.manager.resize(ctx, members)
+}
+
+func (c *Cluster) WantedMembers() int {
+	if c.manager == nil {
+		return 0
+	}
+	return c.manager.wantedMembers()
+}
+
+// RefusesAdd returns an error with --peers, because the leader would remove the new member again.
+func (c *Cluster) RefusesAdd() error {
+	switch {
+	case c.manager == nil:
+		return nil
+	case c.flags.Roll != nil:
+		return errSizeOfRoll
+	}
+	return errManaged
 }
 
 func (c *Cluster) Leadership() (term uint64, leading bool) {

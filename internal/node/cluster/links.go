@@ -36,6 +36,7 @@ type links struct {
 func newLinks(r *replica) *links {
 	return &links{
 		replica: r, changed: make(chan struct{}, 1), dropTimers: map[uint64]*time.Timer{},
+		routes:    func(known map[uint64][]string) map[uint64][]string { return known },
 		addresses: addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}},
 	}
 }

@@ -40,7 +40,10 @@ func (c *Cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 	}
 	var others []*pb.Member
 	for id, urls := range founders {
-		if urls = c.kind.currentURLs(urls); id != self.Member && len(urls) > 0 {
+		if c.manager != nil {
+			urls = c.manager.currentURLs(urls)
+		}
+		if id != self.Member && len(urls) > 0 {
 			others = append(others, &pb.Member{PeerURLs: urls})
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog"
@@ -40,7 +38,7 @@ const (
 	QuietTime = 10 * time.Second
 )
 
-// manager is the kind of a cluster with --peers.
+// manager is the kind of a cluster with --peers. It founds, grows and heals that cluster.
 type manager struct {
 	*replica
 	*router
@@ -106,28 +104,19 @@ func (m *manager) loaded(ix *mvcc.Index) {
 	m.noteMove(ix)
 }
 
-func (m *manager) tasks() []store.Task {
-	return []store.Task{m.run, m.watchPeers, m.inheritURLs, m.callFirstPeer}
+func (m *manager) launch(spawn func(store.Task)) {
+	for _, task := range []store.Task{m.run, m.watchPeers, m.inheritURLs, m.callFirstPeer} {
+		spawn(task)
+	}
 }
-func (m *manager) register(g *grpc.Server)  { peerspb.RegisterPeersServer(g, admissionService{m: m}) }
-func (*manager) handOver(context.Context)   {}
-func (*manager) findRivals(context.Context) {} // watchPeers does that
 
-// WantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
-func (m *manager) WantedMembers() int {
+// wantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
+func (m *manager) wantedMembers() int {
 	wanted := m.store.Index().WantedSize().Members
 	if m.flags.Roll != nil && wanted > 0 {
 		return max(wanted, m.flags.initialSize())
 	}
 	return wanted
-}
-
-// RefusesAdd returns an error, because the leader would remove the new member again.
-func (m *manager) RefusesAdd() error {
-	if m.flags.Roll != nil {
-		return errSizeOfRoll
-	}
-	return errManaged
 }
 
 // role implements rule F4.

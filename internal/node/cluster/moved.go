@@ -130,7 +130,7 @@ func (r *router) newURL(id uint64, urls []string) string {
 	return ""
 }
 
-// routes implements kind.
+// routes implements links.routes.
 func (r *router) routes(known map[uint64][]string) map[uint64][]string {
 	routes := map[uint64][]string{}
 	for id, urls := range known {

@@ -192,7 +192,7 @@ func (r *replica) addPlaceholder(ctx context.Context) error {
 	return err
 }
 
-// fork implements kind.
+// fork calls the function that removes the other members, and notes whom it has removed.
 func (b *notebook) fork(ctx context.Context, removeOthers func() error) error {
 	if b.forcing.recovery {
 		if err := b.addPlaceholder(ctx); err != nil {

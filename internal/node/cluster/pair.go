@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
@@ -23,17 +21,12 @@ import (
 // pair_witness.go asks the witness, pair_old.go gathers the facts for package oldcopy, pair_calls.go has the calls between the two, and
 // pair_conditions.go tells the operator.
 
-// pair is the kind of a cluster with --witness. It adds to the kind of a managed cluster.
+// pair is what --witness adds to a managed cluster.
 type pair struct {
-	kind
 	*replica
 	links   *links
 	member  member
-	managed interface {
-		state(context.Context, *peerspb.HelloRequest) (*peerspb.State, error)
-		ownForks() []*peerspb.Fork
-		giveWay(note *peerspb.Supersession, own *peerspb.State)
-	}
+	managed *manager
 
 	place witness.Place
 	proof *witness.Proof
@@ -83,25 +76,17 @@ type oldPact struct {
 	recovered bool
 }
 
-func (p *pair) tasks() []store.Task {
-	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.watchAge, p.report)
-}
-
-func (p *pair) register(g *grpc.Server) {
-	p.kind.register(g)
-	peerspb.RegisterPairServer(g, pairService{p: p})
-}
-
-func (p *pair) awaitReady(ctx context.Context) bool {
-	return p.kind.awaitReady(ctx) && p.awaitCounted(ctx)
-}
-
-// fork notes a forced start even if it removes nobody. P10 would otherwise stop the next start.
-func (p *pair) fork(ctx context.Context, removeOthers func() error) error {
-	if err := p.addPlaceholder(ctx); err != nil {
-		return err
+func newPair(c *Cluster, place witness.Place) *pair {
+	return &pair{
+		replica: c.replica, links: c.links, member: c, managed: c.manager,
+		place: place, proof: witness.NewProof(place), lookAgain: make(chan struct{}, 1),
 	}
-	return p.kind.fork(ctx, removeOthers)
+}
+
+func (p *pair) launch(spawn func(store.Task)) {
+	for _, task := range []store.Task{p.takeOver, p.keepWhole, p.watchWitness, p.watchAge, p.report} {
+		spawn(task)
+	}
 }
 
 func (p *pair) note(change func(*pairFindings)) {

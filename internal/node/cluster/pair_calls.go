@@ -51,7 +51,7 @@ func (p *pair) unfitWith(err error) string {
 		return "its disk hangs"
 	case p.Corrupt(p.store.Index()):
 		return "a CORRUPT alarm names it"
-	case p.role() == unlisted:
+	case p.managed.role() == unlisted:
 		return "the cluster does not list it"
 	}
 	return ""

@@ -51,7 +51,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		all = append(all, p.witnessFailing(f.witness))
 	}
 	switch waits := p.whyWaiting(s); {
-	case p.role() != voter:
+	case p.managed.role() != voter:
 	case waits != "":
 		all = append(all, condition.Condition{
 			Name: condition.AwaitsPartner, Text: waits, Remedy: p.waitingRemedy(), Causes: []condition.Name{condition.NoLeader, condition.MemberAway},
@@ -61,7 +61,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		if s.Solo() && f.welcome != nil {
 			alone.Text += "; " + f.welcome.Error()
 		}
-		alone.Remedy = cmp.Or(p.Absence().OfMembers, alone.Remedy+". It catches up automatically, even if its disk is empty")
+		alone.Remedy = cmp.Or(p.managed.absence().OfMembers, alone.Remedy+". It catches up automatically, even if its disk is empty")
 		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
 		text := "the two members have not agreed on their witness, so if one fails, the other may stop too"

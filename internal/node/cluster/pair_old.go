@@ -160,7 +160,6 @@ func (c *startCheck) mayVote() (may bool) {
 }
 
 func (p *pair) tune(o *raft.Options) {
-	p.kind.tune(o)
 	asked := o.MayVote
 	o.MayVote = func() bool { return asked() && p.age.mayVote() }
 }

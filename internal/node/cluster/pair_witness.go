@@ -77,7 +77,7 @@ func (p *pair) started(ctx context.Context) error {
 	}
 	p.beginAgeCheck(s)
 	var asking sync.WaitGroup
-	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
+	asking.Go(func() { _ = p.managed.started(ctx) }) // the member has ended if it fails
 	asking.Go(func() { p.checkAgeBeforeServing(ctx, s) })
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

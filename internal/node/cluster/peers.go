@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -87,7 +88,12 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	g := server.Register(options...)
 	peer.Register(g, service{c, server}, ctx.Done())
 	peerpb.RegisterHealingServer(g, soundRowsService{log: c.log})
-	c.kind.register(g)
+	if c.manager != nil {
+		peerspb.RegisterPeersServer(g, admissionService{m: c.manager})
+	}
+	if c.pair != nil {
+		peerspb.RegisterPairServer(g, pairService{p: c.pair})
+	}
 	return listen.NewServer(listen.ServerOptions{Listeners: c.port.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
 

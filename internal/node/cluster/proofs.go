@@ -20,7 +20,7 @@ import (
 
 // Unprotected judges by the wanted size, if there is one. A cluster that has not reached that size breaks its promise.
 func (c *Cluster) Unprotected() string {
-	switch size := cmp.Or(c.kind.WantedMembers(), len(votersOf(c.store.Index()))); {
+	switch size := cmp.Or(c.WantedMembers(), len(votersOf(c.store.Index()))); {
 	case c.role() == unlisted, c.role() == founding:
 	case size == 1:
 		return "it has one voting member"
@@ -31,7 +31,13 @@ func (c *Cluster) Unprotected() string {
 }
 
 func (c *Cluster) ProveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
-	own := c.kind.proveFailover(ctx, effort)
+	own := condition.KeptUnless()
+	if c.manager != nil {
+		own = condition.KeptUnless(c.manager.checkFlags()...)
+	}
+	if own.State == condition.Kept && c.pair != nil && c.pair.isPair() {
+		own = c.pair.proveFailover(ctx, effort)
+	}
 	if own.State != condition.Kept {
 		return own
 	}
@@ -71,7 +77,7 @@ func (c *Cluster) awaitRedundancy(ctx context.Context) error {
 }
 
 func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
-	ix, wanted := c.store.Index(), c.kind.WantedMembers()
+	ix, wanted := c.store.Index(), c.WantedMembers()
 	voters := slices.DeleteFunc(slices.Clone(s.Members), func(m raft.Member) bool { return m.Learner })
 	if len(voters) != len(votersOf(ix)) || wanted > 0 && (len(voters) != wanted || len(ix.Members()) != wanted) || c.Unprotected() != "" {
 		return errors.New("a membership change has not finished")
@@ -82,16 +88,6 @@ func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
 		}
 	}
 	return nil
-}
-
-func (*static) proveFailover(context.Context, condition.Effort) condition.Evidence {
-	return condition.KeptUnless()
-}
-
-func (*static) Absence() store.Absence { return store.Absence{} }
-
-func (m *manager) proveFailover(context.Context, condition.Effort) condition.Evidence {
-	return condition.KeptUnless(m.checkFlags()...)
 }
 
 // checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded (A2).
@@ -122,7 +118,14 @@ func (m *manager) checkFlags() []condition.Condition {
 	return nil
 }
 
-func (m *manager) Absence() store.Absence {
+func (c *Cluster) Absence() store.Absence {
+	if c.manager == nil {
+		return store.Absence{}
+	}
+	return c.manager.absence()
+}
+
+func (m *manager) absence() store.Absence {
 	a := store.Absence{Founding: m.role() == founding, ByInvitation: m.flags.Roll != nil}
 	if advice := m.outageAdvice.Load(); advice != nil {
 		a.OfLeader = *advice
@@ -133,7 +136,7 @@ func (m *manager) Absence() store.Absence {
 	}
 	waiting := slices.DeleteFunc(slices.Clone(*survey), func(x selfmanage.Answer) bool {
 		own := x.State.GetPhase() == peerspb.State_MEMBER && x.State.Cluster == m.Self().Cluster
-		return x.State == nil || own || m.flags.Peers().Rank(x.Name) >= m.WantedMembers()
+		return x.State == nil || own || m.flags.Peers().Rank(x.Name) >= m.wantedMembers()
 	})
 	var names []string
 	for _, x := range waiting {
@@ -148,9 +151,6 @@ func (m *manager) Absence() store.Absence {
 
 // proveFailover adds what a claim needs (P2): an open pact that both members hold, and a witness that can be written.
 func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
-	if e := p.kind.proveFailover(ctx, effort); e.State != condition.Kept || !p.isPair() {
-		return e
-	}
 	s := p.side()
 	if effort == condition.Full {
 		switch err := p.tryWitness(ctx, s); {

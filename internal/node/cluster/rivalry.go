@@ -3,14 +3,18 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file keeps the condition rival_cluster. The signs of another history that need no --peers are here and in static.go. Those stop nobody:
+// This file keeps the condition rival_cluster. The signs of another history that need no --peers are here too. Those stop nobody:
 // without a list of all servers, neither side knows whether it is the stray one.
 
 // rivalEvidence is a way in which a member learns of another history.
@@ -62,7 +66,10 @@ func (c *Cluster) watchRivals(ctx context.Context) error {
 	for wait.Sleep(ctx, rivalInterval) {
 		c.learnOfDivergence(ctx)
 		c.rivalry.set(byDivergence, c.divergence())
-		c.kind.findRivals(ctx)
+		if c.manager == nil { // a manager asks its peers instead
+			c.rivalry.set(byReport, c.falseRemoval())
+			c.rivalry.set(byRemoved, c.removedButLed(ctx))
+		}
 	}
 	return nil
 }
@@ -87,4 +94,47 @@ func (c *Cluster) refusesCaller(id uint64) bool {
 		c.rivalry.callers.Store(id, true)
 	}
 	return removed
+}
+
+const keepOne = "Find the cluster that has your data, stop the members of the other, and replace them (keelson member remove, keelson member add): " +
+	`see "If another member comes back" in docs/emergencies/no-leader.md`
+
+// falseRemoval returns the condition while the reports go on that checkRemovalReport has disproved.
+func (c *Cluster) falseRemoval() *condition.Condition {
+	h := c.reports
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.disproved == 0 {
+		return nil
+	}
+	if time.Since(h.last) > 2*rivalInterval {
+		delete(h.checks, h.disproved)
+		h.disproved = 0
+		return nil
+	}
+	return &condition.Condition{Text: fmt.Sprintf("split brain: the member %x now runs as a second cluster", h.disproved), Remedy: keepOne}
+}
+
+// removedButLed calls back the removed members that have called. A call alone proves nothing: the member may be about to stop.
+func (c *Cluster) removedButLed(ctx context.Context) *condition.Condition {
+	for _, m := range c.store.Index().RemovedMembers() {
+		if _, called := c.rivalry.callers.LoadAndDelete(m.ID); called && c.hasOwnLeader(ctx, m) {
+			return &condition.Condition{Text: fmt.Sprintf("the removed member %x runs in a second cluster", m.ID), Remedy: keepOne}
+		}
+	}
+	return nil
+}
+
+// hasOwnLeader reports whether a removed member can still confirm, with a majority, that it is a member.
+func (c *Cluster) hasOwnLeader(ctx context.Context, m *mvcc.Member) bool {
+	conn, err := c.dialing.Dial(m.PeerURLs...)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	r, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+	return err == nil && r.GetHeader().GetClusterId() == m.ClusterID && r.GetHeader().GetMemberId() == m.ID &&
+		slices.ContainsFunc(r.Members, func(x *pb.Member) bool { return x.ID == m.ID })
 }
