@@ -39,8 +39,8 @@
 //	OC8  A clone of the cluster may use the same witness, and its records must not stop the original. A real successor ends the pact
 //	     that it replaces. So a member is sheltered while its pact is in force, which means that it has record 1 and no record 3. One of
 //	     several voters that has no pact is sheltered while any pact in its past is in force. But a successor can fail to end a pact.
-//	     So a record breaks the shelter if it is not from release 0.5, has no fork that the member lacks, and has at least the member's
-//	     changes of members. If the member has a pact, the record must also follow from that pact. Or it must begin a pact between two
+//	     So a record breaks the shelter if it is not from release 0.5, has no fork or restore that the member lacks, and has at least the
+//	     member's changes of members. If the member has a pact, the record must also follow from that pact. Or it must begin a pact between two
 //	     members that remember none, after further changes of members.
 //	OC9  A recovered member ends the pacts of each history that would give way to it by rule H2. That ends their shelter.
 //

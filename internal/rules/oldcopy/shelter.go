@@ -39,10 +39,11 @@ func (f *Facts) hasPairInForce() bool {
 	return wasPair && inForce
 }
 
-// mayLeadTo reports whether a record can have followed from the member's data without a recovery or a forced start. After those, OC9
-// decides. A record of release 0.5 says too little, and leaves the shelter as that release had it.
+// mayLeadTo reports whether a record can have followed from the member's data without a restore, a recovery or a forced start. A
+// restore may be a drill. After a recovery, OC9 decides. A record of release 0.5 says too little, and leaves the shelter as that release had it.
 func (m *Member) mayLeadTo(s *Stage) bool {
-	return s.Ordered && s.Changes >= m.Changes && len(m.forksLacked(s)) == 0
+	parted := len(m.forksLacked(s)) > 0 || s.At.Restored != m.Lineage.Point().Restored
+	return s.Ordered && s.Changes >= m.Changes && !parted
 }
 
 // followsOwn reports whether a record is of a history that has had the member's pact. A clone from before that pact remembers others.
