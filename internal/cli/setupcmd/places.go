@@ -195,7 +195,7 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 			if err != nil {
 				return err
 			}
-			return witness.NewProof(records).Renew(ctx)
+			return witness.NewFitness(records).Renew(ctx)
 		}
 		if err := bucket.PutObject(ctx, probe, []byte("keelson has tested that it can write here\n")); err != nil {
 			return err

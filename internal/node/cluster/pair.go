@@ -28,8 +28,8 @@ type pair struct {
 	member  member
 	managed *manager
 
-	place witness.Place
-	proof *witness.Proof
+	place witness.Backend
+	proof *witness.Fitness
 	began time.Time
 	age   startCheck
 
@@ -76,10 +76,10 @@ type oldPact struct {
 	recovered bool
 }
 
-func newPair(c *Cluster, place witness.Place) *pair {
+func newPair(c *Cluster, place witness.Backend) *pair {
 	return &pair{
 		replica: c.replica, links: c.links, member: c, managed: c.manager,
-		place: place, proof: witness.NewProof(place), lookAgain: make(chan struct{}, 1),
+		place: place, proof: witness.NewFitness(place), lookAgain: make(chan struct{}, 1),
 	}
 }
 

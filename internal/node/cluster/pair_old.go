@@ -47,7 +47,7 @@ func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
 }
 
 // decide judges the facts for the member as it is now, and stops the member if it is old.
-func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Verdict {
+func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
 	f.Member = p.describe()
 	v := oldcopy.Judge(*f)
 	f.Partner = nil // the next step takes time
@@ -63,7 +63,7 @@ func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Verdict {
 	return v
 }
 
-func (p *pair) supersede(ctx context.Context, v oldcopy.Verdict) {
+func (p *pair) supersede(ctx context.Context, v oldcopy.Answer) {
 	note := &peerspb.Supersession{Why: v.Why, Revision: v.Revision, Lineage: v.Lineage.Encode()}
 	for _, id := range v.Forks {
 		noteFork(note, id)
@@ -75,7 +75,7 @@ func (p *pair) supersede(ctx context.Context, v oldcopy.Verdict) {
 }
 
 // examine adds facts until the member is judged, and returns nil if it may serve. After an error the verdict names the failed step.
-func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Verdict, err error) {
+func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer, err error) {
 	for err == nil {
 		switch v = p.decide(ctx, f); v.Next {
 		case oldcopy.Stop:
@@ -142,7 +142,7 @@ func (c *startCheck) with(change func()) {
 }
 
 // noteVerdict ends P9 with the first verdict that has got past it.
-func (c *startCheck) noteVerdict(v oldcopy.Verdict) {
+func (c *startCheck) noteVerdict(v oldcopy.Answer) {
 	c.with(func() {
 		switch v.Next {
 		case oldcopy.ReadOwn, oldcopy.Stop:
@@ -187,18 +187,18 @@ func (p *pair) checkAgeBeforeServing(ctx context.Context, s raft.PairState) {
 		}
 	default:
 		if v, err := p.checkAge(brief); err != nil {
-			p.repeatAgeCheck(ctx, v, func(last oldcopy.Verdict) bool { return last.Presumed == oldcopy.Stop })
+			p.repeatAgeCheck(ctx, v, func(last oldcopy.Answer) bool { return last.Presumed == oldcopy.Stop })
 		}
 	}
 }
 
 // watchAge repeats checkAge until that has decided.
 func (p *pair) watchAge(ctx context.Context) error {
-	p.repeatAgeCheck(ctx, oldcopy.Verdict{}, func(oldcopy.Verdict) bool { return true })
+	p.repeatAgeCheck(ctx, oldcopy.Answer{}, func(oldcopy.Answer) bool { return true })
 	return nil
 }
 
-func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Verdict, while func(last oldcopy.Verdict) bool) {
+func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(last oldcopy.Answer) bool) {
 	for warned := false; while(v) && p.member.ended() == nil; {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error
@@ -223,13 +223,13 @@ func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Verdict, while func
 }
 
 // checkAge returns nil once neither P9 nor P10 stops this member.
-func (p *pair) checkAge(ctx context.Context) (oldcopy.Verdict, error) {
+func (p *pair) checkAge(ctx context.Context) (oldcopy.Answer, error) {
 	var f oldcopy.Facts
 	if p.age.with(func() { f = p.age.facts }); !f.Starting && f.StartedWith == "" {
-		return oldcopy.Verdict{Next: oldcopy.Serve}, nil
+		return oldcopy.Answer{Next: oldcopy.Serve}, nil
 	}
 	if p.awaitForceDone(ctx); ctx.Err() != nil {
-		return oldcopy.Verdict{}, ctx.Err()
+		return oldcopy.Answer{}, ctx.Err()
 	}
 	v, err := p.examine(ctx, &f)
 	p.age.with(func() {

@@ -39,7 +39,7 @@ var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Sec
 
 // CheckWitness keeps a server without data from starting with a place that proves unfit. A server with data must serve, and reports
 // the place instead. A place that does not answer is no reason to stop either: no pact is made or claimed without a proof.
-func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) error {
+func CheckWitness(ctx context.Context, place witness.Backend, dirs datadir.Dirs) error {
 	raftDir, _ := dirs.FindRaftDir() // the start reports the error
 	if raft.HasPact(raftDir) {
 		return nil // a missing directory is now more likely a share that is not mounted
@@ -56,7 +56,7 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) e
 	}
 	err := witness.Probe(brief, place)
 	if err == nil {
-		err = witness.NewProof(place).Renew(ctx)
+		err = witness.NewFitness(place).Renew(ctx)
 	}
 	if errors.Is(err, witness.ErrUnfit) {
 		return fmt.Errorf("--witness %s cannot be used: %w", place, err)

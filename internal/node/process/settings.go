@@ -193,7 +193,7 @@ func backupPlaceOf(o *config.Options, host Host) backupPlace {
 }
 
 // witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
-func witnessOf(o *config.Options, host Host) (witness.Place, error) {
+func witnessOf(o *config.Options, host Host) (witness.Backend, error) {
 	d, err := o.WitnessDestination()
 	if err != nil || !d.IsSet() {
 		return nil, err

@@ -6,7 +6,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// Facts is all that Judge knows. The caller sets the first three fields, and the others when a Verdict asks for them.
+// Facts is all that Judge knows. The caller sets the first three fields, and the others when an Answer asks for them.
 type Facts struct {
 	Member Member
 	// StartedWith is the pact with which the member has started while it was not alone, until OC6 has passed once.

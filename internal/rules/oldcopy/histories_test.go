@@ -34,7 +34,7 @@ type search struct {
 }
 
 // tell returns the world that some steps lead to, from a single server without writes.
-func tell(story string, rules func(oldcopy.Facts) oldcopy.Verdict, releases func(uint64, int) release) *world {
+func tell(story string, rules func(oldcopy.Facts) oldcopy.Answer, releases func(uint64, int) release) *world {
 	first := history{members: []member{{id: 1, voter: true}}, changes: 1, revision: 1, lineage: new(lineage.Lineage)}
 	w := &world{rules: rules, releases: releases, live: []history{first}, lastID: 1}
 	for name := range strings.SplitSeq(story, ", ") {
@@ -44,7 +44,7 @@ func tell(story string, rules func(oldcopy.Facts) oldcopy.Verdict, releases func
 	return w
 }
 
-func (s *search) run(rules func(oldcopy.Facts) oldcopy.Verdict, releases func(uint64, int) release) {
+func (s *search) run(rules func(oldcopy.Facts) oldcopy.Answer, releases func(uint64, int) release) {
 	w := tell(s.opening, rules, releases)
 	w.mishaps = 0
 	s.found = map[string][]string{}

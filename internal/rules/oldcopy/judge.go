@@ -24,8 +24,8 @@ const (
 	AskPartner Step = "ask-partner"
 )
 
-// Verdict is the answer of Judge.
-type Verdict struct {
+// Answer is the result of Judge.
+type Answer struct {
 	Next Step
 
 	// With Stop, Why is for the operator. The other fields describe the history that the member lacks, as far as it is known.
@@ -42,12 +42,12 @@ type Verdict struct {
 }
 
 // Judge says whether a member is an old copy. It does not change the facts.
-func Judge(f Facts) Verdict {
+func Judge(f Facts) Answer {
 	if v, decided := f.byPartner(); decided {
 		return v
 	}
 	if f.Own.ID != f.Member.Pact.ID {
-		return Verdict{Next: ReadOwn}
+		return Answer{Next: ReadOwn}
 	}
 	if v, decided := f.byUse(); decided {
 		return v
@@ -58,42 +58,42 @@ func Judge(f Facts) Verdict {
 	case f.Starting:
 		return f.byLaterRecords()
 	}
-	return Verdict{Next: Serve}
+	return Answer{Next: Serve}
 }
 
 // byPartner implements OC4.
-func (f *Facts) byPartner() (_ Verdict, decided bool) {
+func (f *Facts) byPartner() (_ Answer, decided bool) {
 	m, other := &f.Member, f.Partner
 	if other == nil || !m.solo() {
-		return Verdict{}, false
+		return Answer{}, false
 	}
 	isLater, isSame := other.Pact.Index > m.Pact.Index, other.Pact.Index == m.Pact.Index
 	inOwnPast := other.WithThird && !m.Pact.Held && !m.wasAloneAt(other.Pact.Index)
 	switch {
 	case other.ID == m.Pact.Partner && other.Pact.Held && isLater && !inOwnPast:
-		return Verdict{Next: Stop, Why: fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", other.Name)}, true
+		return Answer{Next: Stop, Why: fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", other.Name)}, true
 	case other.Solo && (isLater || isSame && lineage.Compare(m.Lineage, other.Lineage) != lineage.Ahead):
 		why := fmt.Sprintf("%s has also taken over, perhaps because an old copy of a disk or of the witness was put back", other.Name)
-		return Verdict{Next: Stop, Why: why, Lineage: other.Lineage}, true
+		return Answer{Next: Stop, Why: why, Lineage: other.Lineage}, true
 	}
-	return Verdict{}, false
+	return Answer{}, false
 }
 
 // byEnd implements OC5. It lists the witness last, so that record 3 alone stops most copies.
-func (f *Facts) byEnd() Verdict {
+func (f *Facts) byEnd() Answer {
 	m, own := &f.Member, &f.Own
-	old := Verdict{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
+	old := Answer{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
 		"a copy of its disk was put back, or its partner was recovered" + describeClaim(own)}
 	membersChanged := own.Begin.At.Known && own.End.Changes > own.Begin.Changes
 	switch {
 	case m.Pact.Held || !membersChanged:
 		return old
 	case !f.Current:
-		return Verdict{Next: CatchUp, Presumed: Stop}
+		return Answer{Next: CatchUp, Presumed: Stop}
 	case m.place(&own.End) != past:
 		return old
 	case !f.Listed:
-		return Verdict{Next: List, Presumed: Stop}
+		return Answer{Next: List, Presumed: Stop}
 	}
 	for p, s := range f.records {
 		// A record without a stage would stand in the way for ever. Once its pact has ended, the pact's successor speaks for it.
@@ -105,21 +105,21 @@ func (f *Facts) byEnd() Verdict {
 }
 
 // byUse implements OC6.
-func (f *Facts) byUse() (_ Verdict, decided bool) {
+func (f *Facts) byUse() (_ Answer, decided bool) {
 	m, own, other := &f.Member, &f.Own, f.Partner
 	stillThatPair := f.StartedWith != "" && m.Pact.ID == f.StartedWith && m.Voters <= 2 && m.hasPartner()
 	switch {
 	case !stillThatPair || !m.missesUse(own):
-		return Verdict{}, false
+		return Answer{}, false
 	case other == nil:
-		return Verdict{Next: AskPartner}, true
+		return Answer{Next: AskPartner}, true
 	case other.Solo, other.Pact.ID == "", other.Pact.Index > m.Pact.Index, own.WonBy(other.Pact.Token):
-		return Verdict{}, false
+		return Answer{}, false
 	case other.Pact.Held && !m.Pact.Held: // this member may have caught up since, so it is for the partner to stop
-		return Verdict{}, false
+		return Answer{}, false
 	}
 	why := "the witness says that both members have old data: an old copy of a disk was put back, and only the newer disk has all writes"
-	return Verdict{Next: Stop, Why: why + describeClaim(own), Revision: own.Claim.At.Reached()}, true
+	return Answer{Next: Stop, Why: why + describeClaim(own), Revision: own.Claim.At.Reached()}, true
 }
 
 // missesUse reports whether the records show a use of the member's pact that it does not know of. A member that has given its
@@ -139,23 +139,23 @@ func describeClaim(p *Pact) string {
 }
 
 // byLaterRecords gathers the facts for OC7.
-func (f *Facts) byLaterRecords() Verdict {
+func (f *Facts) byLaterRecords() Answer {
 	switch {
 	case !f.Listed && f.reliesOnPact():
-		return Verdict{Next: List, Presumed: Serve}
+		return Answer{Next: List, Presumed: Serve}
 	case !f.Listed:
-		return Verdict{Next: List}
+		return Answer{Next: List}
 	case len(f.Pacts) == 0:
-		return Verdict{Next: Serve}
+		return Answer{Next: Serve}
 	case !f.Current:
-		return Verdict{Next: CatchUp}
+		return Answer{Next: CatchUp}
 	}
 	return f.judgeRecords()
 }
 
 // judgeRecords implements OC7.
-func (f *Facts) judgeRecords() Verdict {
-	m, v := &f.Member, Verdict{Next: Stop}
+func (f *Facts) judgeRecords() Answer {
+	m, v := &f.Member, Answer{Next: Stop}
 	var exposed bool
 	for p, s := range f.records {
 		if m.place(s) == later {
@@ -165,7 +165,7 @@ func (f *Facts) judgeRecords() Verdict {
 		}
 	}
 	if !exposed {
-		return Verdict{Next: Serve, End: f.overruled()}
+		return Answer{Next: Serve, End: f.overruled()}
 	}
 	v.Why = "this member runs on an old copy of its disk, and its cluster has been a pair since"
 	if len(v.Forks) > 0 {

@@ -9,9 +9,9 @@ import (
 
 // judgeAsReleased has the rules P7, P9 and P10 of release 0.5 (65f42a83), and must never change. It takes complete facts, and reads
 // no field that this release has added.
-func judgeAsReleased(f oldcopy.Facts) oldcopy.Verdict {
+func judgeAsReleased(f oldcopy.Facts) oldcopy.Answer {
 	m, own, other := f.Member, f.Own, f.Partner
-	stop, serve := oldcopy.Verdict{Next: oldcopy.Stop}, oldcopy.Verdict{Next: oldcopy.Serve}
+	stop, serve := oldcopy.Answer{Next: oldcopy.Stop}, oldcopy.Answer{Next: oldcopy.Serve}
 	solo, hasPartner := m.Voting && m.Voters == 1, slices.Contains(m.Others, m.Pact.Partner)
 
 	// P7

@@ -51,7 +51,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-func describe(v Verdict) string {
+func describe(v Answer) string {
 	return v.Why + " presumed=" + string(v.Presumed) + "; ends=" + strings.Join(v.End, ",") + ";"
 }
 

@@ -111,7 +111,7 @@ func (o object) beginsAnew(h *history) bool {
 	return o.isFirst() && o.line == 0 && o.changes > h.changes
 }
 
-// place is a witness.Place in memory. Only one goroutine creates objects, and none reads meanwhile.
+// place is a witness.Backend in memory. Only one goroutine creates objects, and none reads meanwhile.
 type place struct {
 	objects []object
 	writer  object
@@ -154,7 +154,7 @@ const (
 
 // A world is a witness and the one or two histories that use it.
 type world struct {
-	rules    func(oldcopy.Facts) oldcopy.Verdict
+	rules    func(oldcopy.Facts) oldcopy.Answer
 	releases func(id uint64, records int) release
 
 	// live[0] is the original. After a split, live[1] is the other history.

@@ -14,7 +14,7 @@ type BucketClient interface {
 	String() string
 }
 
-// Bucket is a Place in an S3 bucket.
+// Bucket is a Backend in an S3 bucket.
 type Bucket struct {
 	client  BucketClient
 	running calls // the client may outstay its context while it fetches credentials
@@ -25,22 +25,22 @@ func NewBucket(client BucketClient) *Bucket {
 	return &Bucket{client: client, running: make(calls, maxCalls)}
 }
 
-// String implements Place.
+// String implements Backend.
 func (b *Bucket) String() string { return b.client.String() }
 
-// Create implements Place. It returns errors.ErrUnsupported if the server refuses conditional writes.
+// Create implements Backend. It returns errors.ErrUnsupported if the server refuses conditional writes.
 func (b *Bucket) Create(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	_, err := b.running.run(ctx, func() ([]byte, error) { return nil, b.client.CreateObject(ctx, name, data) })
 	return err
 }
 
-// Read implements Place.
+// Read implements Backend.
 func (b *Bucket) Read(ctx context.Context, name string) ([]byte, error) {
 	return b.running.run(ctx, func() ([]byte, error) { return b.client.ReadSmallObject(ctx, name, MaxRecord) })
 }
 
-// List implements Place.
+// List implements Backend.
 func (b *Bucket) List(ctx context.Context, folder string) ([]string, error) {
 	return b.running.list(ctx, func() (names []string, _ error) {
 		err := b.client.ListObjects(ctx, folder, func(name string, _ int64) { names = append(names, strings.TrimPrefix(name, folder)) })

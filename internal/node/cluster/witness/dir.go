@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
-// Dir is a Place in a directory, usually on a share.
+// Dir is a Backend in a directory, usually on a share.
 //
 // An object is written and synced under a random name. A hard link then gives it its own name, which the file server refuses if that
 // name is taken. Without hard links, the object is a folder with the one file innerFile, and is renamed into place. No server renames
@@ -43,7 +43,7 @@ func NewDir(path string) *Dir {
 	return &Dir{root: filepath.Clean(path), running: make(calls, maxCalls)}
 }
 
-// String implements Place.
+// String implements Backend.
 func (d *Dir) String() string { return d.root }
 
 // Make creates the root directory if it is missing, with the group and the permissions of its parent. The parent must exist.
@@ -72,7 +72,7 @@ func (d *Dir) makeRoot() error {
 	return err
 }
 
-// Create implements Place. It returns errors.ErrUnsupported if the file system has no exclusive creation.
+// Create implements Backend. It returns errors.ErrUnsupported if the file system has no exclusive creation.
 func (d *Dir) Create(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	if _, err := d.running.run(ctx, func() ([]byte, error) { return nil, d.create(ctx, name, data) }); err != nil {
@@ -103,7 +103,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err // a late record would use up a pact for nothing
 	}
-	// NFS may send the link twice, and report that the name is taken. Place allows that. Inode numbers could tell, but some shares
+	// NFS may send the link twice, and report that the name is taken. A Backend allows that. Inode numbers could tell, but some shares
 	// invent them.
 	err = disk.LinkFile(draft, file)
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, fs.ErrPermission) {
@@ -173,7 +173,7 @@ func renameAsFolder(draft, file string, root access) error {
 	return err
 }
 
-// Read implements Place.
+// Read implements Backend.
 func (d *Dir) Read(ctx context.Context, name string) ([]byte, error) {
 	data, err := d.running.run(ctx, func() ([]byte, error) { return d.read(name) })
 	if err != nil {
@@ -217,7 +217,7 @@ func (d *Dir) read(name string) ([]byte, error) {
 	return data, withoutVerdict(err)
 }
 
-// List implements Place.
+// List implements Backend.
 func (d *Dir) List(ctx context.Context, folder string) ([]string, error) {
 	names, err := d.running.list(ctx, func() ([]string, error) { return d.list(filepath.Join(d.root, folder)) })
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 )
 
 // Open returns the place at a destination. It does not access the place, which may hang or be unmounted.
-func Open(d destination.Destination) (Place, error) {
+func Open(d destination.Destination) (Backend, error) {
 	if !d.InBucket() {
 		return NewDir(d.Absolute().Dir()), nil
 	}

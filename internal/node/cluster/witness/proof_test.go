@@ -73,7 +73,7 @@ func TestProof(t *testing.T) {
 	} {
 		simtime.Test(t, func(t *testing.T) {
 			s := &server{habit: habit}
-			p := NewProof(NewBucket(s))
+			p := NewFitness(NewBucket(s))
 			first := p.Require(t.Context())
 			s.habit = exact
 			if repaired := p.Require(t.Context()); !errors.Is(first, want.first) || !errors.Is(repaired, want.repaired) {
@@ -87,7 +87,7 @@ func TestProofNoticesAWorseServer(t *testing.T) {
 	for habit, after := range map[string]time.Duration{overwrites: 0, testsFirst: 2 * raceInterval} {
 		simtime.Test(t, func(t *testing.T) {
 			ctx, s := t.Context(), &server{habit: exact}
-			p := NewProof(NewBucket(s))
+			p := NewFitness(NewBucket(s))
 			err := errors.Join(p.Renew(ctx), p.Renew(ctx))
 			objects := 0
 			for range s.objects.Range {

@@ -65,7 +65,7 @@ func TestPactIsNoPath(t *testing.T) {
 
 // overwriting stores every object, and then returns its answer.
 type overwriting struct {
-	Place
+	Backend
 	answer error
 	data   []byte
 }
@@ -80,7 +80,7 @@ func (o *overwriting) Read(context.Context, string) ([]byte, error) { return o.d
 func TestProbe(t *testing.T) {
 	sound := NewDir(t.TempDir())
 	for i, c := range []struct {
-		place Place
+		place Backend
 		want  error
 	}{
 		{sound, nil},
@@ -125,7 +125,7 @@ func TestPactsOfOneCluster(t *testing.T) {
 	isNewest := func(p oldcopy.Pact) bool {
 		return reflect.DeepEqual(p, oldcopy.Pact{ID: last, Known: true, Begin: newest})
 	}
-	for _, place := range []Place{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
+	for _, place := range []Backend{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
 		w := Witness{Place: place, Cluster: 7, Stage: oldcopy.Stage{At: newest.At}}
 		for range 2 * sampledPacts {
 			pact, err := w.Begin(t.Context())

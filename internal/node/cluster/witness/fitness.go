@@ -32,11 +32,11 @@ var (
 	errLostRace   = fmt.Errorf("if requests overlap, %w. Upgrade the S3 server or choose another witness, and then restart each member", ErrUnfit)
 )
 
-// Proof is what one member has found out about its place. It is safe for concurrent use.
+// Fitness is what one member has found out about its place. It is safe for concurrent use.
 //
-// A faulty server may pass a race by chance. So one failed race counts for the life of the Proof.
-type Proof struct {
-	place Place
+// A faulty server may pass a race by chance. So one failed race counts for the life of the Fitness.
+type Fitness struct {
+	place Backend
 	// racing has a token while a race runs. The token guards raced, the time of the last race that the place has passed.
 	racing chan struct{}
 	raced  time.Time
@@ -46,18 +46,18 @@ type Proof struct {
 	unfit  error
 }
 
-// NewProof returns a Proof that knows nothing yet.
-func NewProof(p Place) *Proof { return &Proof{place: p, racing: make(chan struct{}, 1)} }
+// NewFitness returns a Fitness that knows nothing yet.
+func NewFitness(p Backend) *Fitness { return &Fitness{place: p, racing: make(chan struct{}, 1)} }
 
 // Unfit returns an ErrUnfit if that is the last verdict. It sends no request.
-func (p *Proof) Unfit() error {
+func (p *Fitness) Unfit() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.unfit
 }
 
 // Require is like Renew, but sends no request if the last verdict is good.
-func (p *Proof) Require(ctx context.Context) error {
+func (p *Fitness) Require(ctx context.Context) error {
 	p.mu.Lock()
 	passed := p.passed
 	p.mu.Unlock()
@@ -68,7 +68,7 @@ func (p *Proof) Require(ctx context.Context) error {
 }
 
 // Renew tests the place. An error other than ErrUnfit is no verdict, and leaves the last one standing.
-func (p *Proof) Renew(ctx context.Context) error {
+func (p *Fitness) Renew(ctx context.Context) error {
 	if err := p.Unfit(); errors.Is(err, errLostRace) {
 		return err
 	}
@@ -80,7 +80,7 @@ func (p *Proof) Renew(ctx context.Context) error {
 	return p.record(err)
 }
 
-func (p *Proof) record(err error) error {
+func (p *Fitness) record(err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if errors.Is(p.unfit, errLostRace) {
@@ -93,7 +93,7 @@ func (p *Proof) record(err error) error {
 	return err
 }
 
-func (p *Proof) raceIfDue(ctx context.Context) (err error) {
+func (p *Fitness) raceIfDue(ctx context.Context) (err error) {
 	select {
 	case p.racing <- struct{}{}:
 		defer func() { <-p.racing }()
@@ -108,9 +108,9 @@ func (p *Proof) raceIfDue(ctx context.Context) (err error) {
 	return p.record(err)
 }
 
-// Probe is the quick part of a Proof. It shows that the place can be written and read, and refuses to create an object that it has.
+// Probe is the quick part of a Fitness. It shows that the place can be written and read, and refuses to create an object that it has.
 // It returns ErrUnfit if the place does not refuse.
-func Probe(ctx context.Context, p Place) error {
+func Probe(ctx context.Context, p Backend) error {
 	// The first creation succeeds in a new place. So does the second, if somebody has just emptied the place.
 	for range 3 {
 		data := []byte(rand.Text() + "\n")
@@ -129,7 +129,7 @@ func Probe(ctx context.Context, p Place) error {
 }
 
 // race shows that only one of several overlapping creations takes effect. It must follow a Probe.
-func race(ctx context.Context, p Place) error {
+func race(ctx context.Context, p Backend) error {
 	before, err := p.Read(ctx, probe)
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func bodyOf(racer int) []byte { return fmt.Appendln(nil, racer) }
 
 // createAtOnce holds back the bodies of several creations until the server has all their headers. A server that tests the condition
 // before it reads a body then lets all win. The bodies leave together, which may also catch a shorter gap between test and write.
-func createAtOnce(ctx context.Context, p Place, name string) (results [racers]error) {
+func createAtOnce(ctx context.Context, p Backend, name string) (results [racers]error) {
 	var begun, done sync.WaitGroup
 	release := make(chan struct{})
 	begun.Add(racers)

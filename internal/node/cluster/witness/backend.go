@@ -2,9 +2,9 @@ package witness
 
 import "context"
 
-// Place is a directory or a bucket. Names have slashes. The methods are safe for concurrent use. They return when ctx ends, even if
+// Backend is a directory or a bucket. Names have slashes. The methods are safe for concurrent use. They return when ctx ends, even if
 // the place hangs.
-type Place interface {
+type Backend interface {
 	// Create stores a whole object durably. It returns fs.ErrExist if the name is taken, perhaps by an earlier attempt of the same call.
 	// Of all attempts on all machines, at most one takes effect. After any other error the object may still appear, at any later time.
 	// Otherwise no attempt of this call is still on its way.
