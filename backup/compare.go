@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/internal/storage/standing"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // This file keeps the marks in line with the standing of the backups (invariant 6).

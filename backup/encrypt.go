@@ -9,7 +9,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 )
 
 // An age file has a header, a nonce, and the content in chunks. Each chunk ends with a tag. Empty content has one chunk.

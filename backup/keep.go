@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/internal/storage/standing"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/headroom"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )

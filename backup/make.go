@@ -10,7 +10,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // Snapshot is the content of a new backup.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // Backup describes one backup in a target.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // A backup's lineage lies beside it, and is never encrypted. The file's name is the backup's up to ".db", then pointInfix and the text

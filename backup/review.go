@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/standing"
+	"github.com/keelson-io/keelson/internal/backup/standing"
 )
 
 // This file has what a Runner makes of the backups that it finds (invariants 6 and 7).

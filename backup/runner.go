@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // Options configures a Runner. The fields from Source to Logger are required, and the rest are optional.

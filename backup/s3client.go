@@ -14,7 +14,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // dialTimeout is the same as in minio's own dialer.

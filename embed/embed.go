@@ -27,8 +27,8 @@ import (
 
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )

@@ -17,7 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/sqllog/verify"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/server/config"
 )
 

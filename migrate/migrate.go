@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 )

@@ -13,11 +13,11 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/credential/passwordfile"
-	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/internal/storage/destination"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"

@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

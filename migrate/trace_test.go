@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

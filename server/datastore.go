@@ -6,8 +6,8 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

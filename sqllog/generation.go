@@ -1,7 +1,7 @@
 package sqllog
 
 import (
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

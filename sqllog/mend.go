@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/damage"
 )
 
 // This file lets a Healer see the store's damage, and mend it.

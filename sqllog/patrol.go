@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/damage"
 )
 
 // The patrol

@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 

@@ -12,7 +12,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server sbom $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) -tags $(TAGS) ./...
-	$(EXPORT) -tags $(TAGS) -race ./internal/node/cluster
+	$(EXPORT) -tags $(TAGS) -race ./internal/cluster
 	cd test/crash && $(EXPORT) -tags $(TAGS),released ./... && $(EXPORT) -tags $(TAGS) -race ./linear
 
 .PHONY: compile-others

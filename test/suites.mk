@@ -19,20 +19,20 @@ SEQUENTIAL := $(SEQUENTIAL)|^Test(BuriedSnapshotIsKept|SlowerScheduleStillExpire
 SEQUENTIAL := $(SEQUENTIAL)|^Test(Clone|Copy|WrongClock|JumpBeforeARestart)RemovesNothing(OfProduction)?$$
 SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
 
-# -timeout: the bubbles of internal/node/cluster compute for minutes on one thread, which other suites may starve.
+# -timeout: the bubbles of internal/cluster compute for minutes on one thread, which other suites may starve.
 RACE = $(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)'
 
 # The tests of these packages run whole servers. They take most of the time under the race detector.
-SERVERS := /(internal/(node|cli|kine)|embed|migrate)(/|$$)
+SERVERS := /(internal/(node|cluster|host|move|cli)|embed|migrate)(/|$$)
 
 .PHONY: test-race
 test-race: test-race-engine test-race-slow test-race-servers ## Run all tests that use the race detector.
-test-race-cluster: tools ## Test internal/node/cluster under the race detector, without its slow tests.
-	TEST_QUICK=1 $(RACE) ./internal/node/cluster
-test-race-slow: tools ## Test internal/node/cluster under the race detector, with its slow tests.
-	$(RACE) ./internal/node/cluster
+test-race-cluster: tools ## Test internal/cluster under the race detector, without its slow tests.
+	TEST_QUICK=1 $(RACE) ./internal/cluster
+test-race-slow: tools ## Test internal/cluster under the race detector, with its slow tests.
+	$(RACE) ./internal/cluster
 test-race-servers: postgres ## Test the other packages that start whole servers under the race detector.
-	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)' | grep -vxF ./internal/node/cluster)
+	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)' | grep -vxF ./internal/cluster)
 test-race-engine: postgres ## Test the packages with concurrency that start no whole server under the race detector.
 	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
 	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out

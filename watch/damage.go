@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/damage"
 )
 
 // A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled (WA6 in doc.go). The header of

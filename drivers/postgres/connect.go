@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // connecting is a context key that marks the driver's own dials. noCancels refuses every dial without this key.

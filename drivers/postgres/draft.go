@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 var (

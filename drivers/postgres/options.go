@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/credential/passwordfile"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // Options selects a log and configures its connections. Only URL or Database is required.

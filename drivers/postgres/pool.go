@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // newPool returns an empty pool. It calls config for each new connection. The map holds the URL's parameters, such as

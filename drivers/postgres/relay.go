@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // pingListener is how often a Database tests its listening connection. A silent break would leave all logs with the slow poll.

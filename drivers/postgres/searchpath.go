@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // SearchPathCheck says where Open and NewDraft look for a search path.

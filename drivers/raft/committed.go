@@ -13,7 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file tells lost writes from a torn write (R12). See DESIGN.md, "The end of the Raft log".

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 func TestUnwritableCommitNoteIsLoggedOnce(t *testing.T) {

@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.

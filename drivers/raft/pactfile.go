@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Pact is a member's side of a pact; see PAIR.md. Without an ID it is no pact, but may name the last partner.

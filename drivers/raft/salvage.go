@@ -9,7 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/storage/salvage"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // Salvage reads what remains of the Raft log in dir, and relates it to what remains of the database. It changes nothing. It is meant

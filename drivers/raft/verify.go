@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // VerifyPaths returns an error if the paths of a started log no longer lead to its files, or if Open could not use them.

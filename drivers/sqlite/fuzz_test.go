@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/salvage"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // specimen is a closed log, with the rows that were written to it.

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	damaged "github.com/keelson-io/keelson/internal/storage/damage"
+	damaged "github.com/keelson-io/keelson/internal/damage"
 )
 
 var (

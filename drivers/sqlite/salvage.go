@@ -13,7 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
-	"github.com/keelson-io/keelson/internal/storage/salvage"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // Salvage reads what remains of the log at path, however damaged it is. It changes nothing, and is meant for keelson repair. Until the

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/storage/salvage"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // This file turns cells into rows, and locates flipped bits by the rows' checksums.

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	damaged "github.com/keelson-io/keelson/internal/storage/damage"
+	damaged "github.com/keelson-io/keelson/internal/damage"
 )
 
 // SQLite reports a read that fails with EIO as "database disk image is malformed". This file restores the cause. See DAMAGE.md.

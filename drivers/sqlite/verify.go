@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file notices what other programs do to the open database. Only a save writes the file (SQ2), so between two saves the file

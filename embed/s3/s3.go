@@ -8,4 +8,4 @@
 // The package exists because an S3 client makes a program larger.
 package s3
 
-import _ "github.com/keelson-io/keelson/internal/storage/destination/s3" // registers the scheme
+import _ "github.com/keelson-io/keelson/internal/backup/destination/s3" // registers the scheme

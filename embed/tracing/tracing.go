@@ -12,7 +12,7 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/service/tracing"
+	"github.com/keelson-io/keelson/internal/node/tracing"
 	"github.com/keelson-io/keelson/server/config"
 )
 

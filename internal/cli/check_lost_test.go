@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"

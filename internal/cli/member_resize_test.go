@@ -20,8 +20,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/membercmd"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )

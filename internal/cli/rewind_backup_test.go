@@ -12,8 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )

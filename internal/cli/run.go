@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 
+	_ "github.com/keelson-io/keelson/internal/backup/destination/s3" // registers the scheme
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/printable"
@@ -21,8 +23,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/servecmd"
-	"github.com/keelson-io/keelson/internal/past/source"
-	_ "github.com/keelson-io/keelson/internal/storage/destination/s3" // registers the scheme
 	"github.com/keelson-io/keelson/server/config"
 )
 

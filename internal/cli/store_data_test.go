@@ -19,8 +19,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/node/host"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/host"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/testing/slow"

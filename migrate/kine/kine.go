@@ -1,13 +1,13 @@
 // Package kine reads and fills the table in which kine keeps its keys: in SQLite, Postgres, MySQL and MariaDB.
 //
-// Package internal/kine/kinetable does the work, and describes the table. This package adds MySQL's driver. The two packages are separate
+// Package internal/move/kine/kinetable does the work, and describes the table. This package adds MySQL's driver. The two packages are separate
 // because an embedded server does not need that driver.
 package kine
 
 import (
 	"context"
 
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // Dialect is a database that kine can use.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	"github.com/keelson-io/keelson/internal/storage/pgclient"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // errDSN replaces the parser's error, which may show a password.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // TestPostgresURL checks that the database name is normalized as in kine.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 )
 
 func newKey(t *testing.T) (secret, public string) {

@@ -3,7 +3,7 @@ package config
 import (
 	"errors"
 
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 )
 
 // This file converts the released options into a destination.Destination, and back. test/architecture lists the few other

@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 )
 
 const initialRootPassword = "initial-root-password-file"

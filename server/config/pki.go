@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
 // This file has --pki-dir. EnsureDefaults derives the TLS files from it. For a server that can have other members it also sets Peers,

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 )
 
 // This file has the options of --peers. Parse clears the URLs that were not given, and EnsureDefaults derives them. Afterwards

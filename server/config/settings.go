@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 )
 
 // Setting is the effective value of a flag.

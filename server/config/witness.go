@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 )
 
 const witnessFlag = "witness"

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/keelson-io/keelson/internal/service/locks"
+	"github.com/keelson-io/keelson/internal/node/locks"
 	service "github.com/keelson-io/keelson/server/history"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )

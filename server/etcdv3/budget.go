@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/service/budget"
-	"github.com/keelson-io/keelson/internal/service/fair"
+	"github.com/keelson-io/keelson/internal/host/fair"
+	"github.com/keelson-io/keelson/internal/node/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

@@ -7,7 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/service/quota"
+	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/service/fair"
+	"github.com/keelson-io/keelson/internal/host/fair"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

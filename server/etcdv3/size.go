@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 // sizeServer implements keelson.v1.Membership. Its methods must run on the leader.

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 // fakeSizer fails with each of its errors once, and then answers.

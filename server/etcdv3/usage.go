@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/service/origin"
-	"github.com/keelson-io/keelson/internal/service/usage"
+	"github.com/keelson-io/keelson/internal/node/origin"
+	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"

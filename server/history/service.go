@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
-	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"

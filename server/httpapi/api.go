@@ -21,7 +21,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/keelson-io/keelson/internal/service/budget"
+	"github.com/keelson-io/keelson/internal/node/budget"
 )
 
 // Health provides the state for the health endpoints.

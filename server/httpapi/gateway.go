@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/service/origin"
+	"github.com/keelson-io/keelson/internal/node/origin"
 )
 
 // Gateway serves the JSON form of the API: it turns POST /v3/kv/put and the like into RPCs.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 
-	"github.com/keelson-io/keelson/internal/service/budget"
+	"github.com/keelson-io/keelson/internal/node/budget"
 )
 
 // relayed keeps the gateway's large answers in the budget until their HTTP clients have them. Otherwise an answer would leave the

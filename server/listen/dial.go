@@ -5,7 +5,7 @@ import (
 	"crypto/x509"
 	"fmt"
 
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // NewClientTLS returns a function that provides the TLS configuration for dialing other members.

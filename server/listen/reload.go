@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
 )
 
 // tlsFiles holds the files of a TLSOptions, indexed by the constants below. Unconfigured files are nil.

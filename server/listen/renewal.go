@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // This file decides whether changed TLS files replace those in use. A server cannot know all that the other side demands. So:

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 var (

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/keelson-io/keelson/internal/service/budget"
+import "github.com/keelson-io/keelson/internal/node/budget"
 
 // addAnswers adds the metrics of the budget for answers. They are all 0 if b is nil.
 func addAnswers(f *set, b *budget.Budget) {

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/keelson-io/keelson/internal/storage/damage"
+import "github.com/keelson-io/keelson/internal/damage"
 
 // addDamage adds the metrics of damaged entries and of the patrol. They are all 0 if stats is nil.
 func addDamage(f *set, stats func() damage.Stats) {

@@ -12,8 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
-	"github.com/keelson-io/keelson/internal/service/budget"
-	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/damage"
+	"github.com/keelson-io/keelson/internal/node/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"

@@ -3,7 +3,7 @@
 // Dir and Database write the store to a temporary place (Write), verify the store (Prove), and move it into place atomically. So a
 // failed or killed restore leaves no store. If two restores to the same place overlap, one is refused.
 //
-// The package is a thin front. Package internal/past/restore does the work, and describes each function in full.
+// The package is a thin front. Package internal/backup/restore does the work, and describes each function in full.
 package restore
 
 import (
@@ -12,8 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

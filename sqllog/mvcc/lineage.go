@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // This file keeps a store's lineage in its log. Package lineage has the rules LI1 to LI7. Two kinds of barriers hold it, so versions

@@ -24,13 +24,13 @@ func TestDestinationIsAValue(t *testing.T) {
 	}{
 		{regexp.MustCompile(`"s3(://|:)?"|\bbackup\.Scheme\b`), "builds or splits a URL", nil},
 		{regexp.MustCompile(`\bbackup\.(OpenS3|Fetch|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
-			"server/node.go",                   // the released BackupTarget
-			"internal/past/audit/scheduled.go", // reads the Runner's directory without writing to it
+			"server/node.go",                     // the released BackupTarget
+			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
 		{regexp.MustCompile(`\.Backup(Dir|S3[A-Z]\w*)\b`), "reads the loose options", []string{
 			"server/config", "server/node.go", "embed/options.go",
 			"internal/cli/flaggroup/place.go", "internal/cli/flaggroup/installed.go", // the flags of the commands
-			"internal/node/host/settings.go", // the stored name of the receipts
+			"internal/host/settings.go", // the stored name of the receipts
 		}},
 	} {
 		eachFile(t, func(file, text string) {

@@ -14,43 +14,17 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// layers lists the project's folders from the bottom up. A package may import its own layer and those below it.
-// The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
-var layers = [][]string{
-	{"internal/base", "internal/credential", "internal/kube", "internal/protocol", "internal/testing", "embed/kine/tls", "embed/kine/drivers"},
-	{"drivers", "etcdfile", "backup", "internal/storage"},
-	{"sqllog", "watch", "compact"},
-	{"server/", "internal/client", "internal/datastore", "internal/rules", "internal/service"},
-	{"internal/past", "server/restore"},
-	{"internal/node"},
-	{"server", "internal/kine"},
-	{"migrate", "embed"},
-	{"internal/cli"},
-	{"cmd"},
-}
-
-// layerOf returns the layer of the longest folder that holds pkg, or -1. A folder that ends in a slash stands only for its subfolders.
-func layerOf(pkg string) int {
-	layer, longest := -1, 0
-	for i, folders := range layers {
-		for _, folder := range folders {
-			if (pkg == folder || strings.HasPrefix(pkg, strings.TrimSuffix(folder, "/")+"/")) && len(folder) > longest {
-				layer, longest = i, len(folder)
-			}
-		}
-	}
-	return layer
-}
-
-// helpers lists the folders that every package in their layer or above may import. They import only each other, unless allowed has a row for them.
+// helpers lists the packages that every package in their layer or above may import. They import only each other, unless allowed has a
+// row for them. So do all packages in helperFolders.
 var helpers = []string{
-	"internal/base", "internal/credential", "internal/kube", "internal/testing",
-	"internal/storage/damage", "internal/storage/datadir", "internal/storage/headroom", "internal/storage/lineage", "internal/storage/pgclient",
-	"internal/storage/standing",
-	"internal/service/budget", "internal/service/condition", "internal/service/fair", "internal/service/nameplate", "internal/service/origin",
+	"internal/backup/agekeys", "internal/backup/standing", "internal/damage", "internal/host/fair", "internal/lineage", "internal/lineage/headroom",
+	"internal/node/budget", "internal/node/datadir", "internal/node/datastore/pgclient", "internal/node/origin",
+	"internal/status/condition", "internal/status/nameplate",
 }
 
-func isHelper(pkg string) bool { return within(pkg, helpers) }
+var helperFolders = []string{"internal/base", "internal/kube", "internal/testing"}
+
+func isHelper(pkg string) bool { return slices.Contains(helpers, pkg) || within(pkg, helperFolders) }
 
 // within reports whether pkg is one of the folders, or lies below one.
 func within(pkg string, folders []string) bool {
@@ -62,21 +36,21 @@ func within(pkg string, folders []string) bool {
 var allowed = map[string]string{
 	"internal/protocol": "",
 
-	"backup":                   "",
-	"etcdfile":                 "",
-	"drivers":                  "",
-	"drivers/drivertest":       "drivers",
-	"drivers/internal/ledger":  "drivers",
-	"drivers/internal/pace":    "drivers",
-	"drivers/memory":           "drivers",
-	"drivers/postgres":         "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/pace",
-	"drivers/raft":             "drivers drivers/internal/pace drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/storage/salvage",
-	"drivers/sqlite":           "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/storage/salvage",
-	"internal/storage/salvage": "drivers",
+	"backup":                  "",
+	"etcdfile":                "",
+	"drivers":                 "",
+	"drivers/drivertest":      "drivers",
+	"drivers/internal/ledger": "drivers",
+	"drivers/internal/pace":   "drivers",
+	"drivers/memory":          "drivers",
+	"drivers/postgres":        "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/pace",
+	"drivers/raft":            "drivers drivers/internal/pace drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/damage/salvage",
+	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/damage/salvage",
+	"internal/damage/salvage": "drivers",
 
-	"internal/storage/destination":    "backup",
-	"internal/storage/destination/s3": "backup internal/storage/destination",
-	"internal/service/nameplate":      "internal/storage/destination",
+	"internal/backup/destination":    "backup",
+	"internal/backup/destination/s3": "backup internal/backup/destination",
+	"internal/status/nameplate":      "internal/backup/destination",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",
@@ -84,158 +58,161 @@ var allowed = map[string]string{
 	"sqllog/roster": "drivers",
 	"watch":         "drivers sqllog/mvcc",
 
-	"internal/past/archive":      "drivers sqllog/mvcc",
-	"internal/past/archive/ship": "backup drivers internal/past/archive sqllog/mvcc",
+	"internal/backup/archive":      "drivers sqllog/mvcc",
+	"internal/backup/archive/ship": "backup drivers internal/backup/archive sqllog/mvcc",
 
-	"internal/node/host/admin":          "internal/protocol/adminpb internal/node/host/catalog internal/service/health",
-	"internal/protocol/adminpb":         "internal/protocol/usagepb",
-	"internal/node/host/catalog":        "drivers",
-	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
-	"internal/node/cluster/discovery":   "server/config server/membership",
-	"internal/node/cluster/witness":     "internal/rules/oldcopy internal/storage/destination",
-	"internal/client/etcdclient":        "etcdfile",
-	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
-	"internal/service/locks":            "internal/service/token",
-	"internal/service/quota":            "internal/protocol/quotapb sqllog sqllog/mvcc",
-	"internal/client/cutover":           "internal/service/health internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
-	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
-	"internal/past/repair":              "drivers drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
-	"internal/rules/oldcopy":            "",
-	"internal/rules/selfmanage":         "internal/protocol/peerspb",
-	"internal/rules/trust":              "internal/rules/selfmanage",
-	"internal/service/pki":              "internal/rules/selfmanage internal/rules/trust",
-	"internal/rules/start":              "drivers drivers/raft internal/protocol/peerspb internal/rules/selfmanage server/config server/membership server/peer sqllog/mvcc",
-	"internal/past/source/snapshotfile": "etcdfile",
-	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc internal/storage/destination",
-	"internal/service/tracing":          "sqllog/mvcc",
-	"internal/service/token":            "sqllog sqllog/mvcc",
-	"internal/service/bugreport":        "internal/protocol/bugreportpb",
-	"internal/client/bundle":            "internal/service/bugreport internal/protocol/bugreportpb internal/client/top internal/protocol/usagepb",
-	"internal/service/health":           "internal/protocol/usagepb sqllog/mvcc",
-	"internal/service/usage":            "internal/service/health internal/protocol/usagepb sqllog sqllog/mvcc",
-	"server/config":                     "internal/rules/selfmanage internal/rules/trust server/membership internal/storage/destination",
-	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/standbypb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
-	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
-	"server/httpapi":                    "",
-	"server/listen":                     "server/listen/internal/h2",
-	"server/listen/internal/h2":         "",
-	"server/membership":                 "",
-	"server/metrics":                    "compact sqllog sqllog/mvcc watch",
-	"server/peer":                       "server/peer/peerpb",
-	"server/restore":                    "drivers etcdfile internal/past/restore server/config sqllog/mvcc",
-	"server/snapshot":                   "etcdfile sqllog/mvcc",
+	"internal/host/admin":                 "internal/protocol/adminpb internal/host/catalog internal/status/health",
+	"internal/protocol/adminpb":           "internal/protocol/usagepb",
+	"internal/host/catalog":               "drivers",
+	"internal/node/datastore":             "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
+	"internal/cluster/discovery":          "server/config server/membership",
+	"internal/cluster/witness":            "internal/cluster/oldcopy internal/backup/destination",
+	"internal/etcdclient":                 "etcdfile",
+	"internal/cluster/equals/loss":        "drivers sqllog sqllog/mvcc",
+	"internal/node/locks":                 "internal/node/token",
+	"internal/node/quota":                 "internal/protocol/quotapb sqllog sqllog/mvcc",
+	"internal/move/cutover":               "internal/status/health internal/etcdclient internal/status/top internal/protocol/standbypb internal/protocol/usagepb",
+	"internal/status/reclaim":             "internal/status/health internal/status/top internal/protocol/usagepb server/history/historypb",
+	"internal/damage/repair":              "drivers drivers/raft drivers/sqlite etcdfile internal/backup/source internal/node/datastore internal/damage/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/cluster/oldcopy":            "",
+	"internal/cluster/selfmanage":         "internal/protocol/peerspb",
+	"internal/cluster/trust":              "internal/cluster/selfmanage",
+	"internal/cluster/pki":                "internal/cluster/selfmanage internal/cluster/trust",
+	"internal/node/start":                 "drivers drivers/raft internal/protocol/peerspb internal/cluster/selfmanage server/config server/membership server/peer sqllog/mvcc",
+	"internal/backup/source/snapshotfile": "etcdfile",
+	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/backup/archive internal/node/datastore server/config sqllog/mvcc internal/backup/destination",
+	"internal/node/tracing":               "sqllog/mvcc",
+	"internal/node/token":                 "sqllog sqllog/mvcc",
+	"internal/status/bugreport":           "internal/protocol/bugreportpb",
+	"internal/status/bundle":              "internal/status/bugreport internal/protocol/bugreportpb internal/status/top internal/protocol/usagepb",
+	"internal/status/health":              "internal/protocol/usagepb sqllog/mvcc",
+	"internal/status/usage":               "internal/status/health internal/protocol/usagepb sqllog sqllog/mvcc",
+	"server/config":                       "internal/cluster/selfmanage internal/cluster/trust server/membership internal/backup/destination",
+	"server/etcdv3":                       "internal/protocol/bugreportpb internal/protocol/standbypb internal/protocol/usagepb drivers etcdfile internal/node/quota internal/protocol/quotapb internal/cluster/selfmanage internal/protocol/sizepb internal/node/token internal/status/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"server/history":                      "server/history/historypb sqllog sqllog/mvcc",
+	"server/httpapi":                      "",
+	"server/listen":                       "server/listen/internal/h2",
+	"server/listen/internal/h2":           "",
+	"server/membership":                   "",
+	"server/metrics":                      "compact sqllog sqllog/mvcc watch",
+	"server/peer":                         "server/peer/peerpb",
+	"server/restore":                      "drivers etcdfile internal/backup/restore server/config sqllog/mvcc",
+	"server/snapshot":                     "etcdfile sqllog/mvcc",
 
-	"internal/service/sharedsettings": "server/config internal/storage/destination",
+	"internal/cluster/sharedsettings": "server/config internal/backup/destination",
 
-	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
+	"internal/host/catalogbackup": "internal/backup/archive internal/host/catalog",
 
-	"internal/client/top": "internal/client/etcdclient internal/protocol/sizepb internal/service/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
+	"internal/status/top": "internal/etcdclient internal/protocol/sizepb internal/status/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
 
-	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
+	"internal/backup/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
-	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
+	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/node/datastore) and no driver.
 	// TestStoreKnowsNoFeature keeps the features out.
-	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
-		internal/node/raise server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/node/backups": "backup internal/node/raise internal/node/store internal/past/archive/ship internal/past/audit internal/protocol/usagepb sqllog sqllog/mvcc",
-	"internal/node/healing": "internal/node/store internal/past/heal",
-	"internal/node/raise":   "sqllog/mvcc",
-	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
+	"internal/node/store": `internal/status/health compact drivers internal/status/usage internal/protocol/usagepb internal/node/locks internal/node/quota internal/cluster/selfmanage internal/node/token server/etcdv3 server/history server/history/historypb
+		internal/lineage/raise server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
+	"internal/backup/backups": "backup internal/lineage/raise internal/node/store internal/backup/archive/ship internal/backup/audit internal/protocol/usagepb sqllog sqllog/mvcc",
+	"internal/damage/healing": "internal/node/store internal/damage/heal",
+	"internal/lineage/raise":  "sqllog/mvcc",
+	"internal/move/standby": `drivers etcdfile internal/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/status/health
 		internal/node/store server/history/historypb sqllog sqllog/mvcc`,
-	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
-		internal/rules/start internal/rules/oldcopy internal/datastore/loss internal/storage/salvage internal/node/cluster/witness internal/node/raise
+	"internal/cluster": `drivers drivers/raft drivers/sqlite internal/node/datastore internal/cluster/discovery internal/node/store internal/cluster/selfmanage internal/protocol/peerspb server/config
+		internal/node/start internal/cluster/oldcopy internal/cluster/equals/loss internal/damage/salvage internal/cluster/witness internal/lineage/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
-	"internal/node/equals": "drivers internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
-	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory etcdfile internal/datastore internal/node/cluster
-		internal/client/etcdclient internal/past/audit internal/past/heal internal/node/backups internal/node/healing internal/node/standby
-		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/node/raise internal/rules/selfmanage internal/protocol/peerspb
-		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
-		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc internal/storage/destination`,
-	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
+	"internal/cluster/equals": "drivers internal/cluster/equals/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/process": `backup internal/backup/archive internal/backup/archive/ship compact drivers drivers/memory etcdfile internal/node/datastore internal/cluster
+		internal/etcdclient internal/backup/audit internal/damage/heal internal/backup/backups internal/damage/healing internal/move/standby
+		internal/node/start internal/cluster/equals/loss internal/cluster/witness internal/lineage/raise internal/cluster/selfmanage internal/protocol/peerspb
+		internal/status/bugreport internal/protocol/bugreportpb internal/cluster/sharedsettings internal/cluster/pki internal/cluster/trust
+		internal/cluster/equals internal/node/store internal/backup/restore internal/backup/source internal/node/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc internal/backup/destination`,
+	"internal/host":          "internal/backup/audit internal/protocol/healpb internal/status/health internal/status/reclaim internal/protocol/usagepb drivers etcdfile internal/cluster/equals/loss sqllog internal/host/admin internal/protocol/adminpb internal/backup/archive internal/backup/restore internal/backup/source sqllog/mvcc internal/host/catalog internal/host/catalogbackup internal/node/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "internal/node/process server/config",
 
-	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
+	"internal/backup/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
 
-	"server":                           "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc internal/storage/destination",
-	"internal/kine/kinetable":          "",
-	"internal/kine/kinetable/kineconv": "etcdfile internal/kine/kinetable sqllog/mvcc",
-	"internal/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kine/kinetable/kineconv
-		internal/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
-	"internal/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kine/kinetable
-		internal/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
+	"server":                                "backup drivers drivers/postgres internal/node/datastore internal/node/process server/config sqllog/mvcc internal/backup/destination",
+	"internal/move/kine/kinetable":          "",
+	"internal/move/kine/kinetable/kineconv": "etcdfile internal/move/kine/kinetable sqllog/mvcc",
+	"internal/move/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/node/datastore internal/move/kine/kinetable/kineconv
+		internal/move/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
+	"internal/move/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/move/kine/kinetable
+		internal/move/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":         "internal/datastore embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
-	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/instance internal/node/process",
-	"embed/s3":      "internal/storage/destination/s3",
-	"embed/tracing": "internal/node/process internal/service/tracing server/config",
-	"migrate/kine":  "internal/kine/kinetable",
-	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/datastore internal/client/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
-		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/storage/destination`,
+	"embed":         "internal/node/datastore embed/kine/tls internal/move/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/move/kine/kineserver internal/node/instance internal/node/process",
+	"embed/s3":      "internal/backup/destination/s3",
+	"embed/tracing": "internal/node/process internal/node/tracing server/config",
+	"migrate/kine":  "internal/move/kine/kinetable",
+	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
+		internal/backup/source internal/backup/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
 	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
-	"internal/past/source": `backup drivers etcdfile internal/past/archive internal/past/source/snapshotfile
-		internal/past/source/snapshotlog sqllog/mvcc internal/storage/destination`,
-	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
-	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
-	"internal/past/audit":   "backup etcdfile internal/past/archive internal/past/archive/ship internal/past/source internal/storage/destination sqllog/mvcc",
-	"internal/past/heal":    "drivers internal/past/archive internal/protocol/healpb internal/past/source sqllog sqllog/mvcc",
-	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/storage/destination internal/client/etcdclient sqllog/mvcc",
+	"internal/backup/source": `backup drivers etcdfile internal/backup/archive internal/backup/source/snapshotfile
+		internal/backup/source/snapshotlog sqllog/mvcc internal/backup/destination`,
+	"internal/backup/history": "drivers internal/backup/source server/history server/history/historypb sqllog sqllog/mvcc",
+	"internal/backup/rewind":  "internal/backup/history internal/backup/source server/history/historypb sqllog/mvcc",
+	"internal/backup/audit":   "backup etcdfile internal/backup/archive internal/backup/archive/ship internal/backup/source internal/backup/destination sqllog/mvcc",
+	"internal/damage/heal":    "drivers internal/backup/archive internal/protocol/healpb internal/backup/source sqllog sqllog/mvcc",
+	"internal/backup/proof":   "backup etcdfile internal/backup/archive internal/backup/source internal/backup/destination internal/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
-		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config internal/storage/destination/s3`,
-	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/node/cluster/witness internal/rules/selfmanage internal/rules/trust internal/service/pki internal/storage/destination",
+		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/backup/source server/config internal/backup/destination/s3`,
+	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
 	"internal/cli/command": "internal/cli/display server/config",
-	"internal/cli/datacmd": `internal/kine/takeover internal/client/cutover
-		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
-		internal/datastore/loss internal/past/repair internal/past/source internal/service/pki internal/service/quota migrate server
+	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover
+		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/datastore
+		internal/cluster/equals/loss internal/damage/repair internal/backup/source internal/cluster/pki internal/node/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
-	"internal/cli/display": "internal/past/source internal/service/quota internal/protocol/quotapb",
+	"internal/cli/display": "internal/backup/source internal/node/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",
 
 	"internal/cli/installed": "internal/cli/command server/config",
 
 	"internal/cli/mangen": "internal/cli internal/cli/command",
-	"internal/cli/flaggroup": `internal/cli/local internal/datastore
-		internal/client/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
-		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient
-		server/config internal/storage/destination`,
-	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/client/etcdclient
-		internal/client/reclaim internal/client/bundle internal/cli/local
+	"internal/cli/flaggroup": `internal/cli/local internal/node/datastore
+		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
+		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
+		server/config internal/backup/destination`,
+	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
+		internal/status/reclaim internal/status/bundle internal/cli/local
 		internal/protocol/adminpb
-		internal/service/health internal/client/top internal/protocol/usagepb`,
+		internal/status/health internal/status/top internal/protocol/usagepb`,
 	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
-		internal/past/history internal/past/source internal/client/etcdclient internal/service/quota
-		internal/protocol/quotapb internal/client/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
-	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/rules/selfmanage
-		internal/protocol/sizepb internal/client/etcdclient`,
+		internal/backup/history internal/backup/source internal/etcdclient internal/node/quota
+		internal/protocol/quotapb internal/status/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
+	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
+		internal/protocol/sizepb internal/etcdclient`,
 	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
-		internal/rules/selfmanage internal/node/timemachine internal/past/archive internal/past/history
-		internal/past/audit internal/past/heal internal/client/top internal/protocol/usagepb
-		internal/protocol/adminpb internal/node/host/catalogbackup
-		internal/cli/installed internal/cli/local internal/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
-		internal/service/pki
-		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
-		internal/client/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/storage/destination`,
-	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
+		internal/cluster/selfmanage internal/backup/timemachine internal/backup/archive internal/backup/history
+		internal/backup/audit internal/damage/heal internal/status/top internal/protocol/usagepb
+		internal/protocol/adminpb internal/host/catalogbackup
+		internal/cli/installed internal/cli/local internal/node/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
+		internal/cluster/pki
+		internal/backup/proof internal/backup/restore internal/backup/rewind internal/backup/source
+		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
+	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
-		internal/node/cluster/witness internal/past/archive internal/past/restore internal/past/source internal/rules/trust
-		internal/cli/display internal/client/etcdclient internal/node/standby
-		internal/service/pki internal/service/sharedsettings migrate server/config internal/storage/destination`,
+	"internal/cli/setupcmd": `internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
+		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
+		internal/cli/display internal/etcdclient internal/move/standby
+		internal/cluster/pki internal/cluster/sharedsettings migrate server/config internal/backup/destination`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
-		internal/past/archive internal/past/source internal/service/quota internal/client/reclaim internal/client/top`,
+		internal/backup/archive internal/backup/source internal/node/quota internal/status/reclaim internal/status/top`,
 
 	"cmd": "internal/cli",
 }
 
 func rule(pkg string) ([]string, bool) {
+	if isHelper(pkg) {
+		return strings.Fields(allowed[pkg]), true
+	}
 	for name := pkg; name != "."; name = filepath.Dir(name) {
 		if r, ok := allowed[name]; ok {
 			return strings.Fields(r), true
 		}
 	}
-	return nil, isHelper(pkg)
+	return nil, false
 }
 
 func TestImports(t *testing.T) {
@@ -279,16 +256,16 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/storage/pgclient", "internal/node/host/catalog"}, pkg) {
-			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kine/kinetable", path, name)
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/move/kine/kinetable", "internal/node/datastore/pgclient", "internal/host/catalog"}, pkg) {
+			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/move/kine/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")
 		if strings.HasPrefix(name, "go.etcd.io/") && strings.HasPrefix(pkg, "drivers") && !raft {
 			t.Errorf("%s imports %s: drivers know nothing of etcd", path, name)
 		}
-		if strings.HasPrefix(name, "go.opentelemetry.io/") && pkg != "internal/service/tracing" {
-			t.Errorf("%s imports %s: OpenTelemetry belongs in internal/service/tracing, and others use internal/base/spans", path, name)
+		if strings.HasPrefix(name, "go.opentelemetry.io/") && pkg != "internal/node/tracing" {
+			t.Errorf("%s imports %s: OpenTelemetry belongs in internal/node/tracing, and others use internal/base/spans", path, name)
 		}
 		own, ok := strings.CutPrefix(name, module)
 		if !ok {
@@ -297,9 +274,9 @@ func checkFile(t *testing.T, path, pkg string) {
 		switch {
 		case layerOf(own) > layerOf(pkg):
 			t.Errorf("%s: %s imports %s, which is in a higher layer", path, pkg, own)
-		case own == "drivers/postgres" && !within(pkg, []string{"internal/kine"}) && pkg != "internal/datastore" && pkg != "server":
+		case own == "drivers/postgres" && !within(pkg, []string{"internal/move/kine"}) && pkg != "internal/node/datastore" && pkg != "server":
 			// Package server has the driver's options in its released type Host.
-			t.Errorf("%s: only internal/datastore and kine's takeover know that the database is Postgres: ask a datastore.Schema", path)
+			t.Errorf("%s: only internal/node/datastore and kine's takeover know that the database is Postgres: ask a datastore.Schema", path)
 		case pkg == "sqllog/mvcc" && within(own, []string{"internal/kube"}) && own != "internal/kube/exempt":
 			t.Errorf("%s imports %s: the evaluator knows no kind or key of Kubernetes, and asks internal/kube/exempt", path, own)
 		case !slices.Contains(may, own) && !isHelper(own):

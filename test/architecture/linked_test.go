@@ -27,13 +27,13 @@ func TestEmbedDependencies(t *testing.T) {
 
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/kine/takeover").Output()
+	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/move/kine/takeover").Output()
 	packages := strings.Fields(string(out))
-	if err != nil || !slices.Contains(packages, module+"internal/datastore") {
+	if err != nil || !slices.Contains(packages, module+"internal/node/datastore") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)
 	}
 	for _, name := range packages {
-		if layerOf(strings.TrimPrefix(name, module)) == layerOf("internal/node") {
+		if layerOf(strings.TrimPrefix(name, module)) == serverLayer {
 			t.Errorf("they link %s", name)
 		}
 	}
@@ -47,10 +47,11 @@ func TestStoreKnowsNoFeature(t *testing.T) {
 	if err != nil || !slices.Contains(packages, module+"sqllog") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package sqllog", len(packages), err)
 	}
-	features := []string{"backup", "internal/client", "internal/node", "internal/past", "internal/rules/trust", "internal/service/pki"}
+	features := []string{"backup", "internal/backup", "internal/cluster/pki", "internal/cluster/trust", "internal/damage/heal", "internal/etcdclient", "internal/move"}
 	for _, name := range packages {
 		pkg, own := strings.CutPrefix(name, module)
-		if own && within(pkg, features) && pkg != store && pkg != "internal/node/raise" {
+		isFeature := within(pkg, features) || layerOf(pkg) >= pastLayer && pkg != store && pkg != "internal/lineage/raise"
+		if own && isFeature {
 			t.Errorf("the store links %s: let the process pass in a store.Attachment", pkg)
 		}
 	}

@@ -13,24 +13,25 @@ import (
 	"testing"
 )
 
-// wiring lists the files of internal/node and internal/kine that may name config.Options. They wire the parts, or call a package
+// wiring lists the files of a running server and its fronts that may name config.Options. They wire the parts, or call a package
 // that takes nothing smaller.
 var wiring = map[string]string{
-	"node/process":           "assembly.go assembly_store.go host.go hosting.go past.go process.go proof_settings.go restorer.go settings.go standalone.go survey.go tracing.go",
-	"node/cluster":           "flags.go",
-	"node/cluster/discovery": "options.go",
-	"node/host":              "host.go settings.go",
-	"node/instance":          "instance.go",
-	"node/timemachine":       "timemachine.go",
-	"kine/kineserver":        "server.go variables.go",
-	"kine/takeover":          "drop.go",
+	"node/process":         "assembly.go assembly_store.go host.go hosting.go past.go process.go proof_settings.go restorer.go settings.go standalone.go survey.go tracing.go",
+	"cluster":              "flags.go",
+	"cluster/discovery":    "options.go",
+	"host":                 "host.go settings.go",
+	"node/instance":        "instance.go",
+	"backup/timemachine":   "timemachine.go",
+	"move/kine/kineserver": "server.go variables.go",
+	"move/kine/takeover":   "drop.go",
 }
 
 func TestPartsTakeTheirOwnSettings(t *testing.T) {
 	const internal = "../../internal"
 	check := func(name string, _ fs.DirEntry, err error) error {
 		wires := slices.Contains(strings.Fields(wiring[path.Dir(name)]), path.Base(name))
-		if err != nil || wires || path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
+		layer := layerOf("internal/" + path.Dir(name))
+		if err != nil || wires || layer != serverLayer && layer != frontLayer || path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
 			return err
 		}
 		file, err := parser.ParseFile(token.NewFileSet(), path.Join(internal, name), nil, parser.SkipObjectResolution)
@@ -44,9 +45,7 @@ func TestPartsTakeTheirOwnSettings(t *testing.T) {
 		}
 		return nil
 	}
-	for _, dir := range []string{"node", "kine"} {
-		if err := fs.WalkDir(os.DirFS(internal), dir, check); err != nil {
-			t.Error(err)
-		}
+	if err := fs.WalkDir(os.DirFS(internal), ".", check); err != nil {
+		t.Error(err)
 	}
 }

@@ -1,30 +1,26 @@
 package architecture
 
 import (
-	"io/fs"
-	"os"
-	"path/filepath"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
 )
 
-// Nothing in internal/past prints or parses flags.
+// The packages that read, restore and repair the past print nothing, and parse no flags.
 func TestPastIsSilent(t *testing.T) {
 	forbidden := regexp.MustCompile(`\bfmt\.Print|\bos\.(Std(in|out|err)|Args|Exit|Getenv)\b|(?m)^(\t|import )"(flag|log|text/tabwriter)"`)
 	seen := 0
-	err := filepath.WalkDir("../../internal/past", func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
-			return err
+	eachFile(t, func(file, text string) {
+		if layerOf(path.Dir(file)) != pastLayer || strings.HasSuffix(file, "_test.go") {
+			return
 		}
 		seen++
-		text, err := os.ReadFile(path)
-		if found := forbidden.Find(text); found != nil {
-			t.Errorf("%s has %s, which belongs in internal/cli", path, found)
+		if found := forbidden.FindString(text); found != "" {
+			t.Errorf("%s has %s, which belongs in internal/cli", file, found)
 		}
-		return err
-	})
-	if err != nil || seen == 0 {
-		t.Fatalf("checked %d files: %v", seen, err)
+	}, ".go")
+	if seen == 0 {
+		t.Error("no file is in that layer")
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/launch"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // sum returns a prefix that consists of the given parts.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // A scene brings about a condition. It returns the server that has it, and what an operator does about it. The cure gets the printed

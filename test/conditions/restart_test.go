@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // status is the JSON of "keelson status", as a script knows it.

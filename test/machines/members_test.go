@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
 var joinLine = regexp.MustCompile(`(?m)^keelson join \S+$`)

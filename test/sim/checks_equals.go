@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/cluster"
 )
 
 // These checks compare the members of a store that stands still.

@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
-// These checks concern the record of a cluster with --pki-dir. The rules are in internal/rules/trust/DESIGN.md.
+// These checks concern the record of a cluster with --pki-dir. The rules are in internal/cluster/trust/DESIGN.md.
 
 const (
 	promiseOneRecord = "all machines have the same record, and the key of its CA"

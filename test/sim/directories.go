@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/cluster/witness"
 )
 
 // The product keeps three kinds of files in directories. This file gives them one interface, for checks_directories.go.

@@ -5,14 +5,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 const clocksAhead = "all clocks run ahead"
 
 // disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules B1 to B5 of
-// internal/node/DESIGN.md. Each disaster ends where pasted remedies can make the store well.
+// internal/lineage/README.md. Each disaster ends where pasted remedies can make the store well.
 var disasters = append([]event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
 	{kind{"restore an earlier moment", backedUp}, (*world).restoreEarlier},

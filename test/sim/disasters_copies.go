@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // This disaster puts earlier copies of any disks back. Its model has the marks that the store had, and knows who else has them. It uses

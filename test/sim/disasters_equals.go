@@ -9,9 +9,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	lostwrites "github.com/keelson-io/keelson/internal/datastore/loss"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	lostwrites "github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/sim/simdb"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // scheduled leaves out plans with wrong clocks: see scheduleByClock.

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/test/sim/simdb"
 	"github.com/keelson-io/keelson/test/sim/simnet"
 )

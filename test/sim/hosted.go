@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/node/host"
+	"github.com/keelson-io/keelson/internal/host"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simdisk"

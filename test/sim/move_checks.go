@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	grpcstatus "google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/client/cutover"
-	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/move/cutover"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"

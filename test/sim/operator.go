@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // keelson runs the real command line, and returns what it prints. The error has what it prints as errors.

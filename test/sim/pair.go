@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 

@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simshare"

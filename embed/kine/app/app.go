@@ -8,7 +8,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
-	"github.com/keelson-io/keelson/internal/kine/kineserver"
+	"github.com/keelson-io/keelson/internal/move/kine/kineserver"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/kine/kineserver"
+	"github.com/keelson-io/keelson/internal/move/kine/kineserver"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"

@@ -7,12 +7,12 @@ import (
 	"io/fs"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/installed"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 const onAMachine = "Run the command as root on any machine of a cluster that was set up with keelson init, or give its --dir"

@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/cluster/witness"
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/cluster/witness"
 )
 
 // MemberInvite is "keelson member invite".

@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
 // CertRevoke is "keelson cert revoke".

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
 // CertRotateCA is "keelson cert rotate-ca".

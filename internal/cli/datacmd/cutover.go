@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/cutover"
+	"github.com/keelson-io/keelson/internal/move/cutover"
 )
 
 // Cutover is "keelson cutover".

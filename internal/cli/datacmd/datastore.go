@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
 // warnOfMember names the states of a member that an older version does not know.

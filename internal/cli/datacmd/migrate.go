@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/repair"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/damage/repair"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )

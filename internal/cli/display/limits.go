@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
-	"github.com/keelson-io/keelson/internal/service/quota"
 )
 
 // QuotaName names the keys of a quota in a sentence.

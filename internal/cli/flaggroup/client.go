@@ -13,10 +13,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/term"
 
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/credential/passwordfile"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 // Client holds etcdctl's flags for a connection. All commands that call a server have them.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // This file is for the commands that show either one store or a whole host.

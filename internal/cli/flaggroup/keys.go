@@ -4,9 +4,9 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
-	"github.com/keelson-io/keelson/internal/past/history"
 )
 
 // DefinePrefix defines --prefix for a command whose argument is a prefix. The flag takes no separate value, so "--prefix P" and

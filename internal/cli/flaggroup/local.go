@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 // This file leads a client to the server on its own machine.

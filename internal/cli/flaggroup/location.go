@@ -3,8 +3,8 @@ package flaggroup
 import (
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/server/config"
 )
 

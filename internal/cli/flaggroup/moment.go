@@ -5,9 +5,9 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // MomentHelp describes a flag that SetMomentOrLatest parses.

@@ -10,12 +10,12 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/storage/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 

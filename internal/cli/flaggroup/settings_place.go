@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
 // This file fills in the DestinationFlags from the server of --local. settings.go has the rules.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/client/top"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
 

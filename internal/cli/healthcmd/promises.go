@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // promiseLine is the state of one promise. Scripts read its JSON.

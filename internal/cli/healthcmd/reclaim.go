@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/reclaim"
+	"github.com/keelson-io/keelson/internal/status/reclaim"
 )
 
 // Reclaim is "keelson reclaim".

@@ -5,7 +5,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/service/health"
+	"github.com/keelson-io/keelson/internal/status/health"
 )
 
 // remedyLines wraps a remedy, and gives each command a line of its own. If the end of a command is not certain, its line stays whole.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/bundle"
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/status/bundle"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // printWithReport is "keelson status --report". The standard output and the exit code are those of the status.

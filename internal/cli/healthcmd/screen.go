@@ -11,8 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/health"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 )
 
 // textWidth is the most columns of a sentence. A command stays on one line, so that it can be pasted.

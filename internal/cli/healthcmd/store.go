@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/service/health"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // storeStatus is what "keelson status" prints about a store. Scripts read its JSON. A number is left out if it is unknown.

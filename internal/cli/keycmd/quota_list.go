@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
-	"github.com/keelson-io/keelson/internal/service/quota"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

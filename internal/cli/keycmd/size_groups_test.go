@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/past/history"
+	"github.com/keelson-io/keelson/internal/backup/history"
 )
 
 // TestSizeGroups checks that groups are merged when there are too many.

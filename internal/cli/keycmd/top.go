@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/top"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // Top is "keelson top".

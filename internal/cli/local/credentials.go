@@ -12,9 +12,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/credential/passwordfile"
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
 // kubeadmClient is the name of the pair that kubeadm puts beside etcd's authority.

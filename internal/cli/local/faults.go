@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
 // CurrentConditions returns the conditions of the nameplate, and the faults of the TLS files that the server has not noticed yet.

@@ -16,8 +16,8 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
 // serviceUser runs deploy/systemd/keelson.service.

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
 // Server is a server or a host on this machine.

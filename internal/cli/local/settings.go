@@ -12,7 +12,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 )
 
 // This file turns the settings of a nameplate into values that the caller can use, under rules 3, 5 and 6.

@@ -10,7 +10,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
 

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/child"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // MemberAccept is "keelson member accept".

@@ -3,7 +3,7 @@ package membercmd
 import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // acceptLostWrites ends writes_lost, and reports whether the member had that condition. This gives up no data, so it comes first.

@@ -19,9 +19,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 const majorityAdvice = "A quorum of the members must be running first. If you have scaled a StatefulSet down, scale it back. The members' logs have details"

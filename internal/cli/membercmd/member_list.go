@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 )
 
 // MemberList is "keelson member list".

@@ -12,9 +12,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 // MemberResize is "keelson member resize".

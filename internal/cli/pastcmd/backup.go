@@ -15,14 +15,14 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Backup is "keelson backup".

@@ -6,14 +6,14 @@ import (
 	"path"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/past/audit"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/storage/destination"
 )
 
 // BackupAccept is "keelson backup accept".

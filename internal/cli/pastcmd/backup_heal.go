@@ -7,14 +7,14 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/top"
-	"github.com/keelson-io/keelson/internal/past/heal"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // BackupHeal is "keelson backup heal".

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // This file prints the continuous backups for "keelson backup list".

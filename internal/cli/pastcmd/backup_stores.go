@@ -6,11 +6,11 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 )
 
 // This file prints the stores in a host's destination for "keelson backup list".

@@ -1,2 +1,2 @@
-// Package pastcmd has the commands that make backups and read the past. The packages in internal/past do their work.
+// Package pastcmd has the commands that make backups and read the past. The packages in internal/backup do their work.
 package pastcmd

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/history"
-	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // History is "keelson history".

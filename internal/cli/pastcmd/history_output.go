@@ -10,11 +10,11 @@ import (
 
 	"sigs.k8s.io/yaml"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/kube/kubeobject"
-	"github.com/keelson-io/keelson/internal/past/history"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 

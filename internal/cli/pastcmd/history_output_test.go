@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/past/history"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
-	"github.com/keelson-io/keelson/internal/service/pki"
 )
 
 // This file has the part of "restore --local" for members that manage themselves.

@@ -15,13 +15,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file saves what a running server still has. If its directory was deleted, that is the only copy.

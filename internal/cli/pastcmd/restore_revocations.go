@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 )
 
 // planRevocations reads the revocations beside the source, and warns of their effect on the server's --pki-dir. The server itself

@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/rewind"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/rewind"
-	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // Rewind is "keelson rewind".

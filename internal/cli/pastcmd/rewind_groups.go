@@ -8,11 +8,11 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
+	"github.com/keelson-io/keelson/internal/backup/rewind"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
-	"github.com/keelson-io/keelson/internal/past/history"
-	"github.com/keelson-io/keelson/internal/past/rewind"
 )
 
 // maxGroupRows is the length of a table of the summary. One more row adds up the smaller groups.

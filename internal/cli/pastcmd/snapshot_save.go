@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 // SnapshotSave is "keelson snapshot save".

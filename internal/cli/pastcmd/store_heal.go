@@ -8,10 +8,10 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/past/heal"
-	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 

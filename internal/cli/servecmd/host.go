@@ -6,7 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/host"
+	"github.com/keelson-io/keelson/internal/host"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/kine/kineserver"
+	"github.com/keelson-io/keelson/internal/move/kine/kineserver"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 

@@ -7,11 +7,11 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
-	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/migrate"
 )
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/installed"
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/testcert"

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 

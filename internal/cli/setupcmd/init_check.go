@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // check changes nothing.

@@ -9,11 +9,11 @@ import (
 	"os"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/rules/trust"
-	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/internal/service/sharedsettings"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 )
 
 // This file is all that the scheme mem:// needs. No other code knows it.

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"unicode/utf8"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/service/sharedsettings"
-	"github.com/keelson-io/keelson/internal/storage/destination"
+	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -10,9 +10,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
-	"github.com/keelson-io/keelson/internal/node/standby"
-	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/move/standby"
 )
 
 // This file has the part of init for --standby-of.

@@ -11,9 +11,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // The previews of delete and accept call only Show. An older host would ignore a new field of the real request, and carry it out.

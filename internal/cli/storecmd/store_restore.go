@@ -9,14 +9,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/top"
-	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // StoreRestore is "keelson store restore".

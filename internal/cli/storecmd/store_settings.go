@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 

@@ -9,13 +9,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/keelson-io/keelson/internal/node/backups"
-	"github.com/keelson-io/keelson/internal/node/healing"
+	"github.com/keelson-io/keelson/internal/backup/backups"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/damage/healing"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/service/pki"
-	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/node/token"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/metrics"
 )

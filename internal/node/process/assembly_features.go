@@ -4,14 +4,14 @@ import (
 	"context"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/backups"
-	"github.com/keelson-io/keelson/internal/node/healing"
-	"github.com/keelson-io/keelson/internal/node/standby"
+	"github.com/keelson-io/keelson/internal/backup/backups"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/damage/heal"
+	"github.com/keelson-io/keelson/internal/damage/healing"
+	"github.com/keelson-io/keelson/internal/move/standby"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/past/heal"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // features has the settings of what an assembly attaches to its store. A role may change them before openStore.

@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
 // openLog runs the start until the log is open, and sets the assembly's group to the matching implementation.

@@ -2,7 +2,7 @@ package process
 
 import (
 	"github.com/keelson-io/keelson/internal/base/memlimit"
-	"github.com/keelson-io/keelson/internal/service/budget"
+	"github.com/keelson-io/keelson/internal/node/budget"
 )
 
 // The default budget is a part of the memory limit. An answer needs up to four times its size: its values are read and then encoded,

@@ -2,7 +2,7 @@ package process
 
 import (
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/service/bugreport"
+	"github.com/keelson-io/keelson/internal/status/bugreport"
 )
 
 // bugReport returns the service for "keelson status --report".

@@ -6,10 +6,10 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/past/archive/ship"
-	"github.com/keelson-io/keelson/internal/past/heal"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/damage/heal"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // healingOptions translates the flags for the healer. The argument is nil without a continuous backup.

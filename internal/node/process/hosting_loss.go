@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 )
 
 // This file handles the lost writes of a hosted store on Postgres that is not loaded. The errors wrap fs.ErrNotExist if its data are gone.

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // A knock is a new connection that ends as soon as the server has answered. The kernel completes a TCP handshake even for a server that

@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/storage/standing"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It needs no key, and compares no clocks.

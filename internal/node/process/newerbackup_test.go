@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 )
 
 func timelineOf(number int64, reason archive.Reason, began, reached int64) *archive.Timeline {

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // directoryProof looks at what lies beside the database and the Raft log, as a start does. The store examines those two.

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/credential/pemfile"
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
 )

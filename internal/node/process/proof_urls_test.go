@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )

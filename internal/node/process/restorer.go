@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
 )
 

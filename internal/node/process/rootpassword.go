@@ -6,7 +6,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/keelson-io/keelson/internal/credential/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
 )
 
 // maxPassword is the longest password that bcrypt takes, in bytes.

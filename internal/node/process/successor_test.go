@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simdisk"

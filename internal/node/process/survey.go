@@ -5,9 +5,9 @@ import (
 	"crypto/tls"
 	"log/slog"
 
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
-	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 )

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/raise"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/internal/storage/standing"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/raise"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/sqllog"

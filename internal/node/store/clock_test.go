@@ -10,8 +10,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"

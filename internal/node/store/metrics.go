@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/service/usage"
+	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/metrics"
 )
 

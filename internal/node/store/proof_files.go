@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/service/condition"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // Files compares a log's files with what the running server has written. Each method reads more than the one before, and none writes.

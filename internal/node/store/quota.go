@@ -1,6 +1,6 @@
 package store
 
-import "github.com/keelson-io/keelson/internal/service/quota"
+import "github.com/keelson-io/keelson/internal/node/quota"
 
 // newQuotaGuard returns this server's state for quotas, and registers its metrics.
 func (s *Store) newQuotaGuard() (*quota.Guard, error) {

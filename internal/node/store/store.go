@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
-	"github.com/keelson-io/keelson/internal/node/raise"
+	"github.com/keelson-io/keelson/internal/lineage/raise"
+	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/service/token"
-	"github.com/keelson-io/keelson/internal/service/usage"
+	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"

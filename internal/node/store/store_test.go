@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/assert"

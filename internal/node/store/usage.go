@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
-	"github.com/keelson-io/keelson/internal/service/usage"
+	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -29,8 +29,8 @@ import (
 
 // These patterns match the code of the counters and of the quotas. The second also matches the check of the whole store's quota.
 const (
-	counters = `/internal/service/usage|/etcdv3/usage\.go$`
-	quotas   = `/internal/service/quota|quota\w*\.go$|/mvcc/use\.go$`
+	counters = `/internal/status/usage|/etcdv3/usage\.go$`
+	quotas   = `/internal/node/quota|quota\w*\.go$|/mvcc/use\.go$`
 )
 
 var (

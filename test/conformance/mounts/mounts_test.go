@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/embed"
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/kit/assert"

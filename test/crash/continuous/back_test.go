@@ -16,13 +16,13 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
-// setback is a store with both kinds of backup, which is about to go back. These tests fill two columns of internal/node/DESIGN.md.
+// setback is a store with both kinds of backup, which is about to go back. These tests fill two columns of internal/lineage/README.md.
 type setback struct {
 	t      *testing.T
 	bucket *bucket

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 )
 
 // Client is what a Log needs of its process.

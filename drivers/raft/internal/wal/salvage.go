@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/storage/salvage"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // Salvaged is what the valid frames of a damaged log say.

@@ -1,0 +1,128 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/lineage"
+)
+
+// This file finds Timeline.Lineage without a key (rule AR9).
+//
+// A note with the reason Descent has the store's lineage at its end of the log, as one plain block. It is stored before the object that
+// leads to that end. The batch ID in the name of a timeline's last object says which generation the timeline is in. So the notes of
+// a clone are never taken for its own, and a batch of an earlier release fits no note.
+
+// Noted is the content of such a note: a store's lineage at a revision. The zero value says nothing.
+type Noted struct {
+	Lineage  *lineage.Lineage
+	Revision int64
+}
+
+// Encode returns the note for an end of the log, and its bytes.
+func (n Noted) Encode(store StoreID, timeline TimelineID, end drivers.End) (*Object, []byte) {
+	o := &Object{Store: store, Timeline: timeline, Kind: KindNote, Reason: Descent, Range: Range{To: end}, Tag: rand.Uint32()}
+	data := n.Lineage.Encode()
+	p := &Piece{metas: data}
+	p.To.Position, p.ToRev = 1, n.Revision // earlier releases check that a piece has entries
+	p.Metas, p.Values = block{int64(len(data)), int64(len(data)), xxhash.Sum64(data)}, block{Sum: xxhash.Sum64(nil)}
+	return o, Encode(o, []*Piece{p})
+}
+
+// At returns what the note says of a later end of the log: that a client has made the last revision, if that is a new one. If that is
+// wrong, the end needs a note of its own.
+func (n Noted) At(revision int64) *lineage.Lineage {
+	switch {
+	case revision == n.Revision:
+		return n.Lineage
+	case n.Lineage.Current().ID == 0:
+		return nil
+	}
+	return n.Lineage.At(lineage.Tally{Revision: revision, Settings: n.Lineage.Tally.Settings})
+}
+
+// DescentNote returns the note that stands for the end of the timeline, or nil.
+func (t *Timeline) DescentNote() (best *Object) {
+	end := t.End()
+	for _, o := range t.Notes {
+		switch {
+		case o.Reason != Descent || end.Position == 0:
+		case o.To == end:
+			return o
+		case o.To.Position >= end.Position || lineage.GenerationOf(o.To.Batch) != lineage.GenerationOf(end.Batch):
+		case best == nil || o.To.Position > best.To.Position:
+			best = o
+		}
+	}
+	return best
+}
+
+// descents has the content of notes, by name. A damaged note says nothing.
+type descents map[string]Noted
+
+// readDescents sets the lineage of each timeline. It takes what it can from known, and returns the notes that it has used.
+// The error is fs.ErrNotExist if a note has been replaced since the listing. All other timelines have their lineage then.
+func (c *Catalog) readDescents(ctx context.Context, known descents) (used descents, gone error) {
+	used = descents{}
+	for _, s := range c.Stores {
+		for _, t := range s.Timelines {
+			o := t.DescentNote()
+			if o == nil || slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == Cloned }) {
+				continue
+			}
+			noted, ok := known[o.Name()]
+			if !ok {
+				var err error
+				if noted, err = readDescent(ctx, c.place, o); errors.Is(err, fs.ErrNotExist) {
+					gone = err
+					continue
+				} else if err != nil {
+					return nil, err
+				}
+			}
+			used[o.Name()], t.Lineage = noted, noted.At(t.revision())
+		}
+	}
+	return used, gone
+}
+
+func readDescent(ctx context.Context, place Objects, o *Object) (Noted, error) {
+	if o.Size > 2*lineage.MaxBytes {
+		return Noted{}, nil
+	}
+	pieces, err := ReadPieces(ctx, place, o)
+	if errors.As(err, new(*BadObjectError)) && !errors.Is(err, fs.ErrNotExist) {
+		return Noted{}, nil // keelson backup verify reports it
+	}
+	if len(pieces) != 1 {
+		return Noted{}, err
+	}
+	return Noted{lineage.Decode(pieces[0].metas), pieces[0].ToRev}, nil
+}
+
+// revision returns the revision at the End of a timeline that has one.
+func (t *Timeline) revision() int64 {
+	if head := t.Head(); head != nil {
+		return head.Last.Revision
+	}
+	return t.Logs[len(t.Logs)-1].ToRev
+}
+
+// Ends returns the ends of the log that the names show on the way to the timeline's end, the last first.
+func (t *Timeline) Ends() (ends []drivers.End) {
+	logs := t.Logs
+	if head := t.Head(); head != nil {
+		logs, ends = head.Logs, []drivers.End{head.Bases[0].To}
+	}
+	for _, o := range logs {
+		ends = append(ends, o.To)
+	}
+	slices.Reverse(ends)
+	return ends
+}

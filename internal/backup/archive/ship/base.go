@@ -1,0 +1,151 @@
+package ship
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	// A base reads at most this many values, or bytes, at once.
+	valuesAtOnce, bytesAtOnce = 1024, 1 << 20
+	// maxPause limits the pause of a paced base after one read.
+	maxPause = 100 * time.Millisecond
+)
+
+// baseWriter uploads the live state of one moment.
+type baseWriter struct {
+	*Shipper
+	at     time.Time
+	paced  bool
+	packer *archive.Packer
+	// part describes the part that is being filled.
+	part   archive.Object
+	pieces []*archive.Piece
+	size   int64
+}
+
+// writeBase uploads a base. The caller must keep the scrubber's limit below m. A paced base works at most half of the time.
+func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
+	w := &baseWriter{Shipper: s, at: m.wall, paced: paced, packer: archive.NewPacker(s.opts.Recipients)}
+	w.part = archive.Object{Store: m.store, Timeline: m.timeline, Kind: archive.KindBase, Keys: archive.KeysOf(s.opts.Recipients), Tag: rand.Uint32()}
+	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.wall.UnixMilli(), 1)
+	err := w.write(ctx, m.index)
+	if err == nil {
+		s.checked.Store(w.part.Name(), true)
+		return nil
+	}
+	// Once the last part was sent, another server may rely on the base (rule SH14). The keeper removes an unfinished one after a later base.
+	if !w.part.Final || errors.Is(err, errDiffers) {
+		for part := w.part; part.Number >= 0 && s.opts.Place.RemoveObject(ctx, part.Name()) == nil; {
+			part.Number, part.Final = part.Number-1, false
+		}
+	}
+	return fmt.Errorf("take a base: %w", err)
+}
+
+func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index) error {
+	compact := ix.Rev
+	if compact == 1 {
+		compact = 0 // nothing was ever written
+	}
+	r := mvcc.NewRestorer(compact, func(e drivers.Entry) error { return w.add(ctx, e) })
+	if err := w.writeKeys(ctx, r, ix); err != nil {
+		return err
+	}
+	if err := r.Finish(ix.Metadata()); err != nil {
+		return err
+	}
+	if err := r.Descend(ix.Lineage(), ix.Rev); err != nil {
+		return err
+	}
+	if err := w.pack(); err != nil {
+		return err
+	}
+	w.part.Final = true
+	return w.flush(ctx)
+}
+
+// liveKey is a key whose value is not read yet.
+type liveKey struct {
+	key string
+	*mvcc.Version
+}
+
+// writeKeys passes the live keys to r, with their values.
+func (w *baseWriter) writeKeys(ctx context.Context, r *mvcc.Restorer, ix *mvcc.Index) error {
+	var keys []liveKey
+	size := 0
+	for key, v := range ix.InLogOrder() {
+		if keys, size = append(keys, liveKey{key, v}), size+int(v.Size); len(keys) < valuesAtOnce && size < bytesAtOnce {
+			continue
+		}
+		if err := w.writeSome(ctx, r, keys); err != nil {
+			return err
+		}
+		keys, size = keys[:0], 0
+	}
+	return w.writeSome(ctx, r, keys)
+}
+
+func (w *baseWriter) writeSome(ctx context.Context, r *mvcc.Restorer, keys []liveKey) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	began, positions := time.Now(), make([]int64, len(keys))
+	for i, k := range keys {
+		positions[i] = k.Position
+	}
+	values, err := w.source.Store.PastValues(ctx, positions)
+	if err != nil {
+		return err
+	}
+	for i, k := range keys {
+		if err := r.Put(k.key, k.Version, values[i]); err != nil {
+			return err
+		}
+	}
+	if w.paced && !wait.Sleep(ctx, min(time.Since(began), maxPause)) {
+		return ctx.Err()
+	}
+	return nil
+}
+
+func (w *baseWriter) add(ctx context.Context, e drivers.Entry) error {
+	if err := w.packer.Add(&drivers.Batch{Time: w.at, Entries: []drivers.Entry{e}}); err != nil || int64(w.packer.Bytes()) < w.tuning.pieceBytes {
+		return err
+	}
+	if err := w.pack(); err != nil || w.size < w.tuning.objectBytes {
+		return err
+	}
+	return w.flush(ctx)
+}
+
+func (w *baseWriter) pack() error {
+	if w.packer.Empty() {
+		return nil
+	}
+	p, err := w.packer.Pack(0)
+	if err == nil {
+		w.pieces, w.size = append(w.pieces, p), w.size+p.Size()
+	}
+	return err
+}
+
+// flush uploads the part, and begins the next one.
+func (w *baseWriter) flush(ctx context.Context) error {
+	data := archive.Encode(&w.part, w.pieces)
+	w.pieces, w.size = nil, 0
+	err := w.putAndCompare(ctx, &w.part, data)
+	if err == nil && !w.part.Final {
+		w.part.Number++
+	}
+	return err
+}

@@ -1,0 +1,72 @@
+package ship
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file keeps the notes from which readers know the lineage of a timeline (rule SH13).
+
+// noteDescent is called before the object that leads to the end of m's index. An end after an ordinary write needs no note.
+func (s *Shipper) noteDescent(ctx context.Context, m *moment) error {
+	now := archive.Noted{Lineage: m.index.Lineage(), Revision: m.index.Rev}
+	if now.Lineage == nil || m.index.End.Position == 0 || bytes.Equal(m.noted.At(now.Revision).Encode(), now.Lineage.Encode()) {
+		return nil
+	}
+	o, data := now.Encode(m.store, m.timeline, m.index.End)
+	err := s.opts.Place.PutObject(ctx, o.Name(), data)
+	s.update(func(st *state) { st.refused = err != nil })
+	if err == nil {
+		m.noted = now
+	}
+	return err
+}
+
+// outdatedDescents returns the notes that stand for no end any more. A loose end may become a branch, which needs its own.
+func outdatedDescents(t *archive.Timeline) []*archive.Object {
+	used := t.DescentNote()
+	if used == nil || len(t.LooseEnds()) > 0 {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(t.Notes), func(o *archive.Object) bool {
+		return o.Reason != archive.Descent || o.To.Position >= used.To.Position
+	})
+}
+
+// noteClones finds the timelines that the lineage says this store has, although the log lacks a client's write of theirs. Only a process
+// that was cloned with its memory does that. The log shows it until the position is scrubbed, and the note from then on.
+func (s *Shipper) noteClones(ctx context.Context, store *archive.Store, ix *mvcc.Index) error {
+	l := ix.Lineage()
+	for _, t := range store.Timelines {
+		if !writesOf(t, ix).Proven() {
+			continue
+		}
+		ends := t.Ends()
+		i := slices.IndexFunc(ends, func(end drivers.End) bool { return l.Wrote(end.Batch) })
+		if i < 0 || !errors.Is(s.continues(ctx, ends[i], ix), drivers.ErrDiverged) {
+			continue
+		}
+		if err := s.note(ctx, t, store.NewNote(t, archive.Cloned)); err != nil {
+			return err
+		}
+		t.Lineage = nil
+	}
+	return nil
+}
+
+// relativeIn returns the store of the place that has a timeline of the same lineage, or 0.
+func relativeIn(catalog *archive.Catalog, l *lineage.Lineage) archive.StoreID {
+	for _, store := range catalog.Stores {
+		if slices.ContainsFunc(store.Timelines, func(t *archive.Timeline) bool { return l.Related(t.Lineage.Point()) }) {
+			return store.ID
+		}
+	}
+	return 0
+}

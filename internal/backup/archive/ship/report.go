@@ -1,0 +1,102 @@
+package ship
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has the conditions of the continuous backup. Only the server in charge reports them. Their causes are in the place, so the
+// next server in charge finds them again.
+
+// reportBuried reports the timelines with writes that the store lacks. The index must be newer than the listing. Its lineage replaces
+// that of the server's own timeline, which may lag.
+func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
+	if err := s.noteClones(ctx, store, ix); err != nil {
+		return err
+	}
+	own.Lineage = ix.Lineage()
+	for _, t := range store.Buried(own) {
+		if !t.Noted(archive.Contained) && s.continues(ctx, t.End(), ix) == nil {
+			if err := s.note(ctx, t, store.NewNote(t, archive.Contained)); err != nil {
+				return err
+			}
+		}
+	}
+	buried := store.Buried(own)
+	if len(buried) == 0 {
+		s.opts.Conditions.Clear(condition.BuriedWrites)
+		return nil
+	}
+	first := buried[0]
+	text := own.Lineage.LossTo(first.Lineage).In("timeline "+first.ID.String()+" of the backup") + ". It reaches " + first.Reached.String()
+	if len(buried) > 1 {
+		text += ". More writes are buried in " + archive.DescribeLacked(own.Lineage, buried[1:])
+	}
+	c := condition.Condition{Name: condition.BuriedWrites, Text: text}
+	if s.opts.Remedy != nil {
+		c.Remedy = s.opts.Remedy(store.ID, first.ID)
+	}
+	s.opts.Conditions.Set(c)
+	return nil
+}
+
+// reportRival reports that another timeline was the newest one a short while ago.
+func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
+	s.update(func(st *state) { st.rival = true })
+	s.opts.Conditions.Set(condition.Condition{
+		Name: condition.BackupRival,
+		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s",
+			store.ID, archive.Describe([]*archive.Timeline{other})),
+		Remedy: "Stop the server that has the wrong data, or start it without --backup-continuous. " +
+			"The condition clears once five listings of the destination show no new uploads from it",
+	})
+}
+
+func (s *Shipper) endRival() {
+	s.update(func(st *state) { st.rival = false })
+	s.opts.Conditions.Clear(condition.BackupRival)
+}
+
+// endReports is called while this server is not in charge.
+func (s *Shipper) endReports() {
+	s.endRival()
+	s.opts.Conditions.Clear(condition.BuriedWrites)
+	s.opts.Conditions.Clear(condition.BackupUnencrypted)
+}
+
+// keepsEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
+// be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
+// Without any store it takes after the snapshots.
+func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
+	encrypted, what := false, "the continuous backup is"
+	switch {
+	case len(s.opts.Recipients) > 0 || s.opts.Unencrypted:
+	case own != nil:
+		encrypted = own.Encrypted()
+	case store != nil:
+		encrypted = store.Encrypted()
+	case len(catalog.Stores) > 0 || s.opts.SnapshotsEncrypted == nil:
+		encrypted = slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
+	default:
+		what = "the snapshots in the destination are"
+		if encrypted, err = s.opts.SnapshotsEncrypted(ctx); err != nil {
+			return err
+		}
+	}
+	if !encrypted {
+		s.opts.Conditions.Clear(condition.BackupUnencrypted)
+		return nil
+	}
+	c := condition.Condition{
+		Name:   condition.BackupUnencrypted,
+		Text:   what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
+		Remedy: "Restart the server with --backup-recipient. To stop encrypting, restart it with --backup-unencrypted",
+	}
+	s.opts.Conditions.Set(c)
+	return c
+}

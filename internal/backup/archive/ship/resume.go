@@ -1,0 +1,359 @@
+package ship
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// errNotOurs means that a stopping server has nothing to add to the backup, and is not the one to begin a timeline.
+var errNotOurs = errors.New("another server keeps the backup")
+
+// errOldListing means that the place must be listed again.
+var errOldListing = errors.New("another server may have uploaded since the listing")
+
+// resume lists the place, and finds the span that the log continues. If there is none, it begins a timeline (rule SH2). The argument
+// says that the server is stopping.
+func (u *uploader) resume(ctx context.Context, last bool) (*cursor, error) {
+	for {
+		if c, err := u.resumeOnce(ctx, last); !errors.Is(err, errOldListing) {
+			return c, err
+		}
+	}
+}
+
+func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
+	tenure := u.source.Tenure()
+	mark, err := u.sharedMark(ctx)
+	if err != nil {
+		return nil, err
+	}
+	catalog, err := u.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ix := u.source.Store.Index()
+	inCharge := u.source.InCharge()
+	deposed := func() bool { return inCharge && (!u.source.InCharge() || u.source.Tenure() != tenure) }
+	if inCharge && u.source.Compare != nil { // rule SH16
+		if err := u.source.Compare(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if inCharge {
+		// The index must be newer than the listing. Otherwise another server's upload would look like another history.
+		if ix, err = u.source.Store.Linearizable(ctx); err != nil {
+			return nil, err
+		}
+	}
+	// A stopping leader resigns first. It must not leave the first base to a successor that is stopping too.
+	resigned := last && !inCharge && u.ledLately()
+	if ix.Identity().Store == 0 {
+		if resigned {
+			return nil, errors.New("the backup has not begun")
+		}
+		if !inCharge {
+			return nil, errNotOurs
+		}
+		if ix, err = u.identify(ctx, catalog, ix); err != nil {
+			return nil, fmt.Errorf("give the store an identity: %w", err)
+		}
+	}
+	id := archive.StoreID(ix.Identity().Store)
+	store := catalog.Store(id)
+	if others := len(catalog.Stores); !u.warned && (others > 1 || others == 1 && store == nil) {
+		u.warned = true
+		u.logger.Warn("the destination has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
+	}
+	t, reason, err := u.continued(ctx, store, ix)
+	switch {
+	case err != nil:
+		return nil, err
+	case deposed(): // a read can wait for a new leader, which may have begun a timeline
+		return nil, errOldListing
+	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
+		return nil, errNotOurs
+	}
+	if err := u.keepsEncryption(ctx, catalog, store, t); err != nil {
+		return nil, err
+	}
+	if t == nil {
+		if err := u.stillCurrent(ctx, store, mark); err != nil {
+			return nil, err
+		}
+		if err := u.prepareTimeline(ctx, id, store, reason); err != nil {
+			return nil, err
+		}
+		if deposed() { // those uploads can hang until a successor has begun its own timeline
+			return nil, errOldListing
+		}
+		return u.begin(ctx, id, reason)
+	}
+	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
+	c.noted = archive.Noted{Lineage: t.Lineage, Revision: c.rev}
+	if inCharge {
+		if err := u.takeCharge(ctx, store, t, ix); err != nil {
+			return nil, err
+		}
+	}
+	u.update(func(st *state) { st.cursor, st.kept, st.unchained = c, c.end, false })
+	return c, nil
+}
+
+// sharedMark returns the scrub mark of a log that other servers may scrub. For any other log it returns 0.
+func (u *uploader) sharedMark(ctx context.Context) (int64, error) {
+	if _, shared := u.source.Log.(drivers.Shared); !shared {
+		return 0, nil
+	}
+	bounds, err := u.source.Log.ReadIndex(ctx)
+	return bounds.Scrubbed, err
+}
+
+// stillCurrent returns errOldListing if the scrub mark has passed the end of a timeline since it had the given value, before the listing.
+// Another server may then have uploaded what it has scrubbed (rule SH7).
+func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, before int64) error {
+	now, err := u.sharedMark(ctx)
+	if err != nil || store == nil {
+		return err
+	}
+	for _, t := range store.Timelines {
+		if head := t.Head(); head != nil && before < head.End.Position && head.End.Position <= now {
+			return errOldListing
+		}
+	}
+	return nil
+}
+
+// takeCharge makes a timeline that the log continues the newest one, and reports what the store lacks.
+func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) error {
+	if err := u.noteSettings(ctx, store, t); err != nil {
+		return err
+	}
+	if top := store.Timelines[0]; top != t {
+		reason := archive.Alone
+		if top.Head() != nil && !writesOf(top, ix).Proven() { // it has other writes (rule SH4)
+			reason = archive.Rival
+			u.reportRival(store, top)
+		}
+		if err := u.claim(ctx, store.ID, t.ID, top.Rank+1, reason); err != nil {
+			return err
+		}
+	}
+	return u.reportBuried(ctx, store, t, ix)
+}
+
+// noteSettings tells other servers how this one keeps its timeline, unless the timeline says so already.
+func (s *Shipper) noteSettings(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+	o := store.NewNote(t, archive.Writer)
+	o.To, o.Settings = drivers.End{}, s.settings()
+	if noted, ok := t.Settings(); ok && noted == o.Settings {
+		return nil
+	}
+	return s.note(ctx, t, o)
+}
+
+// settings returns this server's settings, as exact as a note has them.
+func (s *Shipper) settings() archive.Settings {
+	return archive.Settings{
+		Interval: (s.opts.Interval + s.source.Delay).Truncate(time.Millisecond),
+		KeepFor:  s.opts.KeepFor.Truncate(time.Millisecond),
+		Keys:     archive.KeysOf(s.opts.Recipients),
+	}
+}
+
+// identify gives the store an identity. An older version may have scrubbed it, so a store whose backup the log continues goes first.
+// A restored snapshot has none either. It continues the store that the flags name, or the one that it comes from.
+func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (*mvcc.Index, error) {
+	id := cmp.Or(uint64(cmp.Or(u.opts.NewStore, u.opts.Chosen, relativeIn(catalog, ix.Lineage()))), rand.Uint64()|1)
+	for _, store := range catalog.Stores {
+		t, _, err := u.continued(ctx, store, ix)
+		if err != nil {
+			return nil, err
+		}
+		if t != nil {
+			id = uint64(store.ID)
+		}
+	}
+	identity := &mvcc.Identity{Store: id, Restored: ix.Lineage().Point().Restored}
+	if _, err := u.source.Store.Do(ctx, identity, 0); err != nil {
+		return nil, err
+	}
+	return u.source.Store.Index(), nil
+}
+
+// continued returns the newest timeline that the log continues. If there is none, it says why.
+func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
+	reason := archive.First
+	if store == nil {
+		return nil, reason, nil
+	}
+	for _, t := range store.Timelines {
+		if t.Head() == nil || t.Trunk != nil {
+			continue
+		}
+		why := archive.Diverged
+		switch err := s.continues(ctx, t.Head().End, ix); {
+		case err == nil && t.IsForked():
+		case err == nil:
+			switch good, err := s.founded(ctx, t.Head()); {
+			case err != nil:
+				return nil, "", err
+			case good:
+				return t, "", nil
+			}
+			continue // a bad base is like none
+		case ix.Identity().Restored > t.Reached.Revision:
+			why = archive.Restored
+		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
+			if writesOf(t, ix).Own() && !t.Contested && !t.IsForked() { // the log cannot be compared
+				why = archive.Gap
+			}
+		case !errors.Is(err, drivers.ErrDiverged):
+			return nil, "", err
+		}
+		if reason == archive.First {
+			reason = why
+		}
+	}
+	return nil, reason, nil
+}
+
+// writesOf returns how the writes of a timeline stand to the store, whatever an operator or another timeline says of them.
+func writesOf(t *archive.Timeline, ix *mvcc.Index) standing.Standing {
+	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point()})
+}
+
+// continues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.
+func (s *Shipper) continues(ctx context.Context, end drivers.End, ix *mvcc.Index) error {
+	switch {
+	case end == ix.End:
+		return nil
+	case end.Position >= ix.End.Position:
+		return drivers.ErrDiverged
+	}
+	err := s.source.Log.Follow(ctx, end, func(*drivers.Batch) error { return errFull })
+	if errors.Is(err, errFull) {
+		return nil
+	}
+	return err
+}
+
+// noticeGap is called after a failure. It reports a gap at once if the store has overruled the limit, and the scrubber has passed the end
+// of the backup since the last failure. Any other scrub proves nothing: another server may have uploaded more than this one knows (rule SH7).
+func (u *uploader) noticeGap(ctx context.Context) {
+	st := u.current()
+	if st.unchained || st.kept.Position == 0 {
+		return
+	}
+	switch err := u.continues(ctx, st.kept, u.source.Store.Index()); {
+	case err == nil:
+		u.readable = st.kept
+	case errors.Is(err, drivers.ErrScrubbed) && u.readable == st.kept && st.overruled:
+		u.report(archive.Gap)
+	}
+}
+
+// report says why the log continues no span. It does so once, until the backup works again.
+func (u *uploader) report(reason archive.Reason) {
+	switch {
+	case u.reported:
+	case reason == archive.Gap:
+		u.update(func(st *state) { st.gaps++ })
+		u.logger.Warn("the continuous backup has a gap, because the store no longer has the changes that it lacks; a new base will follow")
+	case reason == archive.Diverged:
+		u.logger.Warn("the store has diverged from its continuous backup, as after a failover or a copy of its data; a new timeline begins")
+	}
+	u.reported = true
+}
+
+// prepareTimeline claims a timeline, and writes its notes. After a failure it uses the same timeline again.
+func (u *uploader) prepareTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) error {
+	u.update(func(st *state) { st.unchained = true })
+	u.report(reason)
+	store, err := u.claimTimeline(ctx, id, store, reason)
+	if err != nil {
+		return err
+	}
+	own := store.Timeline(u.begun)
+	if err := u.noteSettings(ctx, store, own); err != nil {
+		return err
+	}
+	return u.reportBuried(ctx, store, own, u.source.Store.Index())
+}
+
+// begin starts the prepared timeline with a base.
+func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive.Reason) (*cursor, error) {
+	// The log may be a mere prefix of a rival's log. The rival would then continue the new timeline too. One entry of its own prevents that.
+	if reason == archive.Diverged {
+		if _, err := u.source.Store.Do(ctx, &mvcc.Barrier{}, 0); err != nil {
+			return nil, err
+		}
+	}
+	// The scrubber's limit must not pass the index that is taken next. So pin an earlier one first.
+	before := u.source.Store.Index().End
+	u.update(func(st *state) { st.firstBase = pin{before.Position, time.Now()} })
+	defer u.update(func(st *state) { st.firstBase = pin{} })
+	m := u.now()
+	m.cursor = cursor{store: id, timeline: u.begun, end: m.index.End, rev: m.index.Rev, data: fingerprintOf(m.index)}
+	if err := u.noteDescent(ctx, m); err != nil {
+		return nil, err
+	}
+	if err := u.writeBase(ctx, m, false); err != nil {
+		return nil, err
+	}
+	u.begun = archive.TimelineID{}
+	u.noteShortened(m.index)
+	u.update(func(st *state) {
+		st.provenAt, st.hidden = m.at, m.hidden
+		if st.cursor, st.kept, st.unchained, st.safeAt = new(m.cursor), m.end, false, m.at; st.oldest.IsZero() {
+			st.oldest = m.wall
+		}
+	})
+	u.logger.Info("the continuous backup has begun a timeline", "store", id.String(), "timeline", m.timeline.String(), "reason", reason, "revision", m.rev)
+	return &m.cursor, nil
+}
+
+// claimTimeline sets u.begun. It returns the store's backup with that timeline.
+func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*archive.Store, error) {
+	if store == nil {
+		store = &archive.Store{ID: id}
+	}
+	next := archive.TimelineID{Number: 1, Tag: rand.Uint32()}
+	if len(store.Timelines) > 0 {
+		if store.Timelines[0].ID == u.begun {
+			return store, nil
+		}
+		next.Number += store.Timelines[0].Rank
+	}
+	if u.source.Ranked != nil { // a deleted timeline that is put back must not look like a rival
+		next.Number = max(next.Number, u.source.Ranked()+1)
+	}
+	u.begun = next
+	o := u.newClaim(id, next, next.Number, reason)
+	if reason == archive.Restored {
+		o.ToRev = u.source.Store.Index().Identity().Restored // clients may have written since, but readers need the restore's revision
+	}
+	store.Timelines = slices.Insert(store.Timelines, 0, &archive.Timeline{ID: next, Reason: reason, Began: o.Last(), Rank: next.Number})
+	return store, u.put(ctx, o, archive.Encode(o, nil))
+}
+
+// claim makes a timeline the newest.
+func (s *Shipper) claim(ctx context.Context, store archive.StoreID, timeline archive.TimelineID, number int64, reason archive.Reason) error {
+	o := s.newClaim(store, timeline, number, reason)
+	return s.put(ctx, o, archive.Encode(o, nil))
+}
+
+func (s *Shipper) newClaim(store archive.StoreID, timeline archive.TimelineID, number int64, reason archive.Reason) *archive.Object {
+	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindClaim, Number: number, Reason: reason, Tag: rand.Uint32()}
+	o.ToRev, o.Latest = s.source.Store.Index().Rev, max(s.wall().UnixMilli(), 1)
+	return o
+}

@@ -1,0 +1,204 @@
+package ship
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/backup/archive"
+)
+
+// This file lets package audit see the backup, and have work done ahead of its time. All methods are safe for concurrent use.
+
+// Survey is a listing, and how it compares with what this server had uploaded before.
+type Survey struct {
+	Began   time.Time
+	Catalog *archive.Catalog
+	// Timeline and Uploaded are the end of the uploads. They are zero if the uploader has not found its chain yet.
+	Timeline archive.TimelineID
+	Uploaded archive.Point
+	// Own is the listed timeline. It is nil unless its chain reaches that end.
+	Own *archive.Timeline
+}
+
+func (s *Shipper) newSurvey(began time.Time, catalog *archive.Catalog, c *cursor) *Survey {
+	v := &Survey{Began: began, Catalog: catalog}
+	if c == nil {
+		return v
+	}
+	v.Timeline = c.timeline
+	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
+	v.Own = c.in(catalog.Store(c.store))
+	if v.Own != nil && v.Own.DescentNote() == nil && s.source.Store.Index().Lineage() != nil {
+		s.update(func(st *state) { st.noteLost = true })
+	}
+	return v
+}
+
+// in returns the cursor's timeline, if its chain reaches the cursor. The store may be nil.
+func (c *cursor) in(store *archive.Store) *archive.Timeline {
+	if store == nil {
+		return nil
+	}
+	t := store.Timeline(c.timeline)
+	if t == nil || t.Head() == nil || t.Head().End.Position < c.end.Position {
+		return nil
+	}
+	return t
+}
+
+// Surveys has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
+// A value replaces an unread one.
+func (s *Shipper) Surveys() <-chan *Survey { return s.surveys }
+
+func (s *Shipper) publish(v *Survey) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	select {
+	case <-s.surveys:
+	default:
+	}
+	s.surveys <- v
+}
+
+// Survey lists the place now.
+func (s *Shipper) Survey(ctx context.Context) (*Survey, error) {
+	began, c := time.Now(), s.current().cursor
+	s.lister.ForgetNotes()
+	catalog, err := s.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := s.newSurvey(began, catalog, c)
+	if c != nil && v.Own == nil {
+		s.vanished()
+	}
+	return v, nil
+}
+
+// vanished is called when a listing lacks uploads.
+func (s *Shipper) vanished() {
+	if s.source.Vanished != nil {
+		s.source.Vanished()
+	}
+	s.update(func(st *state) {
+		st.cursor = nil
+		st.provenAt = time.Time{}
+	})
+}
+
+// Review brings the condition buried_writes up to date. The argument is a result of Survey that has its own timeline.
+func (s *Shipper) Review(ctx context.Context, v *Survey) error {
+	ix, err := s.source.Store.Linearizable(ctx)
+	if err != nil {
+		return err
+	}
+	noted := v.Own.Lineage
+	defer func() { v.Own.Lineage = noted }() // a restore knows only the notes
+	return s.reportBuried(ctx, v.Catalog.Store(archive.StoreID(ix.Identity().Store)), v.Own, ix)
+}
+
+// Probe tests whether the folder of a timeline can be written.
+func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error {
+	store := archive.StoreID(s.source.Store.Index().Identity().Store)
+	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindNote, Reason: archive.Probe, Tag: rand.Uint32()}
+	if err := s.opts.Place.PutObject(ctx, o.Name(), archive.Encode(o, nil)); err != nil {
+		return err
+	}
+	_ = s.opts.Place.RemoveObject(ctx, o.Name()) // the keeper removes a note that stays
+	return nil
+}
+
+// errand asks the uploader or the keeper for work. The work goes on if the caller stops waiting.
+type errand struct {
+	asked time.Time
+	done  chan error // capacity 1
+}
+
+func send(ctx context.Context, to chan<- errand) error {
+	e := errand{time.Now(), make(chan error, 1)}
+	select {
+	case to <- e:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	select {
+	case err := <-e.done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Flush uploads what the backup lacks.
+func (s *Shipper) Flush(ctx context.Context) error { return send(ctx, s.flushes) }
+
+// Resume is like Flush, but first looks for the chain as a starting server does.
+func (s *Shipper) Resume(ctx context.Context) error {
+	s.relist()
+	return s.Flush(ctx)
+}
+
+// Rebase takes a base, so that the newest moment needs none of the present objects.
+func (s *Shipper) Rebase(ctx context.Context) error { return send(ctx, s.rebases) }
+
+// StandBy brings the condition backup_not_shared up to date.
+func (s *Shipper) StandBy(ctx context.Context) error { return send(ctx, s.standbys) }
+
+// rest runs errands until the next round. It returns false if ctx ends first. An errand is no round: removals count on their distance.
+func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
+	over := time.After(pause)
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-over:
+			return true
+		case e := <-k.rebases:
+			e.done <- k.rebaseSince(ctx, e.asked)
+		case e := <-k.standbys:
+			began := time.Now()
+			catalog, err := k.list(ctx)
+			if err == nil && !k.source.InCharge() {
+				err = k.standBy(ctx, catalog, began)
+			}
+			e.done <- err
+		}
+	}
+}
+
+func (k *keeper) rebaseSince(ctx context.Context, asked time.Time) error {
+	switch {
+	case k.based.After(asked):
+		return nil
+	case time.Now().Before(k.nextBase):
+		return errors.Join(errors.New("a new base is needed"), k.baseFailure)
+	}
+	return k.takeBase(ctx)
+}
+
+// Lag returns the age of the oldest acknowledged write that the uploads may lack. It returns false if nothing has measured that.
+func (s *Shipper) Lag() (time.Duration, bool) {
+	st, m := s.current(), s.now()
+	if c := st.cursor; c != nil && c.data == fingerprintOf(m.index) {
+		return m.hidden, true
+	}
+	return time.Since(st.provenAt) + st.hidden + time.Millisecond, !st.provenAt.IsZero() // views round down to milliseconds
+}
+
+// Failure returns the error of the last upload, or nil.
+func (s *Shipper) Failure() error { return s.current().failure }
+
+// Options returns the argument of New.
+func (s *Shipper) Options() Options { return s.opts }
+
+// Check is archive.Check. If the object is missing, the next listing takes no name from memory.
+func (s *Shipper) Check(ctx context.Context, o *archive.Object, wholeBytes int64) error {
+	err := archive.Check(ctx, s.opts.Place, o, wholeBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		s.lister.Changed(o)
+	}
+	return err
+}

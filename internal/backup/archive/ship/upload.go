@@ -1,0 +1,338 @@
+package ship
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	// standby is how often a server that is not in charge looks whether it is.
+	standby = 500 * time.Millisecond
+	// maxBackoff limits the wait after failures, in intervals.
+	maxBackoff = 6
+	// resends is how often a log object is sent again before the place is listed.
+	resends = 3
+	// damagedBaseWait spaces the attempts at a first base that meets a damaged value. Each of them uploads the store up to that value.
+	damagedBaseWait = 20
+	// maxBookkeeping is how many entries may wait for the next change (rule SH6).
+	maxBookkeeping = 100_000
+)
+
+var errCorrupt = errors.New("this server has a CORRUPT alarm, so its data is not uploaded")
+
+// uploader sends the log to the place.
+type uploader struct {
+	*Shipper
+	packer   *archive.Packer // made at the first upload
+	reminder reminder.Reminder
+	failures int                // in a row
+	wasted   time.Duration      // how long the last step took, if it ended at a damaged value
+	stepped  time.Time          // when the last step ended
+	begun    archive.TimelineID // a timeline that lacks its base
+	readable drivers.End        // an end of the backup that the log still continued at a failure
+	reported bool               // whether the present break of the chain was reported
+	resumed  bool               // since the last successful step
+	warned   bool               // of other stores in the place
+	// unsent is the log object whose upload has failed. It is sent again as it is, because the place may have stored it.
+	unsent *packed
+	// waiting is the part of the log that dueEarly has measured.
+	waiting stretch
+	// shortened has the IDs of the leases that a restore would give less than their TTL.
+	shortened []int64
+}
+
+// packed is a log object with its content. logged is the size of its entries.
+type packed struct {
+	*archive.Object
+	data   []byte
+	logged int
+	noted  archive.Noted // see cursor
+}
+
+// run uploads until stop is closed, and then once more.
+func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
+	backoff := wait.Backoff{First: u.opts.Interval, Max: maxBackoff * u.opts.Interval}
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		var reply chan *moment
+		var flush errand
+		select {
+		case <-stop:
+			u.finish(ctx)
+			return
+		case reply = <-u.wanted:
+		case flush = <-u.flushes:
+		case <-timer.C:
+		case <-u.holding:
+			if !u.dueEarly(ctx) {
+				continue
+			}
+		}
+		began, pause := time.Now(), min(standby, u.opts.Interval)
+		var m *moment
+		if u.source.InCharge() {
+			u.Led()
+			m = u.try(ctx, reply != nil)
+			pause = max(u.opts.Interval, backoff.Pause(u.failures))
+		} else {
+			u.readable = drivers.End{}
+			u.update(func(st *state) { st.cursor, st.failure = nil, nil })
+			u.endReports()
+		}
+		if reply != nil {
+			reply <- m
+		}
+		if flush.done != nil {
+			flush.done <- u.Failure()
+		}
+		if u.failures > 0 {
+			pause = max(min(pause, time.Minute), u.wasted*damagedBaseWait)
+		}
+		timer.Reset(pause - time.Since(began))
+	}
+}
+
+// finish uploads the rest. Every server does that, because the others may be stopping too.
+func (u *uploader) finish(ctx context.Context) {
+	if _, err := u.step(ctx, true, false); err != nil && !errors.Is(err, errNotOurs) {
+		u.logger.Error("this server stops without having uploaded its last changes to the continuous backup", "error", err)
+	}
+}
+
+// try makes a step, and reports its failure.
+func (u *uploader) try(ctx context.Context, forBase bool) *moment {
+	began := time.Now()
+	m, err := u.step(ctx, false, forBase)
+	if u.wasted = 0; errors.Is(err, drivers.ErrCorrupt) {
+		u.wasted = time.Since(began)
+	}
+	u.update(func(st *state) { st.failure, st.overruled = err, st.overruled && err != nil })
+	if err == nil {
+		if u.failures > 0 {
+			u.logger.Info("the continuous backup works again")
+		}
+		u.failures, u.readable, u.reported = 0, drivers.End{}, false
+		u.reminder.Over()
+		if u.resumed {
+			u.resumed = false
+			u.publish(nil)
+		}
+		return m
+	}
+	if u.unsent == nil || u.failures >= resends {
+		u.update(func(st *state) { st.cursor = nil })
+	}
+	if ctx.Err() == nil && u.source.InCharge() {
+		u.failures++
+		u.failed(&u.reminder, "the continuous backup failed, and will be tried again", err)
+		u.noticeGap(ctx)
+	}
+	return nil
+}
+
+// step uploads what the backup lacks. With forBase it uploads even mere bookkeeping, and keeps the log for a base of the result.
+func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error) {
+	if u.source.Corrupt(u.source.Store.Index()) {
+		return nil, errCorrupt
+	}
+	c := u.current().cursor
+	paused := u.pausedSince(u.stepped)
+	defer func() { u.stepped = time.Now() }() // a slow place makes no pause
+	defer u.watchCharge()()
+	if c == nil || paused {
+		u.unsent = nil
+		u.resumed = true
+		var err error
+		if c, err = u.resume(ctx, last); err != nil {
+			return nil, err
+		}
+	}
+	m := u.now()
+	m.cursor = *c
+	data, behind := fingerprintOf(m.index), m.index.End.Position-c.end.Position
+	if behind < 0 { // only a follower that stops
+		return nil, errNotOurs
+	}
+	var noteLost bool
+	u.update(func(st *state) { noteLost, st.noteLost = st.noteLost, false })
+	if noteLost {
+		m.noted = archive.Noted{}
+	}
+	if forBase || noteLost || data != c.data || behind > maxBookkeeping || u.renewed(m.index, c.end) {
+		for m.end != m.index.End {
+			if err := u.upload(ctx, m); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if noteLost { // an idle store has uploaded no object, and so no note
+		if err := u.noteDescent(ctx, m); err != nil {
+			return nil, err
+		}
+	}
+	if m.data = data; m.end == m.index.End {
+		u.noteShortened(m.index)
+	}
+	u.update(func(st *state) {
+		if st.cursor != nil {
+			st.cursor = new(m.cursor)
+			st.provenAt, st.hidden = m.at, m.hidden
+		}
+		st.covered = m.index.End.Position
+		if st.safeAt = m.at; forBase {
+			st.laterBase = pin{m.end.Position, m.at}
+		}
+	})
+	return m, nil
+}
+
+// pausedSince reports whether another server may have been in charge since then, and may have merged across the cursor.
+func (u *uploader) pausedSince(then time.Time) bool {
+	return time.Since(then) > u.opts.Interval+u.round
+}
+
+// watchCharge looks out for a pause or a loss of the charge while a step waits for the place. If there was one, stop drops the cursor.
+func (u *uploader) watchCharge() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	looked, lost := time.Now(), false
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for !lost && wait.Sleep(ctx, standby) {
+			lost = !u.source.InCharge() || u.pausedSince(looked)
+			looked = time.Now()
+		}
+	})
+	return func() {
+		cancel()
+		watching.Wait()
+		if lost || u.pausedSince(looked) {
+			u.update(func(st *state) { st.cursor = nil })
+		}
+	}
+}
+
+// noteShortened is called with the index at the end of the backup.
+func (u *uploader) noteShortened(ix *mvcc.Index) {
+	u.shortened = u.shortened[:0]
+	for l := range ix.Leases() {
+		if l.Remaining > 0 {
+			u.shortened = append(u.shortened, l.ID)
+		}
+	}
+}
+
+// renewed reports whether a restore would end a lease too early, because a client has renewed it after the end of the backup.
+func (u *uploader) renewed(ix *mvcc.Index, end drivers.End) bool {
+	return slices.ContainsFunc(u.shortened, func(id int64) bool {
+		l := ix.Lease(id)
+		return l != nil && l.Renewal() > end.Position
+	})
+}
+
+// errFull ends a read of the log.
+var errFull = errors.New("the piece is full")
+
+// upload sends one object, and moves m's cursor towards m's index.
+func (u *uploader) upload(ctx context.Context, m *moment) error {
+	if u.unsent == nil {
+		o, err := u.pack(ctx, m)
+		if err == nil && o.To == m.index.End {
+			err = u.noteDescent(ctx, m)
+		}
+		if err != nil {
+			return err
+		}
+		o.noted, u.unsent = m.noted, o
+	}
+	o := u.unsent
+	if err := u.put(ctx, o.Object, o.data); err != nil {
+		return err
+	}
+	u.unsent = nil
+	m.end, m.rev, m.data, m.noted = o.To, o.ToRev, fingerprint{}, o.noted
+	u.update(func(st *state) {
+		if st.kept, st.logged = o.To, st.logged+int64(o.logged); st.cursor != nil {
+			st.cursor = new(m.cursor)
+		}
+	})
+	return nil
+}
+
+// pack makes the log object that follows m's cursor.
+func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
+	if u.packer == nil {
+		u.packer = archive.NewPacker(u.opts.Recipients)
+	}
+	u.packer.Begin(m.end, m.rev)
+	var pieces []*archive.Piece
+	end, size, logged := m.end, int64(0), 0
+	for end != m.index.End && size < u.tuning.objectBytes {
+		if end.Position >= m.index.End.Position {
+			return nil, fmt.Errorf("the log has replaced position %d: %w", m.index.End.Position, drivers.ErrDiverged)
+		}
+		err := u.source.Log.Follow(ctx, end, func(b *drivers.Batch) error {
+			if err := u.packer.Add(b); err != nil {
+				return err
+			}
+			end = drivers.End{Position: end.Position + int64(len(b.Entries)), Batch: b.ID}
+			if end.Position >= m.index.End.Position || int64(u.packer.Bytes()) >= u.tuning.pieceBytes {
+				return errFull
+			}
+			return nil
+		})
+		// Upload the batches before a damaged one. The next attempt then finds that the log continues no span, and takes a base.
+		if !errors.Is(err, errFull) && (!errors.Is(err, drivers.ErrCorrupt) || end == m.end) {
+			return nil, fmt.Errorf("read the log: %w", err)
+		}
+		if u.packer.Empty() {
+			break
+		}
+		var seen int64
+		if end == m.index.End {
+			seen = m.wall.UnixMilli()
+		}
+		logged += u.packer.Bytes()
+		p, err := u.packer.Pack(seen)
+		if err != nil {
+			return nil, err
+		}
+		pieces, size = append(pieces, p), size+p.Size()
+	}
+	o := archive.NewLog(m.store, m.timeline, 0, pieces)
+	return &packed{Object: o, data: archive.Encode(o, pieces), logged: logged}, nil
+}
+
+// fingerprint changes with everything that clients can change. It ignores members, and the remaining time of leases.
+type fingerprint struct {
+	rev, compact, authRev int64
+	auth                  bool
+	others                uint64
+}
+
+var seed = maphash.MakeSeed()
+
+func fingerprintOf(ix *mvcc.Index) fingerprint {
+	f := fingerprint{rev: ix.Rev, compact: ix.Compact, authRev: ix.AuthRev, auth: ix.AuthEnabled()}
+	for l := range ix.Leases() {
+		f.others += maphash.Comparable(seed, [2]int64{l.ID, l.TTL})
+	}
+	for _, a := range ix.Alarms() {
+		f.others += maphash.Comparable(seed, a)
+	}
+	for _, q := range ix.Quotas() {
+		f.others += maphash.Comparable(seed, q)
+	}
+	return f
+}

@@ -1,0 +1,39 @@
+package ship
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file lets a starting server find out whether its store has gone back (rule SH16).
+
+// List reads the catalog of the place.
+func (s *Shipper) List(ctx context.Context) (*archive.Catalog, error) {
+	return s.lister.List(ctx, s.opts.Place)
+}
+
+// Timelines returns the store's timelines in two parts. The first has the store's own timeline, and all newer ones. The older ones were
+// there when a server last claimed the store's own. Timelines reads only the log.
+func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (newer, older []*archive.Timeline) {
+	store := catalog.Store(cmp.Or(archive.StoreID(ix.Identity().Store), relativeIn(catalog, ix.Lineage())))
+	if store == nil {
+		return nil, nil
+	}
+	own := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
+		if t.Head() == nil {
+			return false
+		}
+		err := s.continues(ctx, t.Head().End, ix)
+		return err == nil || !errors.Is(err, drivers.ErrDiverged) && writesOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
+	})
+	if own < 0 {
+		return store.Timelines, nil
+	}
+	return store.Timelines[:own+1], store.Timelines[own+1:]
+}

@@ -1,0 +1,302 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Remedies has the commands for one destination. restore.Remedies implements it.
+type Remedies interface {
+	Accept(flags ...string) string
+	Snapshot(backup.Backup) string
+	Timeline(archive.StoreID, archive.TimelineID) string
+	OtherStore(own, other archive.StoreID) string
+}
+
+// Settings follow from the server's flags.
+type Settings struct {
+	// Dir is the destination, unless that is a bucket. DataDirs hold the live data.
+	Dir      string
+	DataDirs []string
+	// CheckKey returns an error if the server has a secret key that does not open its backups.
+	CheckKey func() error
+	Remedies Remedies
+}
+
+// Store is the part of sqllog.Store that an Auditor uses.
+type Store interface {
+	Index() *mvcc.Index
+	Linearizable(ctx context.Context) (*mvcc.Index, error)
+	Do(ctx context.Context, request any, size int) (any, error)
+}
+
+// Options describes a running store. All fields are required.
+type Options struct {
+	Settings
+	Store Store
+	// InCharge and Tenure are those of ship.Source.
+	InCharge func() bool
+	Tenure   func() uint64
+	// Now is the wall clock.
+	Now        func() time.Time
+	Conditions *condition.List
+}
+
+// kind is what differs between the two kinds of backup.
+type kind interface {
+	// next waits for a reason to look in the background, and returns that look. It returns nil when ctx ends.
+	next(ctx context.Context) look
+	// examine is the look with full effort.
+	examine(ctx context.Context) (condition.Evidence, error)
+	// arrives reports whether another server's backups are in this server's destination.
+	arrives(ctx context.Context, known inventory) (bool, error)
+	// lag returns the present condition.Reach.Lag, if it is known.
+	lag() (time.Duration, bool)
+}
+
+// look returns the evidence apart from Auditor.standing. It runs with the turn.
+type look func(context.Context) (condition.Evidence, error)
+
+// pending is an error that says what the evidence waits for.
+type pending string
+
+func (p pending) Error() string { return string(p) }
+
+const (
+	errDeposed = pending("the server in charge of the backup has just changed")
+	errRestive = pending("the backup changed during each attempt to check it")
+	errNoRead  = pending("the store cannot be compared with its backup now")
+)
+
+// errOutdated means that a look has nothing to add to the last one.
+var errOutdated = errors.New("the listing is older than the last look")
+
+const (
+	// backgroundTime limits a look that nobody waits for.
+	backgroundTime = 2 * time.Minute
+	// attempts limits the listings of one look. A repair lies between each two.
+	attempts = 4
+	// slowRetryPause follows a retry that has outlasted its question. Questions must not keep a failing server busy with uploads.
+	slowRetryPause = 10 * time.Minute
+	// leaderTime is how long the server in charge may take to notice a deletion after the same question.
+	leaderTime = time.Second
+)
+
+// Auditor watches one kind of backup.
+type Auditor struct {
+	Options
+	kind  kind
+	of    mvcc.BackupKind
+	noun  string
+	place string
+	part  *condition.Part
+	turn  chan struct{} // full while a look runs
+	asked chan struct{} // signals a question with light effort; capacity 1
+
+	// The turn guards these fields.
+	tenure    uint64    // at the start of the look
+	looked    time.Time // when the last look ended
+	nextRetry time.Time
+	inventory inventory
+	logged    string // the text in the log that inventory comes from
+	files     map[fileID]*fileState
+	samples   int // counts the calls of sample
+
+	mu   sync.Mutex
+	last condition.Evidence
+	// standing has the conditions that hold until a listing disproves them.
+	standing []condition.Condition
+	awaited  pending
+	stopped  bool
+}
+
+func newAuditor(o Options, of mvcc.BackupKind, place string) *Auditor {
+	a := &Auditor{Options: o, of: of, place: place, part: o.Conditions.NewPart(), turn: make(chan struct{}, 1), asked: make(chan struct{}, 1)}
+	a.adopt(o.Store.Index())
+	return a
+}
+
+// Start follows the server's own listings in the background. The result stops that, and ends the conditions.
+func (a *Auditor) Start(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer contain.Catch(ctx)
+		for l := a.kind.next(ctx); l != nil; l = a.kind.next(ctx) {
+			if a.InCharge() {
+				bounded, cancel := context.WithTimeout(ctx, backgroundTime)
+				a.run(bounded, l)
+				cancel()
+			}
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+		a.locked(func() { a.stopped = true })
+		a.part.Report()
+	}
+}
+
+func (a *Auditor) locked(do func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	do()
+}
+
+// Prove is a condition.Proof.
+func (a *Auditor) Prove(ctx context.Context, effort condition.Effort) (e condition.Evidence) {
+	switch {
+	case !a.InCharge():
+		return a.standBy(ctx, effort)
+	case effort == condition.Full:
+		e = a.run(ctx, a.kind.examine)
+	default:
+		e = a.recall()
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return condition.Weigh(condition.KeptUnless(a.standing...), e)
+}
+
+// recall returns the result of the last look, with the present lag.
+func (a *Auditor) recall() (e condition.Evidence) {
+	wait.Nudge(a.asked)
+	a.locked(func() { e = a.last })
+	switch lag, known := a.kind.lag(); {
+	case e.State == "", e.State == condition.Kept && !known:
+		return notKnown(pending("the " + a.noun + " has not been checked yet"))
+	case e.Reach != nil:
+		e.Reach = &condition.Reach{Lag: lag, Oldest: e.Reach.Oldest}
+	}
+	return e
+}
+
+// run takes a look, and returns when ctx ends at the latest.
+func (a *Auditor) run(ctx context.Context, l look) condition.Evidence {
+	select {
+	case a.turn <- struct{}{}:
+	case <-ctx.Done():
+		return a.overdue()
+	}
+	result := make(chan condition.Evidence, 1)
+	go func() {
+		defer func() { <-a.turn }()
+		defer contain.Catch(ctx)
+		a.tenure = a.Tenure()
+		a.locked(func() { a.awaited = "" })
+		e, err := l(ctx)
+		if errors.Is(err, errOutdated) {
+			result <- e
+			return
+		}
+		a.looked = time.Now()
+		if ctx.Err() == nil {
+			e = condition.Weigh(a.checkSettings(), a.explain(e, err))
+			a.locked(func() { a.last = e })
+			result <- e
+		}
+	}()
+	select {
+	case e := <-result:
+		return e
+	case <-ctx.Done():
+		return a.overdue()
+	}
+}
+
+func (a *Auditor) overdue() condition.Evidence {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.last = notKnown(a.awaited); a.awaited == "" {
+		a.last = notKnown(pending(a.place + " has not responded in time: check its mount or the network to it"))
+	}
+	return a.last
+}
+
+func (a *Auditor) explain(e condition.Evidence, err error) condition.Evidence {
+	if p, ok := errors.AsType[pending](err); ok {
+		return notKnown(p)
+	}
+	if err != nil {
+		return failing("the "+a.noun+" fails: "+Cause(err), checkDestination)
+	}
+	return e
+}
+
+// await waits for work of the Shipper or the Runner. If ctx ends first, the evidence names that work.
+func (a *Auditor) await(ctx context.Context, what pending, work func(context.Context) error) error {
+	a.locked(func() { a.awaited = what })
+	err := work(ctx)
+	if ctx.Err() == nil {
+		a.locked(func() { a.awaited = "" })
+	}
+	return err
+}
+
+// catchUp has the backup brought up to date. The failure is that of the last attempt, or nil.
+func (a *Auditor) catchUp(ctx context.Context, failure error, work func(context.Context) error) error {
+	if failure != nil && time.Now().Before(a.nextRetry) {
+		return failure
+	}
+	a.nextRetry = time.Time{}
+	err := a.await(ctx, pending("the "+a.noun+" is still being written"), work)
+	if failure != nil && ctx.Err() != nil {
+		a.nextRetry = time.Now().Add(slowRetryPause)
+	}
+	return err
+}
+
+// reached passes on the result of a request to the destination. After an outage there, a retry is worth its cost again.
+func (a *Auditor) reached(err error) error {
+	if err != nil {
+		a.nextRetry = time.Time{}
+	}
+	return err
+}
+
+func (a *Auditor) stand(found []condition.Condition) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.standing = slices.Clip(found); !a.stopped {
+		a.part.Report(found...)
+	}
+}
+
+// standBy returns the evidence of a server that is not in charge. It has none, unless its destination is of no use.
+func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condition.Evidence) {
+	a.stand(nil)
+	if effort == condition.Full {
+		e = a.run(ctx, a.compareWithLeader)
+	}
+	a.locked(func() { a.last = condition.Evidence{} })
+	if e.State != condition.Broken {
+		return condition.Evidence{}
+	}
+	return e
+}
+
+func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, error) {
+	for _, pause := range []time.Duration{0, leaderTime} {
+		wait.Sleep(ctx, pause)
+		known := decodeInventory(a.Store.Index().Inventory(a.of))
+		switch arrives, err := a.kind.arrives(ctx, known); {
+		case err != nil:
+			return failing("another server could not continue the "+a.noun+": "+Cause(err), checkDestination), nil
+		case arrives, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
+			return condition.Evidence{}, nil
+		}
+	}
+	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place,
+		"Start all servers with one bucket or one shared directory as --backup-to, and check that it is mounted"), nil
+}

@@ -1,0 +1,414 @@
+package audit_test
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/agetest"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+)
+
+const continuous, scheduled = "--backup-continuous=5s", "--backup-schedule=@every 1h"
+
+// bucket is a directory with faults.
+type bucket struct {
+	*backup.Dir
+	readOnly, unreadable, hangs atomic.Bool
+	listings                    atomic.Int64
+}
+
+func (b *bucket) PutObject(ctx context.Context, name string, data []byte) error {
+	if b.readOnly.Load() {
+		return &fs.PathError{Op: "write", Path: name, Err: fs.ErrPermission}
+	}
+	return b.Dir.PutObject(ctx, name, data)
+}
+
+func (b *bucket) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	if b.unreadable.Load() && strings.Contains(name, "base-") {
+		return nil, fs.ErrPermission
+	}
+	return b.Dir.ReadObject(ctx, name, offset, length)
+}
+
+func (b *bucket) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+	b.listings.Add(1)
+	for b.hangs.Load() {
+		time.Sleep(time.Second)
+	}
+	return b.Dir.ListObjects(ctx, prefix, fn)
+}
+
+type site struct {
+	*nt.Site
+	t       *testing.T
+	dir     string
+	bucket  *bucket
+	running []int
+	// These are from the last status.
+	inCharge int
+	backup   *usagepb.BackupState
+	remedies string
+}
+
+func newSite(t *testing.T, count int, flags ...string) *site {
+	s := &site{Site: nt.NewSite(t, count, append(flags, "--backup-s3-bucket=bucket")...), t: t, dir: filepath.Join(t.TempDir(), "backup")}
+	s.bucket = &bucket{Dir: backup.NewWriteDir(s.dir)}
+	s.Bucket = s.bucket
+	s.running = s.All()
+	s.Start(s.running...)
+	s.Put(0, "first")
+	return s
+}
+
+// want asks once. The argument is the state of the promise, or the conditions that break it.
+func (s *site) want(want string) *condition.Reach {
+	s.t.Helper()
+	var all []*usagepb.OverviewResponse
+	s.remedies = ""
+	for _, i := range s.running {
+		s.Call(i, "the status", func(_ context.Context, conn *grpc.ClientConn) error {
+			o, err := usagepb.NewUsageClient(conn).Overview(s.t.Context(), &usagepb.OverviewRequest{ProveMs: 3000})
+			if err == nil {
+				all = append(all, o)
+			}
+			return err
+		})
+		o := all[len(all)-1]
+		for _, b := range []*usagepb.BackupState{o.ScheduledBackup, o.ContinuousBackup} {
+			if b.GetInCharge() {
+				s.inCharge, s.backup = i, b
+			}
+		}
+		for _, c := range o.Conditions {
+			s.remedies += c.Text + ". " + c.Remedy + "\n"
+		}
+	}
+	e := health.JoinPromises(all, nil, nil)[condition.Restore]
+	got := []string{string(e.State)}
+	if e.State == condition.Broken {
+		got = nil
+	}
+	for _, c := range e.Against {
+		got = append(got, string(c.Name))
+	}
+	if strings.Join(got, " ") != want {
+		s.t.Fatalf("the promise is %v, want %s: %s\n%s", got, want, e.Text, s.remedies)
+	}
+	return e.Reach
+}
+
+func (s *site) accept() {
+	flags := regexp.MustCompile(`(?:--backup-store=(\w+) )?--lost=(\w+)`).FindStringSubmatch(s.remedies)
+	id, err := audit.ParseLossID(flags[2])
+	assert.OK(s.t, err)
+	accept, err := audit.PrepareAccept(s.t.Context(), s.bucket, flags[1], id)
+	assert.OK(s.t, err)
+	assert.OK(s.t, accept())
+}
+
+func (s *site) files(pattern string) []string {
+	all, err := filepath.Glob(filepath.Join(s.dir, pattern))
+	assert.OK(s.t, err)
+	return all
+}
+
+func (s *site) restart(meanwhile func()) {
+	s.Stop(0)
+	meanwhile()
+	s.Start(0)
+	s.AwaitCluster(0)
+}
+
+func (s *site) write(times int, pause time.Duration) (revision int64) {
+	for range times {
+		revision = s.Put(s.running[0], "k")
+		time.Sleep(pause)
+	}
+	return revision
+}
+
+func (s *site) unloaded() condition.State {
+	return audit.Unloaded{Place: s.bucket, Remedies: restore.Remedies{Flags: new(config.Options)}, Now: time.Now()}.Evidence(s.t.Context()).State
+}
+
+func bothKinds(t *testing.T, test func(t *testing.T, kind string)) {
+	bubble.Run(t, "continuous", func(t *testing.T) { test(t, continuous) })
+	bubble.Run(t, "scheduled", func(t *testing.T) { test(t, scheduled) })
+}
+
+func TestDeletedBackup(t *testing.T) {
+	bothKinds(t, func(t *testing.T, kind string) {
+		s := newSite(t, 1, kind)
+		before := s.want("kept")
+		s.write(1, time.Second)
+		away := filepath.Join(t.TempDir(), "away")
+		assert.OK(t, os.Rename(s.dir, away))
+		assert.Equal(t, s.unloaded(), condition.Broken)
+		s.want("backup_lost")
+		assert.Equal(t, s.unloaded(), condition.Kept)
+		s.restart(func() {})
+		s.want("backup_lost")
+		assert.OK(t, os.CopyFS(s.dir, os.DirFS(away)))
+		s.want("kept")
+
+		s.write(1, time.Second)
+		s.restart(func() { assert.OK(t, os.RemoveAll(s.dir)) })
+		s.AwaitCondition(condition.BackupLost, 1, 0)
+		s.want("backup_lost")
+		s.accept()
+		assert.Equal(t, s.want("kept").Oldest.After(before.Oldest), true)
+	})
+}
+
+func TestLossOutlastsTheLeader(t *testing.T) {
+	bothKinds(t, func(t *testing.T, kind string) {
+		s := newSite(t, 3, kind)
+		s.want("kept")
+		s.running[0], s.running[s.inCharge] = s.inCharge, 0 // a real status asks all at once
+		s.write(1, time.Second)
+		assert.OK(t, os.RemoveAll(s.dir))
+		s.want("backup_lost")
+		former := s.inCharge
+		s.Stop(former)
+		s.running = s.running[1:]
+		s.write(1, 0)
+		s.want("backup_lost")
+		s.accept()
+		s.want("kept")
+
+		s.Bucket = backup.NewWriteDir(t.TempDir())
+		s.Start(former)
+		s.Put(former, "k")
+		s.running = s.All()
+		s.want("backup_not_shared")
+	})
+}
+
+func TestDamagedFiles(t *testing.T) {
+	slow.Test(t)
+	harms := map[string]func(path string, data []byte) error{
+		"deleted": func(path string, _ []byte) error { return os.Remove(path) },
+		"emptied": func(path string, _ []byte) error { return os.Truncate(path, 0) },
+		"cut":     func(path string, data []byte) error { return os.Truncate(path, int64(len(data)-1)) },
+		"altered": func(path string, data []byte) error {
+			data = slices.Clone(data)
+			data[len(data)-1]++
+			return os.WriteFile(path, data, 0o600)
+		},
+	}
+	for _, c := range []struct {
+		name, kind, pattern string
+		index               int
+	}{
+		{"base", continuous, "continuous/v1/*/*/base-*", 0},
+		{"log", continuous, "continuous/v1/*/*/log-*", 1},
+		{"old snapshot", "--backup-schedule=@every 8s", "*.db", 1},
+		{"last snapshot", scheduled, "*.db", 0},
+	} {
+		for name, harm := range harms {
+			bubble.Run(t, c.name+" "+name, func(t *testing.T) {
+				s := newSite(t, 1, c.kind, "--history-retention=0")
+				s.want("kept")
+				revision := s.write(4, 5500*time.Millisecond)
+				s.Call(0, "a compaction", func(ctx context.Context, conn *grpc.ClientConn) error { // or the log would be uploaded again
+					_, err := pb.NewKVClient(conn).Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
+					return err
+				})
+				path := s.files(c.pattern)[c.index]
+				data, err := os.ReadFile(path)
+				assert.OK(t, err)
+				s.restart(func() { assert.OK(t, harm(path, data)) })
+				s.want("backup_lost")
+				assert.OK(t, os.WriteFile(path, data, 0o600))
+				s.want("kept")
+				assert.OK(t, harm(path, data))
+				s.want("backup_lost")
+				s.accept()
+				s.want("kept")
+			})
+		}
+	}
+}
+
+func TestUpkeepLosesNothing(t *testing.T) {
+	slow.Test(t)
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, "--backup-continuous=100ms", "--backup-schedule=@every 3s", "--backup-keep=2", "--backup-keep-for=6s")
+		before := s.want("kept")
+		first := s.files("*.db")[0]
+		for range 3 {
+			for range 10 {
+				s.write(4, 210*time.Millisecond)
+				s.want("kept")
+			}
+			s.NeverLogged("backup_lost", s.All()...)
+			s.Stop(s.inCharge)
+			s.Start(s.inCharge)
+			s.AwaitCluster(s.All()...)
+		}
+		if !s.want("kept").Oldest.After(before.Oldest) || slices.Contains(s.files("*.db"), first) {
+			t.Error("nothing has expired")
+		}
+	})
+}
+
+func TestFailingDestination(t *testing.T) {
+	bothKinds(t, func(t *testing.T, kind string) {
+		s := newSite(t, 1, kind)
+		defer s.bucket.hangs.Store(false)
+		s.want("kept")
+		s.bucket.hangs.Store(true)
+		s.want("not_known")
+		s.bucket.hangs.Store(false)
+		s.want("kept")
+		s.bucket.readOnly.Store(true)
+		s.want("backup_failing")
+
+		s.write(1, 0)
+		s.restart(func() { time.Sleep(time.Hour) })
+		time.Sleep(20 * time.Second)
+		if kind == continuous {
+			s.want("backup_failing backup_late")
+		} else {
+			s.want("backup_failing")
+		}
+		if b := s.backup; !strings.Contains(b.Failure, "permission denied") || b.LastUnixMs == 0 || time.Since(time.UnixMilli(b.LastUnixMs)) < time.Hour {
+			t.Errorf("the state is %v", b)
+		}
+		s.bucket.readOnly.Store(false)
+		s.want("kept")
+	})
+}
+
+func TestUselessBackup(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		recipient, key := agetest.Key(t)
+		_, otherKey := agetest.Key(t)
+		s := newSite(t, 1, continuous, scheduled, "--backup-recipient="+recipient, "--backup-identity-file="+key)
+		s.want("kept")
+		s.bucket.unreadable.Store(true)
+		s.want("backup_failing")
+		s.bucket.unreadable.Store(false)
+		s.want("kept")
+		assert.OK(t, os.Rename(otherKey, key))
+		s.want("backup_failing")
+
+		s.restart(func() { s.Flags = []string{continuous, "--backup-to=" + filepath.Join(s.Dir[0], "backup")} })
+		s.want("backup_failing")
+		s.restart(func() { s.Flags[1] = "--backup-to=" + t.TempDir() })
+		s.want("kept")
+		s.restart(func() { s.Flags[0] = scheduled })
+		s.want("several_stores")
+	})
+}
+
+func TestLagCoversWritesThatWait(t *testing.T) {
+	bothKinds(t, func(t *testing.T, kind string) {
+		s := newSite(t, 1, kind)
+		s.want("kept")
+		time.Sleep(time.Second)
+		s.write(1, 2*time.Second)
+		if lag := s.want("kept").Lag; lag < 2*time.Second || lag > 5*time.Second {
+			t.Errorf("the lag is %v", lag)
+		}
+	})
+}
+
+func TestRegularChecksAskNoBucket(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, "--backup-continuous=30s", scheduled)
+		time.Sleep(20 * time.Second)
+		before := s.bucket.listings.Load()
+		time.Sleep(80 * time.Second)
+		assert.Equal(t, s.bucket.listings.Load(), before)
+		page, err := s.Page(t.Context(), 0, "/metrics")
+		assert.OK(t, err)
+		assert.Equal(t, strings.Contains(page, `keelson_promise{name="restore",state="kept"} 1`), true)
+	})
+}
+
+func TestSnapshotDatedAhead(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, "--backup-schedule=@every 24h")
+		s.want("kept")
+		s.restart(func() { time.Sleep(24 * time.Hour) })
+		s.want("kept")
+		assert.OK(t, os.Remove(s.files("*.db")[0])) // as a lifecycle rule does
+		s.want("kept")
+		path := s.files("*.db")[0]
+		b, _ := backup.Parse(filepath.Base(path))
+		b.Time = b.Time.Add(24*time.Hour + 30*time.Minute)
+		assert.OK(t, os.Link(path, filepath.Join(s.dir, b.Name())))
+		s.restart(func() { time.Sleep(24 * time.Hour) })
+		s.want("kept")
+		assert.Equal(t, len(s.files("*.db")), 3)
+		assert.Equal(t, s.backup.LastUnixMs <= time.Now().UnixMilli(), true)
+	})
+}
+
+func TestCause(t *testing.T) {
+	for text, want := range map[string]string{
+		`Put "https://me:secret@s3/b?X-Amz-Signature=1": read tcp 10.0.0.1:5012->10.0.0.2:443: reset`: `Put "https://s3/b": read tcp 10.0.0.2:443: reset`,
+		"write /b/continuous/v1/0123456789abcdef/1-0a/log-1-77: full\nopen /\xff.":                    "write /b/continuous/v1/0123456789abcdef/…: full; open /\ufffd",
+	} {
+		assert.Equal(t, audit.Cause(errors.New(text)), want)
+	}
+}
+
+// The retention removes a timeline because a later one has replaced it. That is no loss, even if the operator has given up the later one.
+func TestExpiryBehindAcceptedTimeline(t *testing.T) {
+	for _, fate := range []string{"kept", "deleted"} {
+		bubble.Run(t, fate, func(t *testing.T) {
+			s := newSite(t, 1, continuous, "--backup-keep-for=10m", "--restore-if-empty")
+			for _, lifetime := range []time.Duration{time.Minute, 5 * time.Minute} {
+				s.write(1, lifetime)
+				s.want("kept")
+				s.restart(func() { assert.OK(t, os.RemoveAll(s.Dir[0])) })
+			}
+			s.want("kept")
+			assert.Equal(t, len(s.listed().Timelines), 3)
+			second := s.listed().Timelines[1]
+			assert.OK(t, second.PutNote(t.Context(), s.bucket, s.listed().NewNote(second, archive.Accepted)))
+			for i := 0; i < 32 && len(s.listed().Timelines) == 3; i++ {
+				s.write(1, 15*time.Second)
+			}
+			assert.Equal(t, len(s.listed().Timelines), 2)
+			if fate == "deleted" {
+				assert.OK(t, os.RemoveAll(filepath.Join(s.dir, filepath.Dir(second.Claims[0].Name()))))
+				assert.Equal(t, len(s.listed().Timelines), 1)
+			}
+			s.want("kept")
+			s.NeverLogged("backup_lost", 0)
+		})
+	}
+}
+
+func (s *site) listed() *archive.Store {
+	catalog, err := archive.List(s.t.Context(), s.bucket)
+	assert.OK(s.t, err)
+	return catalog.Stores[0]
+}

@@ -1,0 +1,305 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+type continuous struct {
+	*Auditor
+	shipper *ship.Shipper
+	opts    ship.Options
+}
+
+// Continuous returns the Auditor of a continuous backup.
+func Continuous(o Options, shipper *ship.Shipper) *Auditor {
+	a := newAuditor(o, mvcc.ContinuousBackup, shipper.Options().Place.String())
+	a.noun = "continuous backup"
+	a.kind = &continuous{a, shipper, shipper.Options()}
+	return a
+}
+
+const (
+	errNoChain = pending("the continuous backup is still being written")
+	errNoBase  = pending("the continuous backup needs a new base, which is not complete yet")
+)
+
+func (c *continuous) id() archive.StoreID { return archive.StoreID(c.Store.Index().Identity().Store) }
+
+func (c *continuous) lag() (time.Duration, bool) { return c.shipper.Lag() }
+
+func (c *continuous) arrives(ctx context.Context, known inventory) (bool, error) {
+	v, err := c.shipper.Survey(ctx)
+	if err != nil {
+		return false, err
+	}
+	if c.Conditions.Holds(condition.BackupNotShared) {
+		_ = c.shipper.StandBy(ctx) // after an error the condition stays
+	}
+	store := v.Catalog.Store(c.id())
+	isNewest := func(t *archive.Timeline) bool {
+		return len(known.Stretches) == 0 || t.ID.String() == known.Stretches[0].Timeline
+	}
+	return store != nil && slices.ContainsFunc(store.Timelines, isNewest), nil
+}
+
+func (c *continuous) next(ctx context.Context) look {
+	select {
+	case <-ctx.Done():
+		return nil
+	case v := <-c.shipper.Surveys():
+		return func(ctx context.Context) (condition.Evidence, error) { return c.glance(ctx, v) }
+	}
+}
+
+// Finish records a continuous backup that has no inventory yet, after the Shipper's last upload. A host's new store runs only for
+// that upload, and its next load should not have to write.
+func (a *Auditor) Finish(ctx context.Context) {
+	if c, ok := a.kind.(*continuous); ok && a.InCharge() && c.shipper.Failure() == nil && a.Store.Index().Inventory(a.of) == "" {
+		a.run(ctx, func(ctx context.Context) (condition.Evidence, error) { return c.glance(ctx, nil) })
+	}
+}
+
+// glance judges a listing of the keeper by its names and sizes. For nil it lists the destination.
+func (c *continuous) glance(ctx context.Context, v *ship.Survey) (e condition.Evidence, err error) {
+	if v == nil {
+		v, err = c.shipper.Survey(ctx)
+	} else if !v.Began.After(c.looked) { // AU2
+		err = errOutdated
+	}
+	if err == nil {
+		err = c.takeStock(ctx, v, condition.Light)
+	}
+	switch {
+	case err != nil:
+		return e, err
+	case v.Own == nil:
+		return e, errNoChain
+	case slices.ContainsFunc(v.Own.Head().Needed(), c.damaged):
+		return e, errors.New("an object that a restore needs is damaged")
+	}
+	return kept(0, c.oldest(v.Own)), nil
+}
+
+func (c *continuous) examine(ctx context.Context) (e condition.Evidence, err error) {
+	for attempt := range attempts {
+		if e, err = c.examineOnce(ctx, attempt); !errors.Is(err, errRestive) {
+			break
+		}
+	}
+	return e, err
+}
+
+// again turns the success of a repair into the wish for another listing.
+func again(err error) (condition.Evidence, error) {
+	if err == nil {
+		err = errRestive
+	}
+	return condition.Evidence{}, err
+}
+
+func (c *continuous) examineOnce(ctx context.Context, attempt int) (e condition.Evidence, err error) {
+	if _, err := c.Store.Linearizable(ctx); err != nil {
+		return e, errNoRead
+	}
+	lag, measured := c.shipper.Lag() // before the listing, which must confirm these uploads
+	v, err := c.shipper.Survey(ctx)
+	if c.reached(err) != nil {
+		return e, err
+	}
+	if err := c.takeStock(ctx, v, condition.Full); err != nil {
+		return e, err
+	}
+	if v.Own != nil {
+		if err := c.reached(c.shipper.Probe(ctx, v.Own.ID)); err != nil {
+			return e, err
+		}
+	}
+	if failure := c.shipper.Failure(); v.Own == nil || !measured || failure != nil {
+		return again(c.catchUp(ctx, failure, c.shipper.Flush))
+	}
+	needed := v.Own.Head().Needed()
+	if keys := needed[0].Keys; slices.ContainsFunc(needed, c.damaged) || keys != 0 && keys != archive.KeysOf(c.opts.Recipients) {
+		return again(c.await(ctx, errNoBase, c.shipper.Rebase))
+	}
+	if err := c.shipper.Review(ctx, v); err != nil {
+		return e, err
+	}
+	store := v.Catalog.Store(c.id())
+	err = checkNewest(ctx, v.Catalog, store)
+	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
+	switch overtaken := source.NewestWhole(store) != v.Own; {
+	case newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
+		return again(c.catchUp(ctx, nil, c.shipper.Flush))
+	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
+		return again(c.catchUp(ctx, nil, c.shipper.Resume))
+	case overtaken:
+		return refusal(archive.ErrContested, store.ID, c.Remedies), nil
+	case err != nil:
+		return refusal(err, store.ID, c.Remedies), nil
+	}
+	return kept(lag, c.oldest(v.Own)), nil
+}
+
+// checkNewest returns the error with which a restore would refuse the newest moment of a store (AU1).
+func checkNewest(ctx context.Context, catalog *archive.Catalog, store *archive.Store) error {
+	s, err := source.FromListing(catalog, source.Options{Store: store.ID.String(), Identities: source.Keys(nil)})
+	if err != nil {
+		return err
+	}
+	return s.CheckNewest(ctx)
+}
+
+func (c *continuous) damaged(o *archive.Object) bool {
+	return len(c.inventory.Damaged) > 0 && c.inventory.damaged(o.Name())
+}
+
+// oldest returns the start of the unbroken chain that the present keys open. The objects that its end needs must be intact.
+func (c *continuous) oldest(own *archive.Timeline) time.Time {
+	spans := own.SpansWithout(c.damaged)
+	span := spans[len(spans)-1]
+	oldest, keys := span.First.Time, archive.KeysOf(c.opts.Recipients)
+	for i, base := range span.Bases[:len(span.Bases)-1] {
+		if k := base.Parts[0].Keys; k != 0 && k != keys { // nothing shows that the former key still exists
+			oldest = span.Bases[i+1].Last().Time
+		}
+	}
+	return oldest
+}
+
+// takeStock compares a listing with the inventory, and sets the standing conditions. It may replace v by a later listing.
+func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condition.Effort) (err error) {
+	relist := func() error {
+		later, err := c.shipper.Survey(ctx)
+		if err == nil {
+			*v = *later
+		}
+		return err
+	}
+	if _, err := c.load(ctx, relist); err != nil {
+		return err
+	}
+	var timelines []*archive.Timeline
+	if store := v.Catalog.Store(c.id()); store != nil {
+		timelines = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Trunk != nil })
+	}
+	files := c.filesOf(timelines, v.Own)
+	c.compareSizes(files)
+	if effort == condition.Full && v.Own != nil {
+		b := objectsInBucket
+		if c.Dir != "" {
+			b = objectsInDir
+		}
+		err = c.sample(ctx, files, b)
+	}
+	c.stand(append(c.findLoss(timelines, v), c.findOthers(v.Catalog)...))
+	c.save(ctx)
+	return err
+}
+
+func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timeline) (files []file) {
+	needed := map[*archive.Object]bool{}
+	if own != nil {
+		for _, o := range own.Head().Needed() {
+			needed[o] = true
+		}
+	}
+	for _, t := range timelines {
+		for _, o := range t.Used() {
+			files = append(files, file{idOf(o.Name()), o.Size, needed[o], func(ctx context.Context, wholeBytes int64) error {
+				return c.shipper.Check(ctx, o, wholeBytes)
+			}})
+		}
+	}
+	return files
+}
+
+// findLoss returns backup_lost, or brings the inventory up to date (AU4).
+func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []condition.Condition {
+	had := &c.inventory
+	var present []stretch // the newest first
+	accepted := false
+	for _, t := range timelines {
+		for _, s := range slices.Backward(t.SpansWithout(c.damaged)) {
+			open := s.End == t.End() && !t.Broken()
+			for _, tip := range t.LooseEnds() { // after a fork, this server's uploads may be a branch
+				if open && tip.ToRev > s.Last.Revision {
+					s.Last = tip.Last()
+				}
+			}
+			present = append(present, stretch{t.ID.String(), t.Rank, momentAt(s.First), momentAt(s.Last), open})
+		}
+		accepted = accepted || slices.ContainsFunc(t.Notes, func(o *archive.Object) bool { return o.Reason == archive.Lost && LossID(o.Tag) == had.Loss })
+		switch {
+		case t.Noted(archive.Accepted) && t != v.Own: // an operator has given it up, and may delete it
+			isOfIt := func(s stretch) bool { return s.Timeline == t.ID.String() }
+			present, had.Stretches = slices.DeleteFunc(present, isOfIt), slices.DeleteFunc(had.Stretches, isOfIt)
+		case t != v.Own && len(t.Logs) > 0 && !t.IsForked():
+			had.extend(t.ID, t.Logs[len(t.Logs)-1].Last())
+		}
+	}
+	had.extend(v.Timeline, v.Uploaded)
+	now := c.Now()
+	for _, p := range present {
+		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
+	}
+	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
+	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {
+		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), "--backup-store="+c.id().String())
+	}
+	had.Loss = 0
+	had.KeepFor = c.opts.KeepFor
+	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next look.
+	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }
+	had.Stretches = bothEnds(slices.DeleteFunc(present, forgotten))
+	return nil
+}
+
+// extend notes that the chain of a timeline has reached a moment.
+func (v *inventory) extend(timeline archive.TimelineID, to archive.Point) {
+	for i, s := range v.Stretches {
+		if v.Loss == 0 && s.Open && s.Timeline == timeline.String() && s.Last.Revision < to.Revision {
+			v.Stretches[i].Last = momentAt(to)
+		}
+	}
+}
+
+// findOthers returns several_stores unless a restore with this server's flags would choose this store.
+func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition {
+	own, chosen := c.id(), c.opts.Chosen
+	switch {
+	case own == 0 || chosen == own:
+		return nil
+	case chosen != 0:
+		return broken(condition.SeveralStores, fmt.Sprintf("--backup-store names %s, so --restore-if-empty would not restore this store", chosen),
+			fmt.Sprintf("To continue with that store's data, stop all servers, move their data away, and start the servers again. "+
+				"To keep this store, start the servers with --backup-store=%s", own)).Against
+	}
+	return otherStores(catalog, own, c.Remedies).Against
+}
+
+func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) condition.Evidence {
+	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
+	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool { return s.ID == own || s.Retired() && !ownRetired })
+	if len(others) == 0 && ownRetired {
+		return broken(condition.SeveralStores, "this store's backup was retired, so a restore would skip it by default", "Write any key. The next upload makes the backup active again")
+	}
+	if len(others) == 0 {
+		return condition.Evidence{}
+	}
+	other := slices.MaxFunc(others, func(a, b *archive.Store) int { return cmp.Compare(a.Revision(), b.Revision()) })
+	text := fmt.Sprintf("the destination also has the store %s up to %s, so a restore would not choose this store (%s). "+
+		"The server may have lost its data, and started empty", other.ID, other.Timelines[0].Reached, own)
+	return broken(condition.SeveralStores, text, r.OtherStore(own, other.ID))
+}

@@ -1,0 +1,117 @@
+package audit
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server retries automatically"
+
+func kept(lag time.Duration, oldest time.Time) condition.Evidence {
+	if walltime.Unset(oldest.UnixMilli()) {
+		oldest = time.Time{}
+	}
+	return condition.Evidence{State: condition.Kept, Reach: &condition.Reach{Lag: lag, Oldest: oldest}}
+}
+
+func notKnown(why pending) condition.Evidence {
+	return condition.Evidence{State: condition.NotKnown, Text: string(why)}
+}
+
+func broken(name condition.Name, text, remedy string) condition.Evidence {
+	return condition.KeptUnless(condition.Condition{Name: name, Text: text, Remedy: remedy})
+}
+
+func failing(text, remedy string) condition.Evidence {
+	return broken(condition.BackupFailing, text, remedy)
+}
+
+// refusal returns the evidence if a plain restore of a continuous backup ends with err.
+func refusal(err error, store archive.StoreID, r Remedies) condition.Evidence {
+	const refused = "a restore would be refused, because "
+	if e, ok := errors.AsType[*archive.BuriedError](err); ok {
+		return broken(condition.BuriedWrites, refused+"writes are buried in "+archive.Describe(e.Buried), r.Timeline(store, e.Buried[0].ID))
+	}
+	if e, ok := errors.AsType[*source.NewerSnapshotError](err); ok {
+		return broken(condition.BuriedSnapshot, refused+"the continuous backup lacks writes of the snapshot "+e.Snapshot.Name(), r.Snapshot(e.Snapshot))
+	}
+	if errors.Is(err, archive.ErrContested) {
+		return broken(condition.BackupRival, refused+archive.ErrContested.Error(),
+			"Stop the server that has the wrong data, or start it without --backup-continuous. "+
+				"The condition clears once five listings of the destination show no new uploads from it")
+	}
+	return failing("a restore would fail: "+Cause(err), checkDestination)
+}
+
+// unsteady has the parts of an error that may be secret, or differ between two attempts.
+var unsteady = []struct {
+	*regexp.Regexp
+	with string
+}{
+	{regexp.MustCompile(`://[^\s/"]*@`), "://"},
+	{regexp.MustCompile(`(://[^\s"?]*)\?[^\s"]*`), "$1"},
+	{regexp.MustCompile(`(continuous/v1/[0-9a-f]{16}/|keelson-[0-9a-f]{16}-|\.keelson-)[^\s:"]*`), "$1…"},
+	{regexp.MustCompile(`\S+:\d+->`), ""},
+	{regexp.MustCompile(`\s*\n\s*`), "; "},
+}
+
+// Cause returns the text of an error for a condition. It is one line of valid UTF-8, and "" for nil.
+func Cause(err error) string {
+	if err == nil {
+		return ""
+	}
+	text := strings.ToValidUTF8(err.Error(), "\ufffd")
+	for _, u := range unsteady {
+		text = u.ReplaceAllString(text, u.with)
+	}
+	return strings.TrimRight(fmt.Sprintf("%.600s", text), ". ")
+}
+
+// checkSettings finds the settings that make an intact backup useless. It returns the zero Evidence if there are none.
+func (s Settings) checkSettings() condition.Evidence {
+	for _, data := range s.DataDirs {
+		if s.Dir != "" && inside(s.Dir, data) {
+			return failing(fmt.Sprintf("the destination %s is inside the data directory %s, and would be lost with it", s.Dir, data),
+				"Move the backup to another disk, and restart the server with that directory as --backup-to")
+		}
+	}
+	if err := s.CheckKey(); err != nil {
+		return failing(Cause(err), "Put the secret key of a --backup-recipient into the file that --backup-identity-file names")
+	}
+	return condition.Evidence{}
+}
+
+// inside reports whether dir is parent or lies below it, on the same file system.
+func inside(dir, parent string) bool {
+	outer, err := os.Stat(parent)
+	if err != nil {
+		return false
+	}
+	if dir, err = filepath.Abs(dir); err == nil {
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	if err != nil {
+		return false
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		info, err := os.Stat(dir)
+		if err != nil || info.Sys().(*syscall.Stat_t).Dev != outer.Sys().(*syscall.Stat_t).Dev {
+			return false
+		}
+		if os.SameFile(info, outer) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,246 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	inventoryVersion = 1
+	// maxItems limits each list of an inventory.
+	maxItems = 256
+)
+
+// inventory is what a destination has had. It is stored as JSON. One of another version counts as empty.
+type inventory struct {
+	Version int `json:"version"`
+	// Place is a hash of the destination's name. A new destination begins a new inventory.
+	Place uint64 `json:"place"`
+	// KeepCount and KeepFor are the retention of the server that wrote the inventory. It may have removed files since.
+	KeepCount int           `json:"keep,omitempty"`
+	KeepFor   time.Duration `json:"keep_for,omitempty"`
+	Stretches []stretch     `json:"stretches,omitempty"`
+	Snapshots []moment      `json:"snapshots,omitempty"`
+	Damaged   []fileID      `json:"damaged,omitempty"`
+	// Sum is the SHA-256 of the newest encrypted snapshot, which is Summed. Without a key, nothing else shows damage inside it.
+	Summed fileID `json:"summed,omitempty"`
+	Sum    []byte `json:"sum,omitempty"`
+	// Loss is set while moments are lost.
+	Loss LossID `json:"loss,omitempty"`
+}
+
+type moment struct {
+	Revision int64 `json:"r"`
+	UnixMs   int64 `json:"t"`
+}
+
+func momentAt(p archive.Point) moment { return moment{p.Revision, p.Time.UnixMilli()} }
+
+func momentOf(b backup.Backup) moment { return moment{b.Revision, b.Time.UnixMilli()} }
+
+func (m moment) String() string {
+	return archive.Point{Revision: m.Revision, Time: time.UnixMilli(m.UnixMs)}.String()
+}
+
+// stretch is a span of a timeline.
+type stretch struct {
+	Timeline string `json:"timeline"`
+	Rank     int64  `json:"rank"`
+	First    moment `json:"first"`
+	Last     moment `json:"last"`
+	// Open is set if no object lay beyond the span. Any later object then proves that the span has grown.
+	Open bool `json:"open,omitempty"`
+}
+
+func decodeInventory(text string) (v inventory) {
+	if json.Unmarshal([]byte(text), &v) != nil || v.Version != inventoryVersion {
+		return inventory{}
+	}
+	return v
+}
+
+func (v inventory) encode() string {
+	data, _ := json.Marshal(v) // it has only numbers and strings
+	return string(data)
+}
+
+// outline returns the encoding without the end of the newest chain (AU5).
+func (v inventory) outline() string {
+	if v.Stretches = slices.Clone(v.Stretches); len(v.Stretches) > 0 {
+		v.Stretches[0].Last = moment{}
+	}
+	return v.encode()
+}
+
+// bothEnds shortens a list to maxItems. Deletions mostly take the oldest or the newest files.
+func bothEnds[T any](all []T) []T {
+	if len(all) <= maxItems {
+		return all
+	}
+	return slices.Delete(all, maxItems/2, len(all)-maxItems/2)
+}
+
+// Ranked implements ship.Source.Ranked.
+func (a *Auditor) Ranked() (rank int64) {
+	if v := decodeInventory(a.Store.Index().Inventory(a.of)); v.Place == xxhash.Sum64String(a.place) {
+		for _, s := range v.Stretches {
+			rank = max(rank, s.Rank)
+		}
+	}
+	return rank
+}
+
+// load brings a.inventory up to date after a listing. It returns an index that is newer than the listing.
+//
+// An inventory that another server has written may be newer than the listing, because a shared log may have two keepers for a moment.
+// In that case load calls relist (AU2).
+func (a *Auditor) load(ctx context.Context, relist func() error) (*mvcc.Index, error) {
+	for range attempts {
+		ix, err := a.Store.Linearizable(ctx)
+		switch {
+		case err != nil:
+			return nil, errNoRead
+		case !a.InCharge() || a.Tenure() != a.tenure: // AU2
+			return nil, errDeposed
+		case ix.Inventory(a.of) == a.logged:
+			return ix, nil
+		}
+		a.adopt(ix)
+		if err := a.reached(relist()); err != nil {
+			return nil, err
+		}
+	}
+	return nil, errRestive
+}
+
+// adopt takes the inventory from the log.
+func (a *Auditor) adopt(ix *mvcc.Index) {
+	a.logged = ix.Inventory(a.of)
+	a.inventory = decodeInventory(a.logged)
+	if place := xxhash.Sum64String(a.place); a.inventory.Place != place {
+		a.inventory = inventory{Version: inventoryVersion, Place: place}
+	}
+}
+
+// save writes a changed inventory to the log. After a failure the next look tries again. Other conditions report a log that fails.
+func (a *Auditor) save(ctx context.Context) {
+	v := a.inventory
+	if a.logged == "" && len(v.Stretches)+len(v.Snapshots) == 0 || v.outline() == decodeInventory(a.logged).outline() {
+		return
+	}
+	text := v.encode()
+	if _, err := a.Store.Do(ctx, &mvcc.Inventory{Of: a.of, Text: text}, len(text)); err == nil {
+		a.logged = text
+	}
+}
+
+// lost returns the condition backup_lost, and gives the loss an ID. The flags lead keelson backup accept to the backup.
+func (a *Auditor) lost(what string, flags ...string) []condition.Condition {
+	if a.inventory.Loss == 0 {
+		a.inventory.Loss = LossID(rand.Uint32() | 1)
+	}
+	return []condition.Condition{{
+		Name: condition.BackupLost,
+		Text: fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what),
+		Remedy: "Put the files back, or mount the destination that all servers share. To continue without them, run: " +
+			a.Remedies.Accept(append(flags, "--lost="+a.inventory.Loss.String())...),
+	}}
+}
+
+// expired reports whether a retention may have removed a moment. It allows for a server whose clock is a little ahead.
+func expired(m moment, keepFor time.Duration, now time.Time) bool {
+	const slackPart = 10
+	return keepFor > 0 && now.Sub(time.UnixMilli(m.UnixMs)) >= keepFor-min(keepFor/slackPart, time.Hour)
+}
+
+// expiry says what the retention may remove from a continuous backup.
+type expiry struct {
+	old func(moment) bool
+	// replacing has the timelines with an old beginning. The retention also counts those that are damaged or given up.
+	replacing []*archive.Timeline
+}
+
+// expiry judges a listed store, which may be nil.
+func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.Time) expiry {
+	var listed []*archive.Timeline
+	if store != nil {
+		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
+	}
+	old := func(m moment) bool {
+		at := now
+		if m.UnixMs > now.UnixMilli() { // only a later object by the same wrong clock shows the age of this moment
+			at = latestTime(listed)
+		}
+		return expired(m, keepFor, at) || expired(m, v.KeepFor, at)
+	}
+	return expiry{old, slices.DeleteFunc(slices.Clone(listed), func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
+}
+
+// latestTime returns the highest date of a base or a log object.
+func latestTime(timelines []*archive.Timeline) time.Time {
+	var latest int64
+	for _, t := range timelines {
+		for _, b := range t.Bases {
+			latest = max(latest, b.Latest)
+		}
+		for _, o := range t.Logs {
+			latest = max(latest, o.Latest)
+		}
+	}
+	return time.UnixMilli(latest)
+}
+
+// replaced reports whether the whole stretch may go, because another timeline covers the retention.
+func (e expiry) replaced(s stretch) bool {
+	return e.old(s.Last) && slices.ContainsFunc(e.replacing, func(t *archive.Timeline) bool {
+		return cmp.Or(t.Trunk, t).ID.String() != s.Timeline && t.Rank >= s.Rank
+	})
+}
+
+// lostStretches returns the stretches with lost moments (AU3).
+func (v inventory) lostStretches(present []stretch, e expiry) []stretch {
+	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
+		return e.replaced(had) || slices.ContainsFunc(present, func(p stretch) bool {
+			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || e.old(p.First))
+		})
+	})
+}
+
+// lostSnapshots returns the snapshots that are not intact, although the retention would keep them (AU3).
+func (v inventory) lostSnapshots(listed []backup.Backup, keep backup.Keep, now time.Time) []moment {
+	intact, known := map[moment]bool{}, map[moment]bool{}
+	for _, b := range listed {
+		intact[momentOf(b)] = !v.damaged(b.Name())
+		now = time.UnixMilli(max(now.UnixMilli(), b.Time.UnixMilli()))
+	}
+	for _, m := range v.Snapshots {
+		known[m] = true
+	}
+	return slices.DeleteFunc(slices.Clone(v.Snapshots), func(had moment) bool {
+		if intact[had] {
+			return true
+		}
+		newer := 0
+		for m := range intact {
+			if m.Revision > had.Revision || m.Revision == had.Revision && (m.UnixMs > had.UnixMs || !known[m]) {
+				newer++
+			}
+		}
+		removes := func(k backup.Keep) bool {
+			return k != backup.Keep{} && newer >= max(k.Count, 1) && (k.For == 0 || expired(had, k.For, now))
+		}
+		return removes(keep) || removes(backup.Keep{Count: v.KeepCount, For: v.KeepFor})
+	})
+}

@@ -1,0 +1,321 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Schedule describes the scheduled backups of a store.
+type Schedule struct {
+	Runner *backup.Runner
+	// Place, Keep and Cluster are those of the Runner.
+	Place   destination.Storage
+	Keep    backup.Keep
+	Cluster uint64
+	// Continuous is set if the store has a continuous backup too. A plain restore then takes that one.
+	Continuous *ship.Shipper
+}
+
+type scheduled struct {
+	*Auditor
+	Schedule
+	// replaced is set from a call of MakeNow until the chosen snapshot is usable. Further snapshots would only displace the past.
+	replaced bool
+	// retried is when a look without a verdict was last repeated in the background.
+	retried time.Time
+}
+
+// Scheduled returns the Auditor of scheduled backups.
+func Scheduled(o Options, s Schedule) *Auditor {
+	if o.Dir != "" {
+		s.Place = backup.NewReadDir(o.Dir) // the listings of the Runner's directory write to it
+	}
+	a := newAuditor(o, mvcc.ScheduledBackup, s.Place.String())
+	a.noun = "scheduled backup"
+	a.kind = &scheduled{Auditor: a, Schedule: s}
+	return a
+}
+
+const errNoSnapshot = pending("the store's snapshot is not complete yet")
+
+func (s *scheduled) lag() (time.Duration, bool) {
+	last, age := s.Runner.Last()
+	return age + time.Millisecond, !last.Time.IsZero()
+}
+
+func (s *scheduled) arrives(ctx context.Context, known inventory) (bool, error) {
+	all, err := source.Snapshots(ctx, s.Place)
+	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
+	return slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
+		return len(newest) == 0 || momentOf(b) == newest[0] || b.Cluster == s.Cluster && b.Revision > newest[0].Revision
+	}), err
+}
+
+func (s *scheduled) next(ctx context.Context) look {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.Runner.Listed():
+		case <-s.asked:
+			if s.Dir == "" && !s.retryDue() {
+				continue
+			}
+		}
+		return func(ctx context.Context) (condition.Evidence, error) { return s.look(ctx, condition.Light) }
+	}
+}
+
+// retryDue reports whether to list a bucket for want of a verdict. The Runner's next listing may be a day away.
+func (s *scheduled) retryDue() (due bool) {
+	s.locked(func() { due = s.last.State != condition.Kept && time.Since(s.retried) >= slowRetryPause })
+	if due {
+		s.retried = time.Now()
+	}
+	return due
+}
+
+func (s *scheduled) examine(ctx context.Context) (condition.Evidence, error) {
+	return s.look(ctx, condition.Full)
+}
+
+func (s *scheduled) look(ctx context.Context, effort condition.Effort) (e condition.Evidence, err error) {
+	for attempt := range attempts {
+		if e, err = s.lookOnce(ctx, effort, attempt); !errors.Is(err, errRestive) {
+			break
+		}
+	}
+	return e, err
+}
+
+func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
+	lag, _ := s.lag()
+	last, _ := s.Runner.Last() // before the listing, which must confirm it
+	var all []backup.Backup
+	list := func() (err error) {
+		all, err = source.Snapshots(ctx, s.Place)
+		return err
+	}
+	if err := s.reached(list()); err != nil {
+		return e, err
+	}
+	ix, err := s.load(ctx, list)
+	if err != nil {
+		return e, err
+	}
+	store := backup.State{Cluster: s.Cluster, Revision: ix.Rev, Lineage: ix.Lineage()}
+	l := listing{store: store, all: all, last: last, chosen: last}
+	if s.Continuous == nil {
+		l.chosen, _, l.refused = source.ChooseSnapshot(ctx, s.Place, all)
+	}
+	if err := s.takeStock(ctx, l, effort); err != nil {
+		return e, err
+	}
+	listed := slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Name() == last.Name() })
+	if effort == condition.Full && attempt == 0 {
+		if err := s.reached(s.probe(ctx)); err != nil {
+			return e, err
+		}
+		if !listed || !s.Runner.Settled() {
+			return again(s.write(ctx, s.Runner.Refresh))
+		}
+	}
+	if now, _ := s.Runner.Last(); !listed && now != last || errors.Is(l.refused, fs.ErrNotExist) {
+		return again(nil)
+	}
+	if !listed {
+		return e, errNoSnapshot
+	}
+	undated := walltime.Unset(s.Now().UnixMilli()) && s.Runner.Stats().Successes == 0 // the snapshot may be from any earlier boot
+	if effort == condition.Full && undated && last.Revision < ix.Rev {
+		return again(s.write(ctx, s.Runner.MakeNow))
+	}
+	return s.judge(ctx, l, lag)
+}
+
+// listing has the snapshots of a destination, the oldest first.
+type listing struct {
+	all []backup.Backup
+	// store is newer than the listing. last is older, and is the newest snapshot that the Runner has verified.
+	store backup.State
+	last  backup.Backup
+	// chosen and refused are the results of source.ChooseSnapshot.
+	chosen  backup.Backup
+	refused error
+}
+
+// owns reports whether a snapshot is of the store's present history.
+func (l listing) owns(b backup.Backup) bool {
+	return b.Cluster == l.store.Cluster && l.store.Standings([]backup.Backup{b})[0].Own()
+}
+
+// judge returns the evidence of a listing that has the Runner's last snapshot.
+func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e condition.Evidence, err error) {
+	reviewed := slices.Clone(l.all)
+	_ = l.store.Review(ctx, nil, reviewed) // it cannot fail without a target
+	if buried := l.store.FindBuried(ctx, s.Place, reviewed); buried != nil {
+		return broken(condition.BuriedSnapshot, buried.Error(), s.Remedies.Snapshot(buried.Backup)), nil
+	}
+	if l.refused != nil && !errors.Is(l.refused, source.ErrWhichSnapshot) {
+		return e, l.refused
+	}
+	unusable := l.refused != nil || !l.owns(l.chosen)
+	for _, b := range slices.Backward(l.all) {
+		if unusable && s.Continuous == nil && b.Cluster != s.Cluster && b.Mark != backup.Accepted {
+			return broken(condition.SeveralStores,
+				fmt.Sprintf("the destination also has snapshots of the cluster %x, so a restore would not choose this store's", b.Cluster),
+				"If they belong to another installation, move them away, and give that installation a destination of its own. "+
+					"Otherwise this store has lost their writes. "+s.Remedies.Snapshot(b)), nil
+		}
+	}
+	if unusable || s.inventory.damaged(l.chosen.Name()) {
+		return s.replace(ctx, l)
+	}
+	s.replaced = false
+	if s.Continuous != nil {
+		return condition.KeptUnless(), nil
+	}
+	switch catalog, err := archive.List(ctx, s.Place); {
+	case errors.Is(err, fs.ErrPermission): // the credentials may be good for only one kind
+	case err != nil:
+		return e, err
+	case len(catalog.Stores)+len(catalog.Strays) > 0:
+		return broken(condition.SeveralStores, "a restore would choose the continuous backup in "+s.place+", which this server does not write",
+			"Start the server with --backup-continuous. Or move the folder continuous out of the destination, once you need none of its data"), nil
+	}
+	oldest := slices.IndexFunc(l.all, func(b backup.Backup) bool { return l.owns(b) && !s.inventory.damaged(b.Name()) })
+	return kept(lag, l.all[oldest].Time), nil
+}
+
+// replace makes a snapshot, because a restore cannot use the one that it would choose. If that has not helped, it returns the condition.
+func (s *scheduled) replace(ctx context.Context, l listing) (condition.Evidence, error) {
+	if s.Runner.Stats().Running {
+		return condition.Evidence{}, errNoSnapshot
+	}
+	if !s.replaced {
+		s.replaced = true
+		return again(s.write(ctx, s.Runner.MakeNow))
+	}
+	text := "a restore would choose " + l.chosen.Name() + ", which is damaged or not of this store"
+	if l.refused != nil {
+		text = "a restore would be refused: " + l.refused.Error()
+	}
+	return failing(text, "Move the snapshot that you do not want out of "+s.place), nil
+}
+
+// write waits for the Runner. A restore refuses a continuous backup that is older than a snapshot, so that one follows.
+func (s *scheduled) write(ctx context.Context, work func(context.Context) error) error {
+	err := s.catchUp(ctx, s.Runner.Failure(), work)
+	if err == nil && s.Continuous != nil && s.Continuous.Failure() == nil {
+		_ = s.Continuous.Flush(ctx) // it has an Auditor of its own
+	}
+	return err
+}
+
+// probe tests whether the destination can be written. In a directory, Sweep removes a file that stays.
+func (s *scheduled) probe(ctx context.Context) error {
+	name := fmt.Sprintf("keelson-%016x-probe-%08x.part", s.Cluster, rand.Uint32())
+	if err := s.Place.PutObject(ctx, name, []byte("\n")); err != nil {
+		return err
+	}
+	_ = s.Place.RemoveObject(ctx, name) // a bucket may forbid that
+	return nil
+}
+
+// takeStock compares a listing with the inventory, and sets the standing conditions.
+func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.Effort) (err error) {
+	sumNeeded := s.inventory.Loss != 0 && slices.Contains(s.inventory.Damaged, s.inventory.Summed) // that file may be put back
+	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
+		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
+	}
+	var files []file
+	for _, b := range slices.Backward(l.all) {
+		if l.owns(b) {
+			files = append(files, file{idOf(b.Name()), b.Size, b.Name() == l.chosen.Name(), func(ctx context.Context, wholeBytes int64) error {
+				return s.check(ctx, b, l, wholeBytes)
+			}})
+		}
+	}
+	s.compareSizes(files)
+	if effort == condition.Full {
+		b := snapshotsInBucket
+		if s.Dir != "" {
+			b = snapshotsInDir
+		}
+		err = s.sample(ctx, files, b)
+	}
+	s.stand(s.findLoss(ctx, l))
+	s.save(ctx)
+	return err
+}
+
+// check implements file.check. A shorter read must not clear a snapshot in which a whole one has found damage.
+func (s *scheduled) check(ctx context.Context, b backup.Backup, l listing, wholeBytes int64) error {
+	switch damaged := s.inventory.damaged(b.Name()); {
+	case b.Name() == l.chosen.Name():
+	case !damaged:
+		wholeBytes = min(wholeBytes, olderSnapshotBytes)
+	case s.inventory.Loss == 0: // its loss was accepted
+		return errUnread
+	}
+	if idOf(b.Name()) == s.inventory.Summed && b.Size <= wholeBytes {
+		return checkSum(ctx, s.Place, b, s.inventory.Sum)
+	}
+	return checkSnapshot(ctx, s.Place, b, wholeBytes)
+}
+
+// findLoss returns backup_lost, or brings the inventory up to date (AU4).
+func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Condition {
+	had := &s.inventory
+	lost := had.lostSnapshots(l.all, s.Keep, s.Now())
+	switch {
+	case len(lost) == 0, s.byLifecycle(lost, l.all), s.accepted(ctx):
+	case len(lost) == 1:
+		return s.lost("the snapshot of " + lost[0].String())
+	default:
+		return s.lost(fmt.Sprintf("snapshots between %s and %s", lost[0], lost[len(lost)-1]))
+	}
+	var present []moment
+	for _, b := range l.all {
+		verified := !b.Time.After(l.last.Time) || slices.Contains(had.Snapshots, momentOf(b)) // its maker may still discard a later one
+		if l.owns(b) && verified && !had.damaged(b.Name()) {
+			present = append(present, momentOf(b))
+		}
+	}
+	had.Loss = 0
+	had.KeepCount, had.KeepFor = s.Keep.Count, s.Keep.For
+	had.Snapshots = bothEnds(present)
+	return nil
+}
+
+// byLifecycle reports whether a bucket's own rule explains a loss. Such a rule counts in days, and removes the oldest snapshots.
+func (s *scheduled) byLifecycle(lost []moment, listed []backup.Backup) bool {
+	had := s.inventory.Snapshots
+	if s.Dir != "" || s.Keep != (backup.Keep{}) || len(lost) == len(had) {
+		return false
+	}
+	return slices.Equal(lost, had[:len(lost)]) && expired(lost[len(lost)-1], 24*time.Hour, s.Now()) &&
+		!slices.ContainsFunc(listed, func(b backup.Backup) bool { return slices.Contains(lost, momentOf(b)) })
+}
+
+func (s *scheduled) accepted(ctx context.Context) bool {
+	if s.inventory.Loss == 0 {
+		return false
+	}
+	_, err := s.Place.ReadObject(ctx, s.inventory.Loss.mark(), 0, 1)
+	return err == nil || s.Dir != "" && errors.Is(err, fs.ErrPermission) // another user may have run the command
+}

@@ -1,0 +1,89 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// Unloaded describes a store that does not run.
+type Unloaded struct {
+	Place destination.Storage
+	// Store is the ID in its continuous backup, or 0 if it has only snapshots. The only store of a place counts under any ID.
+	Store archive.StoreID
+	// Reached is a revision that the continuous backup has had, or 0 if none is known.
+	Reached  int64
+	Remedies Remedies
+	// Now is the time by the wall clock.
+	Now time.Time
+}
+
+// Evidence says whether a plain restore would find the store, from one listing of each kind of backup and two reads. It writes nothing.
+// Reach.Lag is the age of the newest moment. Only the caller can know that the store has not changed since.
+// If a directory hangs, Evidence may return after ctx has ended.
+func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
+	e, err := u.look(ctx)
+	switch {
+	case ctx.Err() != nil:
+		return notKnown(pending(u.Place.String() + " has not responded in time"))
+	case err != nil:
+		return refusal(err, u.Store, u.Remedies)
+	case e.Reach != nil && e.Reach.Lag < 0:
+		return notKnown("the backup is dated in the future, so its age is unknown")
+	}
+	return e
+}
+
+func (u Unloaded) look(ctx context.Context) (e condition.Evidence, _ error) {
+	nothing := failing(u.Place.String()+" has no intact backup of the store", "Put the files back, or mount the destination. The store makes a new backup when it is loaded")
+	catalog, err := archive.List(ctx, u.Place)
+	if err != nil {
+		return e, err
+	}
+	if len(catalog.Stores) > 0 {
+		store, err := catalog.Choose("")
+		if err != nil {
+			return otherStores(catalog, cmp.Or(u.Store, catalog.Stores[0].ID), u.Remedies), nil
+		}
+		if err := checkNewest(ctx, catalog, store); err != nil {
+			return refusal(err, store.ID, u.Remedies), nil
+		}
+		head := source.NewestWhole(store).Head()
+		needed := head.Needed()
+		if head.Last.Revision < u.Reached || slices.ContainsFunc(needed, func(o *archive.Object) bool { return o.Size == 0 }) {
+			return nothing, nil
+		}
+		for _, o := range slices.Compact([]*archive.Object{needed[0], needed[len(needed)-1]}) {
+			if err := archive.Check(ctx, u.Place, o, objectsInBucket.wholeBytes); err != nil {
+				return e, err
+			}
+		}
+		if u.Store != 0 && u.Reached == 0 {
+			return condition.Evidence{State: condition.NotShown, Text: "the store is not loaded"}, nil
+		}
+		return kept(u.Now.Sub(head.Last.Time), head.First.Time), nil
+	}
+	if u.Store != 0 {
+		return nothing, nil
+	}
+	all, err := source.Snapshots(ctx, u.Place)
+	if len(all) == 0 {
+		return nothing, err
+	}
+	chosen, _, err := source.ChooseSnapshot(ctx, u.Place, all)
+	if err == nil {
+		err = checkSnapshot(ctx, u.Place, chosen, 0)
+	}
+	if err != nil {
+		return e, err
+	}
+	oldest := slices.IndexFunc(all, func(b backup.Backup) bool { return b.Cluster == chosen.Cluster && b.Mark == chosen.Mark })
+	return kept(u.Now.Sub(chosen.Time), all[oldest].Time), nil
+}

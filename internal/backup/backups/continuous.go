@@ -1,0 +1,113 @@
+package backups
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// continuous is the continuous backup of a store.
+type continuous struct {
+	*ship.Shipper
+	opts Options
+
+	// open sets these fields.
+	store   *store.Store
+	auditor *audit.Auditor
+
+	// complete is set at the stop, if the backup has all that this server has acknowledged.
+	complete atomic.Bool
+}
+
+func attachContinuous(to *store.Options, o Options) *continuous {
+	c := &continuous{Shipper: ship.New(*o.Continuous, to.Logger), opts: o}
+	a := store.Attachment{Open: c.open, Run: c.run, Span: store.PastLastWrite, Offer: c.offer}
+	if _, ok := to.Group.(store.Replicated); ok {
+		a.Observe = c.observeLeader
+	}
+	to.Attach(a)
+	to.Hold = c.Shipper
+	return c
+}
+
+func (c *continuous) open(s *store.Store) error {
+	c.store = s
+	c.auditor = audit.Continuous(auditOptions(s, c.opts.Audit), c.Shipper)
+	o := s.Options()
+	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
+	asked := s.Guard.AddBackup(c.recall)
+	source.Compare, source.Vanished = asked.Ask, asked.Forget
+	if r := o.Relaxed; r != nil {
+		source.Store = durableStore{s.Data}
+		source.Delay = r.Interval
+		source.Hidden = func() (*mvcc.Index, time.Time) {
+			d := s.Data.Durability()
+			return d.Index, d.Until
+		}
+	}
+	c.Attach(source)
+	return nil
+}
+
+// observeLeader is an sqllog.Observer. Under Raft only the leader appends.
+func (c *continuous) observeLeader(u sqllog.Update) {
+	if u.Kind == sqllog.Appended {
+		c.Led()
+	}
+}
+
+func (c *continuous) offer() store.Offer {
+	return store.Offer{Metrics: c.Shipper, Proofs: restoreProof("the continuous backup", c.auditor.Prove)}
+}
+
+// run keeps the backup until ctx ends, and then uploads the rest. It does so also if the store has stopped at once.
+func (c *continuous) run(ctx context.Context) error {
+	if !c.opts.AwaitData(ctx) {
+		return nil
+	}
+	// The end is noted before the last upload begins. Other servers may append more meanwhile, but this one has not acknowledged that.
+	var end atomic.Int64
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	context.AfterFunc(ctx, func() {
+		end.Store(c.store.Data.Index().End.Position)
+		stop()
+	})
+	defer c.auditor.Start(running)()
+	c.Run(running)
+	if c.store.Options().Hosted {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), store.StopTime)
+		defer cancel()
+		c.auditor.Finish(last)
+	}
+	c.complete.Store(end.Load() > 0 && c.Covers(end.Load()))
+	return nil
+}
+
+func (c *continuous) state() *usagepb.BackupState {
+	state := &usagepb.BackupState{IntervalMs: c.opts.Continuous.Interval.Milliseconds(), InCharge: c.store.Group.InCharge()}
+	if state.InCharge {
+		safeAt, failing := c.Progress()
+		state.LastUnixMs = max(safeAt.UnixMilli(), 0)
+		state.Failing = failing
+		state.Failure = audit.Cause(c.Failure())
+	}
+	return state
+}
+
+// durableStore shows the continuous backup only what is on the disk (X7).
+type durableStore struct{ *sqllog.Store }
+
+func (d durableStore) Index() *mvcc.Index { return d.Durability().Index }
+
+func (d durableStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
+	_, err := d.Store.Linearizable(ctx)
+	return d.Index(), err
+}

@@ -1,0 +1,204 @@
+package proof
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+)
+
+// Options say what to prove.
+type Options struct {
+	Place destination.Storage
+	// Store chooses among several continuous backups. Timeline limits the proof to one timeline, without the snapshots. Optional.
+	Store, Timeline string
+	Identities      []age.Identity
+	// ChecksumsOnly reads no keys and values. SnapshotsOnly leaves the continuous backup out.
+	ChecksumsOnly, SnapshotsOnly bool
+	// Connect returns the server to compare with, and its status. It may be called twice. Optional.
+	Connect func(context.Context) (*etcdclient.Conn, *pb.StatusResponse, error)
+	// MaxLag is how far the backup may lag behind that server. The default is about two of the backup's intervals.
+	MaxLag time.Duration
+	// Progress counts the bytes of the continuous backup. Optional.
+	Progress func(done, total int64)
+	Observer Observer
+	// Machine has the wall clock. Only tests set it.
+	Machine machine.Machine
+}
+
+// Observer is told what a proof finds.
+type Observer interface {
+	Timeline(*archive.Findings)
+	Snapshot(Snapshot)
+	Compared(Comparison)
+	// Fault gets "" for a fault that is not of one timeline.
+	Fault(timeline string, err error)
+	// Status is told what is being read, and Note gets a sentence for the user.
+	Status(string)
+	Note(string)
+}
+
+// Conclusion is what a proof comes to.
+type Conclusion string
+
+// The verdicts.
+const (
+	Proved    Conclusion = "proved"
+	Checksums Conclusion = "checksums" // all that Options.ChecksumsOnly checks is right
+	Unproved  Conclusion = "unproved"
+	Faulty    Conclusion = "faulty"
+)
+
+// Outcome says how a server compares with its backup.
+type Outcome string
+
+// The outcomes.
+const (
+	NotCompared Outcome = "not compared"
+	Equal       Outcome = "equal"
+	Recent      Outcome = "recent" // in the place of Equal, for snapshots alone
+	Different   Outcome = "different"
+	Ahead       Outcome = "ahead"
+	Failed      Outcome = "failed"
+)
+
+// Result sums a proof up. Scripts read its JSON.
+type Result struct {
+	Verdict Conclusion `json:"verdict"`
+	Store   string     `json:"store"`
+	Faults  int        `json:"faults"`
+	// Snapshots counts those without a fault.
+	Snapshots int     `json:"snapshots,omitempty"`
+	Server    Outcome `json:"server"`
+	// SnapshotsUnlisted is set if the credentials reach only the continuous backup.
+	SnapshotsUnlisted bool `json:"snapshots_unlisted,omitempty"`
+	// Locked is the first failure to decrypt.
+	Locked error `json:"-"`
+}
+
+type prover struct {
+	Options
+	result Result
+}
+
+// Run returns an error only if it has come to no verdict.
+func Run(ctx context.Context, o Options) (Result, error) {
+	c := &prover{Options: o, result: Result{Server: NotCompared}}
+	if err := c.run(ctx); err != nil {
+		return Result{}, err
+	}
+	switch r := &c.result; {
+	case r.Faults > 0:
+		r.Verdict = Faulty
+	case r.Locked != nil, r.Server == Different, r.Server == Failed, r.Server == Ahead:
+		r.Verdict = Unproved
+	case o.ChecksumsOnly:
+		r.Verdict = Checksums
+	default:
+		r.Verdict = Proved
+	}
+	return c.result, nil
+}
+
+func (c *prover) run(ctx context.Context) (err error) {
+	var snapshots []backup.Backup
+	if c.Timeline == "" {
+		snapshots, err = source.Snapshots(ctx, c.Place)
+	}
+	if errors.Is(err, backup.ErrForbidden) && !c.SnapshotsOnly {
+		c.result.SnapshotsUnlisted = true
+		c.Observer.Note(fmt.Sprintf("warning: only the continuous backup is checked, because these credentials cannot %v", err))
+		err = nil
+	}
+	switch {
+	case err != nil:
+	case !c.SnapshotsOnly:
+		err = c.verifyContinuous(ctx)
+		if errors.Is(err, archive.ErrNoBackup) && len(snapshots) > 0 {
+			err = fmt.Errorf("%w. --snapshots-only checks the snapshots there", err)
+		}
+	case len(snapshots) == 0:
+		err = fmt.Errorf("there is no snapshot in %s", c.Place)
+	case c.Connect != nil:
+		err = c.compareSnapshots(ctx, snapshots)
+	}
+	if err != nil {
+		return err
+	}
+	return c.verifySnapshots(ctx, snapshots)
+}
+
+func (c *prover) verifyContinuous(ctx context.Context) error {
+	listed, err := archive.List(ctx, c.Place)
+	if err != nil {
+		return err
+	}
+	st, err := listed.Choose(c.Store)
+	if err != nil {
+		return err
+	}
+	c.result.Store = st.ID.String()
+	var lag string
+	if c.Connect != nil {
+		st, lag = c.compareWithServer(ctx, st) // before the replay, because the server may soon compact that revision
+	}
+	verdicts, err := st.Verify(ctx, archive.VerifyOptions{Timeline: c.Timeline, Identities: c.Identities, ChecksumsOnly: c.ChecksumsOnly, Progress: c.Progress})
+	if err != nil {
+		return err
+	}
+	for _, v := range verdicts {
+		c.Observer.Timeline(v)
+		for _, err := range v.Faults {
+			c.fault(v.Timeline.ID.String(), err)
+		}
+		c.result.Locked = cmp.Or(c.result.Locked, v.Locked)
+	}
+	if source.Contested(st) && c.Timeline == "" {
+		c.fault("", source.Explain(archive.ErrContested))
+	}
+	if !slices.ContainsFunc(verdicts, func(v *archive.Findings) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
+		c.fault("", errors.New("no moment can be restored: no base is complete"))
+	}
+	switch {
+	case lag == "":
+	case c.result.Server == Equal:
+		c.behind(lag)
+	case c.result.Server == Failed:
+		c.Observer.Note("warning: the server is ahead of the backup: " + lag)
+	}
+	return nil
+}
+
+func (c *prover) fault(timeline string, err error) {
+	c.result.Faults++
+	c.Observer.Fault(timeline, err)
+}
+
+// compareWithServer waits for the server's last write to be uploaded, and then compares the keys. It returns the newest listing, so that
+// the proof covers that write too, and the lag of awaitUploads. A failure does not end the proof.
+func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) (*archive.Store, string) {
+	var k Comparison
+	st, lag, err := c.awaitUploads(ctx, st)
+	if err == nil {
+		k, err = c.compareKeys(ctx, st)
+	}
+	if err != nil {
+		k = Comparison{Outcome: Failed, Text: "the comparison failed: " + rpctext.Plain(source.Explain(err).Error())}
+	}
+	c.result.Server = k.Outcome
+	c.Observer.Compared(k)
+	return st, lag
+}

@@ -1,0 +1,311 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"math"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// ErrSource marks the errors of reading the source, as opposed to those of writing the store.
+var ErrSource = errors.New("read the backup")
+
+// Request says what to restore.
+type Request struct {
+	From *source.Source
+	At   source.Moment
+	// AcceptLoss allows the newest moment to pass over other data. Any other moment allows that too.
+	AcceptLoss bool
+	// Revision is that of the new store, which is compacted there. If it is 0, it lies far above Seen and all histories of the source.
+	Revision int64
+	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
+	Seen int64
+	// Term is Options.Term. A restore that raises the revision needs none, because the term follows that raise.
+	Term uint64
+	// Replaced has the points of the data in whose place a host puts the new store, and those of their backups. Optional.
+	Replaced []lineage.Point
+	// AsIs restores a snapshot as etcdutl does: it keeps the alarms, and the revision unless Revision is set.
+	AsIs bool
+	// SeveralMembers is set if other members restore the same state separately.
+	SeveralMembers bool
+	// Alone lets a member with --peers serve before the other peers have joined.
+	Alone bool
+	// Store is the new store's ID in its own backup. If it is 0, the new store continues the backup that it comes from.
+	Store archive.StoreID
+
+	// Opened is called with the state. It is called again if other objects can replace a bad or a merged one. Optional.
+	Opened func(*source.State)
+	// Admit is called with the state of a continuous backup, before anything is written. Its error ends the restore. Optional.
+	Admit func(*mvcc.Index) error
+	// Progress is called periodically with the number of rows that a step has done. Optional.
+	Progress func(step string, done, total int64)
+	// Confirm is called when the new store is verified. An error keeps the store from being moved into place. Optional.
+	Confirm func() error
+}
+
+// WantsNewest reports whether nobody has named a moment, or accepted a loss.
+func (r *Request) WantsNewest() bool { return !r.AcceptLoss && r.At == source.Moment{} }
+
+// The steps of Request.Progress.
+const (
+	stepWrite    = "restoring"
+	stepReadBack = "reading back"
+)
+
+// Result describes the new store, and where it comes from.
+type Result struct {
+	// Summary has Rows and Hash only if a file was copied.
+	Summary
+	Store    archive.StoreID
+	Timeline string
+	At       source.Point
+	// Alarms is the number of alarms that the state had. They are left out unless Request.AsIs is set.
+	Alarms int
+	// Fenced is set if one of them is the fence of a cutover.
+	Fenced bool
+}
+
+// restoration is one restore. Its Revision is the final one.
+type restoration struct {
+	Request
+	members *mvcc.Bootstrap // nil on Postgres
+	opened  bool            // the present attempt has opened the state
+	result  Result
+	pending lineage.Pending // only for several members
+	machine machine.Machine
+}
+
+// attempts is how often Restore opens the moment at most.
+const attempts = 4
+
+// Restore makes the store. It never writes to the source, and never touches existing data.
+//
+// A directory must be empty. It may be a mount point or a symlink. The work is done in a subdirectory "restoring", or in a schema with
+// the suffix ".restoring". A kill may leave that behind, and the next restore removes it.
+func (s Destination) Restore(ctx context.Context, request Request) (Result, error) {
+	r, err := plan(ctx, request)
+	if err != nil {
+		return Result{}, err
+	}
+	r.machine = s.Flags.Machine
+	for attempt := 1; ; attempt++ {
+		r.opened = false
+		err := s.write(ctx, r)
+		bad, _ := errors.AsType[*archive.BadObjectError](err)
+		replaceable := bad != nil && r.opened && (bad.Retry || errors.Is(bad, fs.ErrNotExist))
+		switch {
+		case err == nil:
+			return r.result, nil
+		case errors.Is(err, drivers.ErrNoSpace):
+			return Result{}, fmt.Errorf("the disk is full and nothing was restored: free twice the size of the keys and values, and restore again (%w)", err)
+		case !replaceable || attempt == attempts:
+			return Result{}, err
+		}
+	}
+}
+
+// Preview returns what Restore would make. It makes the same checks of the request, but reads no values of a continuous backup.
+func Preview(ctx context.Context, request Request) (Result, error) {
+	r, err := plan(ctx, request)
+	if err != nil {
+		return Result{}, err
+	}
+	state, err := r.open(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	defer state.Close()
+	_, err = r.count(ctx, state)
+	return r.result, err
+}
+
+// Check makes only those checks of Restore that do not open the moment.
+func Check(ctx context.Context, request Request) error {
+	_, err := plan(ctx, request)
+	return err
+}
+
+// plan checks a request, and chooses the new revision.
+func plan(ctx context.Context, request Request) (*restoration, error) {
+	r := &restoration{Request: request}
+	if r.WantsNewest() {
+		if err := r.From.CheckNewest(ctx); err != nil {
+			return nil, sourceError{err}
+		}
+	}
+	if r.AsIs && r.Revision == 0 {
+		return r, nil
+	}
+	return r, r.chooseRevision()
+}
+
+// sourceError is an ErrSource whose text needs no addition.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() []error { return []error{e.error, ErrSource} }
+
+// MaxRevision is the highest revision that can be raised, or asked for.
+const MaxRevision = math.MaxInt64 / 2
+
+// chooseRevision sets the revision of the new store, or checks the one that was asked for. Only the history that the other members have
+// begun from that revision may lie above it.
+func (r *restoration) chooseRevision() error {
+	reached := max(r.From.Reached(), r.Seen)
+	if reached > MaxRevision || r.Revision > MaxRevision && !r.AsIs {
+		return fmt.Errorf("revision %d is too large to be raised", max(reached, r.Revision))
+	}
+	if r.Revision == 0 {
+		r.Revision = reached + headroom.Revisions
+	}
+	for _, h := range append([]source.History{{Name: "the store or its backup", Reached: r.Seen}}, r.From.Histories...) {
+		if h.Reached >= r.Revision && !r.begunByOthers(h) {
+			return fmt.Errorf("--new-revision %d is too low: %s has reached revision %d. Leave the flag out", r.Revision, h.Name, h.Reached)
+		}
+	}
+	return nil
+}
+
+// begunByOthers reports whether a history is that of the members that have restored before this one.
+func (r *restoration) begunByOthers(h source.History) bool {
+	return r.SeveralMembers && h.Began >= r.Revision && h.Began < r.Revision+headroom.Revisions
+}
+
+// waiver returns the function that gives up the writes which this restore has seen, and passes over (rule LI6). It may return nil.
+func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineage.Lineage {
+	if r.Revision == 0 {
+		return nil
+	}
+	return func(l *lineage.Lineage) *lineage.Lineage {
+		var points []lineage.Point
+		for _, h := range r.From.Histories {
+			if !r.begunByOthers(h) && (state.File != nil || h.Own || slices.ContainsFunc(h.Points, l.Related)) {
+				points = append(points, h.Points...)
+			}
+		}
+		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // a restore of the store's own newest moment accepts no loss
+			points = append(points, r.Replaced...)
+		}
+		return l.Waive(points...)
+	}
+}
+
+// open opens the moment. The other members get it by its revision, which also covers later changes of leases and users. So a member of
+// a cluster takes those too.
+func (r *restoration) open(ctx context.Context) (*source.State, error) {
+	state, err := r.From.Open(ctx, r.At)
+	if err == nil && r.SeveralMembers && !r.At.Time.IsZero() {
+		_ = state.Close() // it was only read
+		state, err = r.From.Open(ctx, source.Moment{Revision: state.At.Revision, Timeline: state.Timeline})
+	}
+	if err != nil {
+		return nil, sourceError{err}
+	}
+	err = state.CheckExact()
+	if r.Revision != 0 && r.Revision <= state.At.Revision {
+		err = fmt.Errorf("the new revision %d is not above the restored revision %d", r.Revision, state.At.Revision)
+	}
+	if err != nil {
+		return nil, errors.Join(err, state.Close())
+	}
+	r.opened = true
+	r.result = Result{Store: state.Store, Timeline: state.Timeline, At: state.At}
+	if r.Opened != nil {
+		r.Opened(state)
+	}
+	return state, nil
+}
+
+// count returns the index of the state, and puts its numbers into the result.
+func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Index, error) {
+	ix, err := state.Index(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrSource, err)
+	}
+	if r.Admit != nil {
+		if err := r.Admit(ix); err != nil {
+			return nil, err
+		}
+	}
+	r.result.Summary = Summary{
+		Revision: cmp.Or(r.Revision, ix.Rev), Compact: cmp.Or(r.Revision, ix.Compact),
+		Keys: ix.Keys(), Leases: int64(len(ix.Metadata().Leases)),
+	}
+	r.result.Alarms, r.result.Fenced = len(ix.Alarms()), ix.Fenced()
+	return ix, nil
+}
+
+// write is one attempt.
+func (s Destination) write(ctx context.Context, r *restoration) error {
+	fill := func(open opener) (drivers.End, error) { return r.fill(ctx, open) }
+	if s.Flags.Datastore != "" {
+		return s.toDatabase(ctx, fill)
+	}
+	return toDir(ctx, s.Flags, s.lock, func(work *config.Options, founders *mvcc.Bootstrap, id raft.Identity) error {
+		r.members = founders
+		m := member{opts: work, id: id, logger: s.Logger}
+		if !work.HasDefaultClusterID() || len(founders.Members) > 1 { // otherwise the cluster ID is new
+			m.term = r.Term
+		}
+		// A single server that creates its Raft log later would ignore --wal-dir.
+		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs || m.term > 0 {
+			m.voters = founders.Members
+		}
+		if err := m.write(ctx, fill); err != nil {
+			return err
+		}
+		if err := writePendingLineage(work.DataDir, r.pending); err != nil {
+			return err
+		}
+		if r.Alone {
+			const note = "This member was restored with --alone, and serves without its peers.\n"
+			if err := datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte(note)); err != nil {
+				return err
+			}
+		}
+		if s.old != nil {
+			return s.setAside()
+		}
+		return nil
+	})
+}
+
+// fill writes the new log, and verifies it.
+func (r *restoration) fill(ctx context.Context, open opener) (drivers.End, error) {
+	state, err := r.open(ctx)
+	if err != nil {
+		return drivers.End{}, err
+	}
+	defer state.Close()
+	copyState := r.copyLive
+	if state.File != nil {
+		copyState = r.copyFile
+	}
+	r.pending = lineage.Pending{}
+	end, err := copyState(ctx, state, open)
+	r.pending.Batch = end.Batch
+	if err == nil && r.Confirm != nil {
+		err = r.Confirm()
+	}
+	return end, err
+}
+
+// Patiently returns the context for a server's restore. Its reads outlast an outage of the bucket, and log what they wait for.
+func Patiently(ctx context.Context, logger *slog.Logger) context.Context {
+	return destination.Patiently(ctx, func(err error) { logger.Warn(err.Error()) })
+}

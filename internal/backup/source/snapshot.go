@@ -1,0 +1,201 @@
+package source
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/source/snapshotfile"
+	"github.com/keelson-io/keelson/internal/backup/source/snapshotlog"
+	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/lineage"
+)
+
+// snapshot is the kind of a file in etcd's format.
+type snapshot struct {
+	name  string
+	file  *etcdfile.File
+	taken time.Time // zero unless the file has the name of a scheduled backup
+}
+
+// FromFile returns an open snapshot as a source. Source.Close closes the file.
+func FromFile(file *etcdfile.File, name string) *Source {
+	m, s := file.Meta(), &snapshot{name: name, file: file}
+	if b, ok := backup.Parse(path.Base(name)); ok && b.Revision == m.Revision {
+		s.taken = b.Time
+	}
+	first := max(m.Compact, 0)
+	return &Source{
+		Name: name, Noun: "snapshot", Fixed: true, kind: s,
+		Histories: []History{{Name: "the snapshot", Reached: m.Revision}},
+		Spans:     []Span{{First: Point{Revision: first}, Last: Point{Revision: m.Revision}, Bases: []int64{first}}},
+	}
+}
+
+// LineageOf returns the lineage of a snapshot, or nil.
+func LineageOf(m *etcdfile.Meta) *lineage.Lineage {
+	return lineage.Unseal(m.Lineage, m.Revision, m.Auth.Revision)
+}
+
+func findSnapshot(ctx context.Context, o Options) (*Source, error) {
+	o.Kind = Snapshot
+	if err := o.Check(); err != nil {
+		return nil, err
+	}
+	file, err := OpenFile(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	s := FromFile(file, o.Name)
+	if o.Neighbours {
+		s.lookBeside(ctx, o)
+		s.notePassedOver(LineageOf(file.Meta()))
+	}
+	return s, nil
+}
+
+// ErrWhichSnapshot means that a place has only snapshots, and none of them is clearly the newest of one store.
+var ErrWhichSnapshot = errors.New("no snapshot is clearly the newest")
+
+// ChooseSnapshot returns the snapshot that a restore takes from a sorted listing. With an error it returns the last one, if there is any.
+func ChooseSnapshot(ctx context.Context, place destination.Storage, all []backup.Backup) (last backup.Backup, notes []string, _ error) {
+	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Mark == backup.Accepted })
+	if len(all) == 0 {
+		return last, nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
+	}
+	last = lastOf(all)
+	l, err := backup.ReadLineage(ctx, place, last)
+	if err != nil {
+		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
+	}
+	for i, found := range last.Standings(l, all) {
+		switch b := all[i]; {
+		case b == last:
+		case l == nil && last.Point.Known:
+			return last, nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
+		case b.Cluster != last.Cluster && (!l.Related(b.Point) || b.Point.Restored == last.Point.Restored): // a restore may change the ID
+			return last, nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
+		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
+			return last, nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
+		case found.Lacked():
+			return last, nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
+		case found == standing.Waived:
+			notes = []string{fmt.Sprintf("It is of a restored store, and lacks writes of %s. If that restore was a drill, name that snapshot as --from.", b.Name())}
+		}
+	}
+	return last, notes, nil
+}
+
+// lastOf takes snapshots in the order of their dates. A clock may have been wrong, so the lineage decides as far as it can.
+// It has no root before the first write, and in a snapshot of an older release.
+func lastOf(all []backup.Backup) backup.Backup {
+	last := all[len(all)-1]
+	rooted := slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Point.Root == 0 })
+	if len(rooted) == 0 || slices.ContainsFunc(rooted, func(b backup.Backup) bool { return b.Point.Root != rooted[0].Point.Root }) {
+		return last
+	}
+	slices.SortStableFunc(rooted, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) })
+	if newest := rooted[len(rooted)-1]; last.Point.Root != 0 || last.Point.Known && newest.Revision > last.Revision {
+		return newest
+	}
+	return last
+}
+
+// newestSnapshot opens the last of a place's snapshots, which are sorted.
+func newestSnapshot(ctx context.Context, place destination.Storage, all []backup.Backup, o Options) (*Source, error) {
+	last, notes, err := ChooseSnapshot(ctx, place, all)
+	if err != nil {
+		return nil, err
+	}
+	o.Name = place.String() + last.Name()
+	s, err := findSnapshot(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	s.Fixed = false
+	s.Notes = append(s.Notes, fmt.Sprintf("%s has no continuous backup. Its newest snapshot is %s.", place, last.Name()))
+	s.Notes = append(s.Notes, notes...)
+	return s, nil
+}
+
+func (s *snapshot) open(ctx context.Context, at Moment, _ int64) (*State, error) {
+	if !at.Time.IsZero() {
+		return nil, errNoTimes
+	}
+	end := s.file.Meta().Revision
+	state := &State{At: Point{Revision: end, Time: s.taken}, File: s.file}
+	if at.Revision != 0 && at.Revision != end {
+		log, err := snapshotlog.Open(ctx, s.file, at.Revision)
+		if err != nil {
+			return nil, err
+		}
+		state = &State{At: Point{Revision: log.Revision}, log: log}
+		state.Inexact = fmt.Sprintf("Leases, users and roles are those of the snapshot's end, revision %d", end)
+	}
+	state.Title = fmt.Sprintf("revision %d of the snapshot %s", state.At.Revision, s.name)
+	state.CompleteAfter = max(s.file.Meta().Compact, 0)
+	state.TimedAfter = state.At.Revision
+	return state, nil
+}
+
+func (s *snapshot) checkNewest(context.Context) error { return nil }
+
+func (s *snapshot) close() error { return s.file.Close() }
+
+// OpenFile opens the snapshot o.Name. No temporary file keeps a name. Errors include advice for the user.
+func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
+	name := o.Name
+	d, err := o.at()
+	if err != nil {
+		return nil, err
+	}
+	if d.InBucket() && strings.HasSuffix(name, ".age") {
+		// Do not download what cannot be read.
+		if keys, err := o.identities(); len(keys) == 0 {
+			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, snapshotfile.ErrNoIdentity))
+		}
+	}
+	path, cleanup, err := d.Fetch(destination.Patiently(ctx, o.warn), o.TempDir)
+	if err != nil {
+		return nil, err
+	}
+	defer cleanup() // an open file stays readable after its removal
+	f, err := openSnapshotFile(ctx, path, snapshotfile.Options{Options: o.Hash, Identities: o.Identities, TempDir: o.TempDir})
+	switch {
+	case err != nil && path != name && errors.Is(err, etcdfile.ErrPacked):
+		err = fmt.Errorf("%s: download the file and unpack it yourself; the fetched copy was removed: %w", name, err)
+	case err != nil && path != name:
+		err = fmt.Errorf("%s: %w", name, err)
+	}
+	return f, err
+}
+
+func openSnapshotFile(ctx context.Context, path string, o snapshotfile.Options) (*etcdfile.File, error) {
+	info, err := stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is not a file", path)
+	}
+	f, err := snapshotfile.Open(ctx, path, o)
+	switch {
+	case errors.Is(err, etcdfile.ErrNoHash):
+		return nil, fmt.Errorf("snapshot missing hash but --skip-hash-check=false: %s is a member's database (member/snap/db), which needs --skip-hash-check, or a snapshot that was cut off", path)
+	case errors.Is(err, etcdfile.ErrHash):
+		return nil, fmt.Errorf("the snapshot was altered, or is an incomplete copy: %w", err)
+	case errors.Is(err, etcdfile.ErrInUse):
+		return nil, fmt.Errorf("an etcd has the file open: stop it, or save a snapshot of it (etcdctl snapshot save): %w", err)
+	case errors.Is(err, etcdfile.ErrDamaged):
+		return nil, fmt.Errorf("the file was cut off or altered, or is not etcd's: %w", err)
+	}
+	return f, err
+}

@@ -1,0 +1,35 @@
+package cluster_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+)
+
+// hungBucket answers no listing before the test ends, and ignores its caller's context, as a dead mount does.
+type hungBucket struct {
+	backup.Target
+	ended <-chan struct{}
+}
+
+func (b hungBucket) List(context.Context) ([]backup.Backup, error) {
+	<-b.ended
+	return nil, context.Canceled
+}
+
+func TestHungBackupHangsNoAdvice(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		s := stopped(t, 2)
+		s.Empty(1)
+		s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
+		s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
+		refused(t, s, datadir.Recover, 0, "The backup may be newer, but its destination has not responded")
+		order(t, s, datadir.RecoverWithLoss, 0)
+		s.WantKeys("first", 0)
+	})
+}

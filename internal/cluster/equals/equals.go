@@ -1,0 +1,280 @@
+package equals
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/equalspb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/sqllog/roster"
+)
+
+// Log is a log that several servers may share.
+type Log interface {
+	store.Log
+	roster.Log
+}
+
+// Remote is a Log in a database on another machine. postgres.Log explains the methods. Only the simulator has another implementation.
+type Remote interface {
+	Log
+	drivers.Shared
+	drivers.Estimator
+	io.Closer
+	Claim(ctx context.Context, self drivers.Server, ended drivers.BatchID) ([]drivers.Server, error)
+	Now(ctx context.Context) (time.Time, error)
+	Polled() (end drivers.End, at time.Time)
+	Locked(ctx context.Context) bool
+	Shrink(ctx context.Context) error
+	WouldShrink(size, used int64) bool
+	Rewrite(ctx context.Context) error
+	Upgrade(ctx context.Context, supports func(drivers.Server) bool)
+}
+
+// Options configures a Group. All fields are required.
+type Options struct {
+	Log    Log
+	Logger *slog.Logger
+	// Conditions gets the states that need an operator. Optional.
+	Conditions *condition.List
+	// Remedy says how to end the condition writes_lost.
+	Remedy string
+	// Seen is what this process has served of the log earlier. Start fails if the log lacks it. Optional.
+	Seen loss.Seen
+	// Self describes this server. It is called once, when the store runs.
+	Self func() Self
+}
+
+// Self is what the other servers learn of this one.
+type Self struct {
+	Name                 string
+	PeerURLs, ClientURLs []string
+	// Sockets are the addresses that this server has bound, and that no other can bind meanwhile. See identity.go.
+	Sockets []net.Addr
+}
+
+// Group implements store.Equals for servers that share one log. They elect no leader: each of them may append.
+type Group struct {
+	log    Log
+	logger *slog.Logger
+	self   func() Self
+	store  *store.Store // set by Start
+	roster *roster.Roster
+	seat   []byte // set by Identify; see identity.go
+	tenure atomic.Uint64
+
+	conditions *condition.List
+	remedy     string
+	seen       loss.Seen
+	diverged   chan func() // gets the argument of Diverged
+
+	// The next three fields are nil for a store in memory.
+	db        Remote
+	link      *link
+	reclaimer *reclaimer
+}
+
+var _ store.Equals = (*Group)(nil)
+
+// New returns the group of the servers on a log.
+func New(opts Options) *Group {
+	e := &Group{
+		log: opts.Log, logger: opts.Logger, self: opts.Self,
+		conditions: opts.Conditions, remedy: opts.Remedy, seen: opts.Seen, diverged: make(chan func(), 1),
+	}
+	o := roster.Options{
+		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
+		Position: func() int64 { return e.store.Data.Index().End.Position },
+	}
+	e.db, _ = e.log.(Remote)
+	if e.db != nil {
+		o.Log, o.Rename = claimant{e}, e.rename
+	}
+	if e.roster = roster.New(o); e.db != nil {
+		e.link = &link{logger: e.logger, probe: e.probe, frozen: e.db.Locked, gone: make(chan struct{})}
+		e.reclaimer = &reclaimer{log: e.db, roster: e.roster, errands: &errands{roster: e.roster, asked: make(chan int64, 1)}}
+	}
+	return e
+}
+
+// Start returns a *loss.Error if the database has lost writes.
+func (e *Group) Start(ctx context.Context, s *store.Store) error {
+	if e.store = s; e.db == nil {
+		return nil
+	}
+	e.reclaimer.store = s
+	return e.checkLoaded(ctx)
+}
+
+// Identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
+// The member ID is a hash of the cluster ID, host name, member name and client URLs. So the ID stays the same across restarts.
+// If a running server has that ID, the roster asks for another one.
+func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
+	o := e.self()
+	self := &pb.Member{Name: o.Name, PeerURLs: o.PeerURLs, ClientURLs: o.ClientURLs}
+	// The cluster ID is random and not derived from the flags, because hundreds of stores may be started with the same flags.
+	founder := &mvcc.Member{ClusterID: rand.Uint64(), Member: &pb.Member{ID: rand.Uint64(), Name: self.Name, PeerURLs: self.PeerURLs}}
+	resp, err := e.store.Data.Do(ctx, &mvcc.Founding{Member: founder}, 0)
+	if err != nil {
+		return nil, err
+	}
+	cluster := resp.(*mvcc.Member).ClusterID
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, fmt.Errorf("find this machine's name: %w", err)
+	}
+	h := sha256.New()
+	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
+	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
+	e.seat = seat(o.Sockets)
+	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat, Checksums: true, Quotas: true, ExactQuotas: true})
+	if err != nil {
+		return nil, err
+	}
+	if err := store.CompleteAuth(ctx, e.store.Data); err != nil {
+		return nil, err
+	}
+	err = e.roster.Join(ctx, self.ID, info)
+	self.ID = e.roster.Self().ID
+	return &mvcc.Member{ClusterID: cluster, Member: self}, err
+}
+
+// UpdateMember changes the peer URLs that MemberList shows for this server. No server connects to these URLs.
+func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
+	self := e.roster.Self()
+	m := new(pb.Member)
+	if err := proto.Unmarshal(self.Info, m); err != nil {
+		return err
+	}
+	m.PeerURLs = peerURLs
+	info, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return e.roster.Join(ctx, self.ID, info)
+}
+
+func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) (started bool) {
+	if e.db != nil {
+		spawn(e.link.run)
+		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
+		spawn(e.keepMarked)
+		spawn(func(ctx context.Context) error {
+			e.db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
+			<-ctx.Done()
+			return nil
+		})
+	}
+	return true
+}
+
+func (e *Group) Announce(ctx context.Context, ready func()) error {
+	ready()
+	return e.roster.Run(ctx)
+}
+
+// Members implements store.Roster.
+func (e *Group) Members() (members []*pb.Member) {
+	for _, s := range e.roster.Servers() {
+		m := new(pb.Member)
+		if err := proto.Unmarshal(s.Info, m); err == nil && m.ID == s.ID {
+			m.ProtoReflect().SetUnknown(nil) // remove the traits
+			members = append(members, m)
+		}
+	}
+	return members
+}
+
+// LeaderID reports the first server in the list as the leader.
+func (e *Group) LeaderID() uint64 {
+	if s := e.roster.Servers(); len(s) > 0 && e.HasLeader() {
+		return s[0].ID
+	}
+	return 0
+}
+
+// WithoutAuth implements store.Roster.
+func (e *Group) WithoutAuth(ctx context.Context) ([]string, error) {
+	return e.lacking(ctx, (*equalspb.Traits).GetAuthentication)
+}
+
+// WithoutQuotas implements store.Roster.
+func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error) {
+	return e.lacking(ctx, func(t *equalspb.Traits) bool { return t.GetQuotas() && (!like.Exact || t.GetExactQuotas()) })
+}
+
+// lacking names the servers without a trait. It reads their list first, because an older server may just have started.
+func (e *Group) lacking(ctx context.Context, has func(*equalspb.Traits) bool) (old []string, err error) {
+	self := e.roster.Self()
+	if err := e.roster.Join(ctx, self.ID, self.Info); err != nil { // an announcement reads the current list of servers
+		return nil, errors.New(etcdv3.Explain(err))
+	}
+	for _, s := range e.roster.Servers() {
+		if !has(traitsOf(s)) {
+			old = append(old, fmt.Sprintf("server %x", s.ID))
+		}
+	}
+	return old, nil
+}
+
+// SyncClock asks the database. A store in memory has only this machine's clock.
+func (e *Group) SyncClock(ctx context.Context) {
+	if e.db == nil {
+		e.store.Clock.Agree()
+	} else if now, err := e.db.Now(ctx); err == nil {
+		e.store.Clock.Set(now.UnixMilli())
+	}
+}
+
+func (e *Group) Peers() sqllog.Peers {
+	if e.db == nil {
+		return e.roster
+	}
+	return e.reclaimer
+}
+
+func (e *Group) Database() store.Database {
+	if e.db == nil {
+		return nil
+	}
+	return database{e.reclaimer, e.link}
+}
+
+// database implements store.Database.
+type database struct {
+	*reclaimer
+	*link
+}
+
+func (d database) Polled() time.Time {
+	_, at := d.log.Polled()
+	return at
+}
+
+func (e *Group) takeCharge() {
+	e.tenure.Add(1)
+	e.store.Compactor.Compacted()
+}
+
+func (e *Group) Tenure() uint64  { return e.tenure.Load() }
+func (e *Group) InCharge() bool  { return e.roster.Keeper() }
+func (e *Group) HasLeader() bool { return e.db == nil || !e.link.down.Load() }

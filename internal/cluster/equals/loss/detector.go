@@ -1,0 +1,208 @@
+package loss
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// pollInterval is how often Await looks at the log.
+const pollInterval = 500 * time.Millisecond
+
+// Seen is the newest state of a log that a server has served. The zero value is part of every log.
+type Seen struct {
+	End      drivers.End
+	Revision int64
+	Point    lineage.Point
+}
+
+// SeenIn returns the state of an index.
+func SeenIn(ix *mvcc.Index) Seen {
+	return Seen{ix.End, max(ix.Rev, ix.Standby().Raised), ix.Lineage().Point()}
+}
+
+// MayBeLost reports whether a Detector is worth its cost. It takes a few small reads.
+func (s Seen) MayBeLost(ctx context.Context, log drivers.Log) (bool, error) {
+	if lacks, err := Lacks(ctx, log, s.End); lacks || err != nil || s.Point.Number == 0 {
+		return lacks, err
+	}
+	// A scrub hides another history from Lacks. Clients cannot have written that one in the same generation.
+	bounds, err := log.ReadIndex(ctx)
+	return err == nil && bounds.Scrubbed >= s.End.Position && lineage.GenerationOf(bounds.End.Batch) != s.Point.Generation, err
+}
+
+var (
+	errEnough = errors.New("enough was read")
+	errEmpty  = errors.New("the log is empty, as while a dump is read in")
+)
+
+// Lacks reports whether a log has lost or replaced the batch at which it once ended. It takes at most two small reads.
+// It returns false if that batch was scrubbed, because nothing can be told then.
+func Lacks(ctx context.Context, log drivers.Log, end drivers.End) (bool, error) {
+	if end.Position == 0 {
+		return false, nil
+	}
+	bounds, err := log.ReadIndex(ctx)
+	if err != nil || bounds.End.Position <= end.Position {
+		return err == nil && bounds.End != end, err
+	}
+	err = log.Follow(ctx, end, func(*drivers.Batch) error { return errEnough })
+	if errors.Is(err, drivers.ErrDiverged) {
+		return true, nil
+	}
+	// Follow has compared the batch before it reports a damaged value.
+	if errors.Is(err, errEnough) || errors.Is(err, drivers.ErrScrubbed) || errors.As(err, new(*drivers.DamagedValues)) {
+		err = nil
+	}
+	return false, err
+}
+
+// Detector compares a log with what a server has seen. It is not safe for concurrent use.
+type Detector struct {
+	log  drivers.Shared
+	seen Seen
+
+	// These fields summarize the log up to end. marks is nil until the log is read. An index would double the server's memory.
+	end              drivers.End
+	revision, raised int64
+	marks            map[int64]bool
+	descent          mvcc.LineageReader
+}
+
+// NewDetector returns a Detector that has read nothing yet.
+func NewDetector(log drivers.Shared, seen Seen) *Detector { return &Detector{log: log, seen: seen} }
+
+// Testify marks the log if it lacks what was seen. It returns the revision of the loss that is not settled, whoever has noticed it, or 0.
+func (w *Detector) Testify(ctx context.Context) (revision int64, err error) {
+	bounds, err := w.log.ReadIndex(ctx)
+	if err != nil {
+		return 0, err
+	}
+	switch due, err := w.markDue(ctx, bounds.End); {
+	case err != nil:
+		return 0, err
+	case !due:
+		return w.marked(), nil
+	case w.end.Position == 0:
+		return 0, errEmpty // L5
+	}
+	// The turn keeps a busy server from winning every race for the append.
+	turn, err := w.log.Hold(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer turn.Release()
+	if due, err := w.markDue(ctx, turn.Bounds().End); err != nil || !due {
+		return w.marked(), err
+	}
+	b, _ := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{markRequest(pb.AlarmRequest_ACTIVATE, w.seen.Revision)})
+	stamp := func(id *drivers.BatchID) { lineage.Stamp((*[16]byte)(id), lineage.GenerationOf(w.end.Batch)) } // the lineage stays as it is
+	if err := w.log.Append(ctx, w.end, newBatch(b.Entries(), stamp)); err != nil {
+		return 0, err
+	}
+	return max(w.marked(), w.seen.Revision), nil
+}
+
+// Await testifies again and again, and passes each result to report. So a mark that is lost or removed comes back.
+// It returns ErrSettled when no loss is left, or the error of ctx.
+func (w *Detector) Await(ctx context.Context, report func(revision int64, err error)) error {
+	for {
+		revision, err := w.Testify(ctx)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if revision == 0 && err == nil {
+			return ErrSettled
+		}
+		if report(revision, err); !wait.Sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// markDue reads the log up to an end, and reports whether it needs this detector's mark (L2, L3).
+func (w *Detector) markDue(ctx context.Context, end drivers.End) (bool, error) {
+	if err := w.read(ctx, end); err != nil {
+		return false, err
+	}
+	switch seen := w.seen.Revision; {
+	case w.raised > seen, w.marked() >= min(seen, maxRevision):
+		return false, nil
+	case w.revision < seen, w.descent.Lineage(w.end).Judge(w.seen.Point).Lost():
+		return true, nil
+	}
+	return Lacks(ctx, w.log, w.seen.End)
+}
+
+func (w *Detector) marked() (revision int64) {
+	for mark := range w.marks {
+		revision = max(revision, mark)
+	}
+	return revision
+}
+
+// read brings the summary to an end of the log, or beyond.
+func (w *Detector) read(ctx context.Context, end drivers.End) error {
+	if w.marks != nil && w.end == end {
+		return nil
+	}
+	if w.marks != nil && w.end.Position < end.Position {
+		err := w.log.Follow(ctx, w.end, func(b *drivers.Batch) error {
+			if err := w.add(b.Entries); err != nil {
+				return err
+			}
+			if w.end = (drivers.End{Position: w.end.Position + int64(len(b.Entries)), Batch: b.ID}); w.end.Position >= end.Position {
+				return errEnough
+			}
+			return nil
+		})
+		if errors.Is(err, errEnough) {
+			return nil
+		}
+	}
+	// The log is read for the first time, or was scrubbed or replaced.
+	w.revision, w.raised, w.marks, w.descent = 1, 0, map[int64]bool{}, mvcc.LineageReader{}
+	bounds, err := w.log.Load(ctx, false, w.add)
+	if w.end = bounds.End; err != nil {
+		w.marks = nil
+	}
+	return err
+}
+
+func (w *Detector) add(entries []drivers.Entry) error {
+	for i := range entries {
+		r, err := mvcc.Decode(&entries[i])
+		if err = cmp.Or(err, w.descent.Add(&entries[i])); err != nil {
+			return err
+		}
+		w.raised = max(w.raised, r.Marker, mvcc.StandbyIn(&entries[i]).Raised)
+		w.revision = max(w.revision, w.raised, r.Compact)
+		if len(r.Changes) > 0 {
+			w.revision = max(w.revision, r.Changes[0].Main)
+		}
+		switch {
+		case r.Alarm == nil:
+		case r.Raised:
+			w.marks[markOf(*r.Alarm)] = true
+		default:
+			delete(w.marks, markOf(*r.Alarm))
+		}
+	}
+	return nil
+}
+
+func newBatch(entries []drivers.Entry, stamp func(*drivers.BatchID)) *drivers.Batch {
+	batch := &drivers.Batch{Time: time.Now(), Entries: entries}
+	_, _ = rand.Read(batch.ID[:]) // it never fails
+	stamp(&batch.ID)
+	return batch
+}

@@ -1,0 +1,175 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cluster/discovery"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Flags has the flags that a member reads. config.Options explains each field that has no comment here.
+type Flags struct {
+	Machine machine.Machine
+	datadir.Dirs
+	Founding
+	RaftTuning
+	CorruptionChecks
+
+	ForceNewCluster     bool
+	ForceNewClusterBump uint64
+	// HasPeerCA is set with --peer-trusted-ca-file.
+	HasPeerCA bool
+
+	// peers turns on the rules of package selfmanage. Read it through the method Peers.
+	peers       selfmanage.Peers
+	InitialSize uint
+	// Roll is set with --pki-dir. It returns the present list of machines.
+	Roll       func() selfmanage.Roll
+	hasWitness bool
+}
+
+// Founding says who this member is, and with which others it begins.
+type Founding struct {
+	Name                string
+	AdvertisePeerURLs   config.URLs
+	InitialCluster      string
+	InitialClusterToken string
+	ClusterState        string
+	Discovery           discovery.Source
+}
+
+// RaftTuning has the times and sizes of the Raft log.
+type RaftTuning struct {
+	HeartbeatInterval, ElectionTimeout, RequestTimeout time.Duration
+	SnapshotCount, SnapshotCatchUpEntries              uint64
+	PreVote, NoDirectIO, Relaxed                       bool
+}
+
+// CorruptionChecks says when the members compare their databases.
+type CorruptionChecks struct {
+	CorruptCheckTime, CompactHashCheckTime time.Duration
+	// These fields are the feature gates of the same names.
+	InitialCorruptCheck, CompactHashCheck bool
+}
+
+// FlagsOf picks a member's flags from those of the server.
+func FlagsOf(o *config.Options) Flags {
+	peers, _ := selfmanage.ParsePeers(o.Peers) // none without the flag
+	return Flags{
+		Machine: o.Machine,
+		Dirs:    datastore.Dirs(o),
+		Founding: Founding{
+			Name:                o.Name,
+			AdvertisePeerURLs:   o.AdvertisePeerURLs,
+			InitialCluster:      o.InitialCluster,
+			InitialClusterToken: o.InitialClusterToken,
+			ClusterState:        o.ClusterState,
+			Discovery:           discovery.Source{Service: o.Discovery, Domain: o.DNSCluster, SRVName: o.DNSClusterServiceName},
+		},
+		RaftTuning: RaftTuning{
+			HeartbeatInterval:      time.Duration(o.HeartbeatInterval) * time.Millisecond,
+			ElectionTimeout:        time.Duration(o.ElectionTimeout) * time.Millisecond,
+			RequestTimeout:         o.RequestTimeout(),
+			SnapshotCount:          o.SnapshotCount,
+			SnapshotCatchUpEntries: o.SnapshotCatchUpEntries,
+			PreVote:                o.PreVote,
+			Relaxed:                o.Relaxed(),
+			NoDirectIO:             o.NoDirectIO,
+		},
+		CorruptionChecks: CorruptionChecks{
+			CorruptCheckTime:     o.CorruptCheckTime,
+			CompactHashCheckTime: o.CompactHashCheckTime,
+			InitialCorruptCheck:  o.FeatureGates.Enabled("InitialCorruptCheck"),
+			CompactHashCheck:     o.FeatureGates.Enabled("CompactHashCheck"),
+		},
+		ForceNewCluster:     o.ForceNewCluster,
+		ForceNewClusterBump: o.ForceNewClusterBump,
+		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
+		peers:               peers,
+		hasWitness:          o.Witness != "",
+		InitialSize:         o.InitialSize,
+	}
+}
+
+// Peers returns --peers, or the list of machines. That list may change between two calls, but never becomes empty.
+func (f *Flags) Peers() selfmanage.Peers {
+	if f.Roll != nil && len(f.peers) > 0 {
+		return f.Roll().Peers
+	}
+	return f.peers
+}
+
+// listedURL returns the URL that Peers has for a name, or "".
+func (f *Flags) listedURL(name string) string {
+	all := f.Peers()
+	if rank := all.Rank(name); rank >= 0 {
+		return all[rank].URL
+	}
+	return ""
+}
+
+func (f *Flags) initialSize() int {
+	if f.Roll != nil {
+		return selfmanage.SizeFor(f.Roll().Staying, f.hasWitness)
+	}
+	return cmp.Or(int(f.InitialSize), len(f.peers))
+}
+
+// ownURLs returns this server's peer URLs by the flags.
+func (f *Flags) ownURLs() []string {
+	if url := f.listedURL(f.Name); url != "" {
+		return []string{url}
+	}
+	return f.AdvertisePeerURLs.Strings()
+}
+
+// Settings returns the flags that decide a start.
+func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
+	others, _ := f.asConfig().Others() // the caller has checked them
+	peers := f.Peers()
+	s := start.Settings{
+		Name: f.Name, DataDir: f.DataDir, DataDirFlag: dataDirFlag(f.DataDir), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
+		Peers: peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", peers, f.initialSize(), restoreIfEmpty),
+		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
+		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty,
+	}
+	if f.Roll != nil {
+		s.RollSize, s.Evicted = f.initialSize(), f.Roll().Evicted
+	}
+	return s
+}
+
+// dataDirFlag returns the flag that leads an order to this member, for a shell.
+func dataDirFlag(dataDir string) string {
+	dir, _ := filepath.Abs(dataDir)
+	return condition.Command("--data-dir=" + cmp.Or(dir, dataDir))
+}
+
+// The rules for founders are in the packages datastore and config, which the commands use too.
+// The methods below pass the flags on in the form that those packages take.
+
+func (f *Founding) asConfig() *config.Options {
+	return &config.Options{
+		Name: f.Name, AdvertisePeerURLs: f.AdvertisePeerURLs,
+		InitialCluster: f.InitialCluster, InitialClusterToken: f.InitialClusterToken, ClusterState: f.ClusterState,
+		Discovery: f.Discovery.Service, DNSCluster: f.Discovery.Domain,
+	}
+}
+
+func (f *Founding) verify(ctx context.Context) error { return f.asConfig().VerifyBootstrap(ctx) }
+func (f *Founding) hasDefaultClusterID() bool        { return f.asConfig().HasDefaultClusterID() }
+
+func (f *Founding) founders() (founders *mvcc.Bootstrap, self uint64, err error) {
+	return datastore.Founding(f.asConfig())
+}

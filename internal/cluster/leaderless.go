@@ -1,0 +1,176 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/peer"
+)
+
+// This file has what a member with --peers does while it knows no leader, and the ways in which such a member begins again.
+
+var errFormer = &start.Transition{To: start.Former, Why: "this member was removed from the cluster"}
+
+func (m *manager) leave() { m.member.end(errFormer) }
+
+func (m *manager) refuseRemoved(error) error { return cmp.Or[error](m.flags.NoteRemoval(), errFormer) }
+
+// surveyAll asks the peers, and the members that --peers lacks.
+func (m *manager) surveyAll(ctx context.Context) (selfmanage.Survey, *peerspb.State, error) {
+	own, err := m.state(ctx, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return m.surveyor().ask(ctx, m.allServers(), own), own, nil
+}
+
+// allServers returns the peers, this server, and the members that --peers lacks.
+func (m *manager) allServers() selfmanage.Peers {
+	all := slices.Clone(m.flags.Peers())
+	add := func(name string, urls []string) {
+		if len(urls) > 0 && !slices.ContainsFunc(all, func(p selfmanage.Peer) bool { return slices.Contains(urls, p.URL) }) {
+			all = append(all, selfmanage.Peer{Name: name, URL: urls[0]})
+		}
+	}
+	ix := m.store.Index()
+	self := m.Self().Member
+	add(m.flags.Name, m.flags.ownURLs())
+	for _, x := range slices.Concat(ix.Members(), ix.RemovedMembers()) {
+		if x.ID != self && m.log.Configured(x.ID) {
+			add(x.Name, m.currentURLs(x.PeerURLs))
+		}
+	}
+	return all
+}
+
+// withoutLeader finds out why there is no leader, once an election would have ended.
+func (m *manager) withoutLeader(ctx context.Context) {
+	if m.leaderlessSince.IsZero() {
+		m.leaderlessSince = time.Now()
+	}
+	lasted := time.Since(m.leaderlessSince)
+	if lasted < m.leaderTimeout() {
+		return
+	}
+	m.backups.compare(ctx, backupRefresh)
+	survey, own, err := m.surveyAll(ctx)
+	if leader, _, _, _ := m.log.Leader(); err != nil || leader != 0 || ctx.Err() != nil {
+		return
+	}
+	if slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }) {
+		m.leaveUnlessForked(ctx, survey)
+	}
+	outage := m.outage(survey)
+	m.outageAdvice.Store(&outage.Advice)
+	switch {
+	case lasted < QuietTime || m.member.ended() != nil:
+	case own.LastIndex == 0:
+		m.member.end(&start.Transition{To: start.Empty, Why: "this member never got its data, and has no leader"})
+	default:
+		if m.advice.Due(outage.Advice) {
+			m.logger.Warn(outage.Advice)
+		}
+		m.backups.reportBackup(outage)
+	}
+}
+
+// outage is like Survey.Outage, but names nobody while another member restarts to recover. Two recoveries would make two clusters.
+func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
+	url := m.recoverer.Load()
+	if url == nil || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url && a.State != nil }) {
+		outage := survey.Outage(m.Self().Cluster)
+		if m.isPair() && outage.Newest != 0 {
+			outage.Lossy = true
+			outage.Advice += ". In a pair the other member may have taken over, so the command needs --accept-loss"
+		}
+		return outage
+	}
+	return selfmanage.Outage{Advice: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet. "+
+		"Wait for it, or start it if it has stopped. Only if it is gone for good, restart this server", *url)}
+}
+
+// takeOrder answers "keelson member recover", and refuses "keelson member accept".
+func (m *manager) takeOrder(ctx context.Context) {
+	obeyed := m.flags.Obey(m.logger, func(order datadir.Order, preview bool) (stake string, _ error) {
+		switch survey, own, err := m.mayRecover(ctx, order); {
+		case err != nil:
+			return "", err
+		case preview:
+			return m.outage(survey).Advice, nil
+		default:
+			return "", m.announceRecovery(ctx, survey, own)
+		}
+	})
+	if obeyed != datadir.NoOrder {
+		m.member.end(&start.Transition{To: start.Recovering, Why: "the operator has ordered this member to recover the cluster"})
+	}
+}
+
+var errHasLeader = errors.New("the cluster has a leader, and needs no recovery")
+
+// mayRecover returns an error unless this member may recover. Otherwise it returns the survey that shows so, and its own state in it.
+func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (selfmanage.Survey, *peerspb.State, error) {
+	if order == datadir.Accept {
+		return nil, nil, errors.New("this member is not superseded, so there is no loss to accept")
+	}
+	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == datadir.Recover {
+		m.backups.compareNow(ctx) // before the survey, which must be recent
+	}
+	survey, own, err := m.surveyAll(ctx)
+	switch leader, _, _, _ := m.log.Leader(); {
+	case err != nil:
+		return nil, nil, err
+	case leader != 0 || own.Leader != 0:
+		return nil, nil, errHasLeader
+	}
+	switch outage := m.outage(survey); {
+	case outage.Newest != own.Member:
+		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice)
+	case outage.Lossy && order != datadir.RecoverWithLoss:
+		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
+	}
+	return survey, own, nil
+}
+
+// announceRecovery tells the others before this member falls silent. One of them would otherwise seem to have the newest data.
+func (m *manager) announceRecovery(ctx context.Context, survey selfmanage.Survey, own *peerspb.State) error {
+	tell := m.surveyor()
+	var others selfmanage.Peers
+	for _, a := range survey {
+		switch {
+		case a.State == own:
+			tell.request.Recovering = a.URL
+		case a.State.GetCluster() == own.Cluster:
+			others = append(others, a.Peer)
+		}
+	}
+	for _, a := range tell.ask(ctx, others, own) {
+		if a.Err != nil {
+			return fmt.Errorf("%v. It has just responded, so try again", a)
+		}
+	}
+	return nil
+}
+
+// fetchMembers implements kind.
+func (m *manager) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
+	id := m.Self()
+	var newest *peerspb.State
+	for _, a := range m.surveyor().ask(ctx, m.flags.Peers(), &peerspb.State{PeerUrls: m.flags.ownURLs()}) {
+		if s := a.State; s.GetCluster() == id.Cluster && len(s.Members) > 0 && s.Term >= newest.GetTerm() {
+			newest = s
+		}
+	}
+	if newest == nil {
+		return nil, errNoMemberList
+	}
+	return &peer.ClusterView{Cluster: id.Cluster, Origin: id.Origin, Members: etcdMembers(newest.Members)}, nil
+}

@@ -1,0 +1,430 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has what the leader does with --peers. admit.go answers other servers, and leaderless.go is for a member without a leader.
+// The rules, such as F4, are in internal/cluster/selfmanage/DESIGN.md.
+
+const (
+	// The manager looks at the cluster every busyInterval while something is changing, and else every idleInterval.
+	busyInterval, idleInterval = 100 * time.Millisecond, time.Second
+	// awayTime is how long a learner may be silent while another peer waits to join.
+	awayTime = 15 * time.Second
+	// catchUpTime is how far a member may be behind the leader, and still count as caught up.
+	catchUpTime = time.Second
+	// stepTimeout limits one change of members.
+	stepTimeout = 10 * time.Second
+	// QuietTime is how long a state that usually passes by itself is not warned about.
+	QuietTime = 10 * time.Second
+)
+
+// manager is the kind of a cluster with --peers. It founds, grows and heals that cluster.
+type manager struct {
+	*replica
+	*router
+	*notebook
+	links   *links
+	member  member
+	rivalry *rivalry
+	backups *backupWatch
+
+	checksPeers bool // the peer port demands certificates
+	// restoredAlone is set if "keelson restore --alone" has waived the founding (F5).
+	restoredAlone bool
+	isPair        func() bool
+
+	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
+	recoverer atomic.Pointer[string]
+	// outageAdvice says why there is no leader, and lastSurvey has the servers that are not connected. Either may be nil.
+	outageAdvice atomic.Pointer[string]
+	lastSurvey   atomic.Pointer[selfmanage.Survey]
+	// asked is set once the starting member has asked its peers, and may vote (H1).
+	asked atomic.Bool
+	// compared is set once the starting member may follow a leader that it does not know (H1).
+	compared atomic.Bool
+	// givingWay guards the note of a supersession, and ranked, which is its field of that name.
+	givingWay wait.Mutex
+	ranked    bool
+
+	wakeup chan struct{} // asks for a check
+	// membersLock is held while a goroutine decides and changes the members. It guards the next fields.
+	membersLock lock
+	term        uint64
+	mark        uint64 // a recent commit index
+	markedAt    time.Time
+	lastSeen    map[uint64]time.Time
+
+	// Only manager.run uses these fields.
+	leaderlessSince, troubleSince, surveyedAt time.Time
+	warnings                                  reminder.Reminder
+	advice                                    reminder.Latest
+}
+
+func newManager(c *Cluster, o Options, restoredAlone bool) *manager {
+	book := loadNotebook(c.replica)
+	m := &manager{
+		replica: c.replica, router: &router{replica: c.replica, links: c.links, member: c, book: book}, notebook: book,
+		links: c.links, member: c, rivalry: c.rivalry, backups: &backupWatch{replica: c.replica, compareBackup: o.CompareBackup},
+		checksPeers: o.ChecksPeers, restoredAlone: restoredAlone, isPair: func() bool { return false },
+		wakeup: make(chan struct{}, 1), membersLock: make(lock, 1),
+	}
+	m.foundAt.Store(new(map[uint64]string))
+	m.backups.forgetComparison()
+	return m
+}
+
+func (m *manager) tune(o *raft.Options) {
+	o.MayVote = m.asked.Load
+	o.MayFollowStranger = m.compared.Load
+	o.ForgetSilentLeader = true
+}
+
+func (m *manager) loaded(ix *mvcc.Index) {
+	datadir.VoidOrders(m.flags.DataDir)
+	m.noteMove(ix)
+}
+
+func (m *manager) launch(spawn func(store.Task)) {
+	for _, task := range []store.Task{m.run, m.watchPeers, m.inheritURLs, m.callFirstPeer} {
+		spawn(task)
+	}
+}
+
+// wantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
+func (m *manager) wantedMembers() int {
+	wanted := m.store.Index().WantedSize().Members
+	if m.flags.Roll != nil && wanted > 0 {
+		return max(wanted, m.flags.initialSize())
+	}
+	return wanted
+}
+
+// role implements rule F4.
+func (m *manager) role() role {
+	ix := m.store.Index()
+	switch self := ix.MemberByID(m.Self().Member); {
+	case self == nil:
+		return unlisted
+	case m.isFounding(ix):
+		return founding
+	case self.IsLearner:
+		return learner
+	}
+	return voter
+}
+
+func (m *manager) isFounding(ix *mvcc.Index) bool {
+	if size := ix.WantedSize(); size.Members > 0 {
+		return size.Founding
+	}
+	return m.firstSize(ix).Founding
+}
+
+// firstSize returns the wanted size for a log that has none.
+func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
+	members := len(ix.Members())
+	return &mvcc.WantedSize{Members: max(m.flags.initialSize(), members), Founding: members == 1 && m.flags.initialSize() > 1 && !m.restoredAlone}
+}
+
+// run looks after the cluster until ctx ends or this member stops.
+func (m *manager) run(ctx context.Context) error {
+	for ctx.Err() == nil && m.member.ended() == nil {
+		pause := idleInterval
+		leader, _, leading, moved := m.log.Leader()
+		if leader != 0 {
+			m.leaderlessSince = time.Time{}
+			m.recoverer.Store(nil)
+			m.outageAdvice.Store(nil)
+			m.backups.forgetComparison()
+		} else {
+			m.withoutLeader(ctx)
+		}
+		if !leading {
+			m.troubleSince = time.Time{}
+		} else if m.lead(ctx) {
+			pause = busyInterval
+		}
+		for _, c := range m.checkFlags() { // the condition needs a whole cluster
+			m.warn(c.Error())
+		}
+		m.takeOrder(ctx)
+		select {
+		case <-ctx.Done():
+		case <-moved:
+		case <-m.wakeup:
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}
+
+// callFirstPeer keeps calling the first peer while that is no member. The calls keep it from founding, even if its --peers lacks this
+// member (A2). Raft's own calls do the same for a first peer that is a member.
+func (m *manager) callFirstPeer(ctx context.Context) error {
+	for {
+		first, all := m.flags.Peers()[0].URL, m.store.Index().Members()
+		if len(all) > 0 && !slices.ContainsFunc(all, func(x *mvcc.Member) bool { return slices.Contains(x.PeerURLs, first) }) {
+			_, _ = m.surveyor().hello(ctx, first) // only the call counts
+		}
+		if !wait.Sleep(ctx, idleInterval) {
+			return nil
+		}
+	}
+}
+
+// lead takes the leader's next step. It reports whether more steps may follow soon.
+func (m *manager) lead(ctx context.Context) (busy bool) {
+	ix := m.store.Index()
+	if len(ix.Members()) == 0 {
+		return true // assumeLeadership records the founder
+	}
+	var v *selfmanage.View
+	var step selfmanage.Step
+	var obstacle error
+	stepping, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	err := m.membersLock.with(stepping, func() (err error) {
+		if err := m.disarmRemoved(stepping, ix); err != nil {
+			return err
+		}
+		if err := m.updateMovedURLs(stepping); err != nil {
+			return err
+		}
+		if err := m.followRoll(stepping, ix); err != nil {
+			return err
+		}
+		// A cluster at rest is judged from memory, and sends nothing.
+		if v, err = m.view(stepping, ix); err != nil {
+			return err
+		}
+		if step, obstacle = v.Next(); step.Action == 0 && v.Wanted > 0 {
+			return nil
+		}
+		if v, err = m.currentView(stepping); err != nil {
+			return err
+		}
+		step, obstacle = v.Next()
+		return m.applyStep(stepping, step)
+	})
+	switch {
+	case err != nil:
+		m.warnIfLasting(func() string { return "the members cannot be changed: " + err.Error() })
+	case step.Action != 0:
+		m.troubleSince = time.Time{}
+		wait.Nudge(m.wakeup)
+	case obstacle != nil:
+		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
+	case v.Size().Voters+len(m.absent(ix)) < v.Wanted:
+		m.warnIfLasting(func() string { return m.describeMissing(ctx, v) })
+	default:
+		m.troubleSince = time.Time{}
+	}
+	return err != nil || slices.ContainsFunc(v.Members, func(x selfmanage.Member) bool { return x.Learner || x.Absent && x.Connected })
+}
+
+// disarmRemoved disarms the CORRUPT alarms of removed members. Such an alarm would stop the cluster once it has only one voter.
+func (m *manager) disarmRemoved(ctx context.Context, ix *mvcc.Index) error {
+	for _, a := range ix.Alarms() {
+		if a.Type != int32(pb.AlarmType_CORRUPT) || !ix.Removed(a.Member) {
+			continue
+		}
+		m.logger.Info("disarming the CORRUPT alarm of a removed member", "member", fmt.Sprintf("%x", a.Member))
+		disarm := &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.Member, Alarm: pb.AlarmType_CORRUPT}
+		if _, err := m.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), disarm, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *manager) applyStep(ctx context.Context, s selfmanage.Step) (err error) {
+	who := []any{"name", s.Member.Name, "member", fmt.Sprintf("%x", s.Member.ID)}
+	switch s.Action {
+	case selfmanage.Promote:
+		m.logger.Info("promoting a learner that has caught up", who...)
+		_, err = m.member.Change(ctx, &mvcc.PromoteMember{ID: s.Member.ID})
+	case selfmanage.Remove:
+		m.logger.Info("removing a member that is not wanted", who...)
+		_, err = m.member.Change(ctx, &mvcc.RemoveMember{ID: s.Member.ID})
+	case selfmanage.HandOver:
+		m.logger.Info("this member is not wanted, and hands the leadership over", who...)
+		err = m.log.Transfer(ctx, s.Member.ID)
+	case selfmanage.Open:
+		m.logger.Info("the cluster has all its members, and begins to serve clients")
+		_, err = m.store.Do(ctx, &mvcc.Resize{Founded: true}, 0)
+	}
+	return err
+}
+
+// currentView returns a view with every committed change, after Raft has taken up those changes. The caller holds membersLock.
+func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
+	if _, _, leading, _ := m.log.Leader(); !leading {
+		return nil, drivers.ErrNotLeader
+	}
+	ix, err := m.store.Linearizable(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(ix.Members()) == 0 {
+		return nil, drivers.ErrNoLeader // assumeLeadership has not finished
+	}
+	if ix.WantedSize().Members == 0 {
+		if err := m.recordFirstSize(ctx, ix); err != nil {
+			return nil, err
+		}
+	}
+	if err := m.member.configureWith(ctx, 0); err != nil {
+		return nil, err
+	}
+	return m.view(ctx, m.store.Index())
+}
+
+// recordFirstSize records the first wanted size. A single member also records its peer URL: it may come from a restore, or have run alone.
+func (m *manager) recordFirstSize(ctx context.Context, ix *mvcc.Index) error {
+	if all := ix.Members(); len(all) == 1 && len(m.flags.ownURLs()) > 0 && !slices.Equal(all[0].PeerURLs, m.flags.ownURLs()) {
+		if _, err := m.member.Change(ctx, &mvcc.UpdateMember{ID: all[0].ID, PeerURLs: m.flags.ownURLs()}); err != nil {
+			return err
+		}
+	}
+	size := m.firstSize(ix)
+	m.logger.Info("recording the cluster's wanted size", "size", size.Members)
+	if _, err := m.store.Do(ctx, size, 0); err != nil {
+		return err
+	}
+	return datadir.Remove(datadir.Alone.In(m.flags.DataDir))
+}
+
+// view describes the members of ix, as the leader sees them. The caller holds membersLock.
+func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, error) {
+	s, err := m.log.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.Leader != s.ID {
+		return nil, drivers.ErrNotLeader
+	}
+	if err := m.checkRoll(ix); err != nil {
+		return nil, err
+	}
+	now := time.Now()
+	if s.Term != m.term {
+		m.term = s.Term
+		m.mark = s.Last
+		m.markedAt = now
+		m.lastSeen = nil
+	}
+	size := ix.WantedSize()
+	absent := m.absent(ix)
+	seen := map[uint64]time.Time{}
+	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID, ByInvitation: m.flags.Roll != nil}
+	for _, x := range ix.Members() {
+		p := s.Progress[x.ID]
+		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
+		if seen[x.ID] = m.lastSeen[x.ID]; connected || seen[x.ID].IsZero() {
+			seen[x.ID] = now
+		}
+		v.Members = append(v.Members, selfmanage.Member{
+			ID: x.ID, Name: x.Name, URLs: x.PeerURLs, Learner: x.IsLearner, Connected: connected, Away: now.Sub(seen[x.ID]) > awayTime,
+			CaughtUp: m.caughtUp(x, p), Absent: slices.Contains(absent, x.ID),
+		})
+	}
+	if m.lastSeen = seen; now.Sub(m.markedAt) > catchUpTime {
+		m.mark = s.Commit
+		m.markedAt = now
+	}
+	return v, nil
+}
+
+func (m *manager) caughtUp(x *mvcc.Member, p raft.Progress) bool {
+	return len(x.ClientURLs) > 0 && !p.Copying && p.Match >= m.mark && m.notCorrupt(x.ID)
+}
+
+// warnIfLasting logs a trouble that has lasted for QuietTime, and then once a minute. It calls describe at most once in QuietTime.
+func (m *manager) warnIfLasting(describe func() string) {
+	if m.troubleSince.IsZero() {
+		m.troubleSince = time.Now()
+	}
+	if time.Since(m.troubleSince) < QuietTime || time.Since(m.surveyedAt) < QuietTime {
+		return
+	}
+	m.surveyedAt = time.Now()
+	m.warn(describe())
+}
+
+func (m *manager) warn(text string) {
+	if m.warnings.Due(text) {
+		m.logger.Warn(text)
+	}
+}
+
+func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) string {
+	text := fmt.Sprintf("the cluster has %d of its %d voters", v.Size().Voters, v.Wanted)
+	if v.Founding {
+		text += ", and serves no clients until all of them have joined. Start the other peers, or " + m.howToShrink()
+	}
+	if len(v.Peers) < v.Wanted && !v.ByInvitation {
+		text += fmt.Sprintf(". --peers lists only %d servers", len(v.Peers))
+	}
+	missing := v.Missing()
+	own, err := m.state(ctx, nil)
+	if err != nil || len(missing) == 0 {
+		return text
+	}
+	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers()), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
+	return fmt.Sprintf("%s. This is cluster %x; %v. Each waiting server logs why it does not join", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
+}
+
+// awaitReady waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.
+func (m *manager) awaitReady(ctx context.Context) bool {
+	for m.role() != voter {
+		if !wait.Sleep(ctx, memberRetry) {
+			return false
+		}
+	}
+	return true
+}
+
+func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size, _ error) {
+	err := m.membersLock.with(ctx, func() error {
+		v, err := m.currentView(ctx)
+		if err != nil {
+			return err
+		}
+		if members != 0 && members != v.Wanted {
+			if m.flags.Roll != nil {
+				return errSizeOfRoll
+			}
+			if _, err := m.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
+				return err
+			}
+			m.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
+			v.Wanted = members
+			wait.Nudge(m.wakeup)
+		}
+		size = v.Size()
+		return nil
+	})
+	return size, err
+}
+
+var errManaged = status.Error(codes.FailedPrecondition, "keelson: the members of this cluster manage themselves: list the new server in --peers, start it, and run keelson member resize")

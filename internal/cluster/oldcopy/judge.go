@@ -1,0 +1,207 @@
+package oldcopy
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/lineage"
+)
+
+// A Step is a decision, or a fact that the decision needs.
+type Step string
+
+// The caller of Judge carries out these steps.
+const (
+	// Serve says that nothing shows the member to be old. Stop says that it is.
+	Serve Step = "serve"
+	Stop  Step = "stop"
+	// ReadOwn asks for Facts.Own, and List for Facts.Pacts. Both end Facts.Current.
+	ReadOwn Step = "read-own"
+	List    Step = "list"
+	// CatchUp asks for a linearizable read, and then for Facts.Current.
+	CatchUp Step = "catch-up"
+	// AskPartner asks for Facts.Partner. The member must not vote until OC6 has passed.
+	AskPartner Step = "ask-partner"
+)
+
+// Answer is the result of Judge.
+type Answer struct {
+	Next Step
+
+	// With Stop, Why is for the operator. The other fields describe the history that the member lacks, as far as it is known.
+	Why      string
+	Revision int64
+	Forks    []uint64
+	Lineage  *lineage.Lineage
+
+	// With Serve, End has the pacts that the member must end, whoever has won them (OC9).
+	End []string
+
+	// With List and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
+	Presumed Step
+}
+
+// Judge says whether a member is an old copy. It does not change the facts.
+func Judge(f Facts) Answer {
+	if v, decided := f.byPartner(); decided {
+		return v
+	}
+	if f.Own.ID != f.Member.Pact.ID {
+		return Answer{Next: ReadOwn}
+	}
+	if v, decided := f.byUse(); decided {
+		return v
+	}
+	switch {
+	case f.Own.Ended && f.Member.wentAlone():
+		return f.byEnd()
+	case f.Starting:
+		return f.byLaterRecords()
+	}
+	return Answer{Next: Serve}
+}
+
+// byPartner implements OC4.
+func (f *Facts) byPartner() (_ Answer, decided bool) {
+	m, other := &f.Member, f.Partner
+	if other == nil || !m.solo() {
+		return Answer{}, false
+	}
+	isLater, isSame := other.Pact.Index > m.Pact.Index, other.Pact.Index == m.Pact.Index
+	inOwnPast := other.WithThird && !m.Pact.Held && !m.wasAloneAt(other.Pact.Index)
+	switch {
+	case other.ID == m.Pact.Partner && other.Pact.Held && isLater && !inOwnPast:
+		return Answer{Next: Stop, Why: fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", other.Name)}, true
+	case other.Solo && (isLater || isSame && lineage.Compare(m.Lineage, other.Lineage) != lineage.Ahead):
+		why := fmt.Sprintf("%s has also taken over, perhaps because an old copy of a disk or of the witness was put back", other.Name)
+		return Answer{Next: Stop, Why: why, Lineage: other.Lineage}, true
+	}
+	return Answer{}, false
+}
+
+// byEnd implements OC5. It lists the witness last, so that record 3 alone stops most copies.
+func (f *Facts) byEnd() Answer {
+	m, own := &f.Member, &f.Own
+	old := Answer{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
+		"a copy of its disk was put back, or its partner was recovered" + describeClaim(own)}
+	membersChanged := own.Begin.At.Known && own.End.Changes > own.Begin.Changes
+	switch {
+	case m.Pact.Held || !membersChanged:
+		return old
+	case !f.Current:
+		return Answer{Next: CatchUp, Presumed: Stop}
+	case m.place(&own.End) != past:
+		return old
+	case !f.Listed:
+		return Answer{Next: List, Presumed: Stop}
+	}
+	for p, s := range f.records {
+		// A record without a stage would stand in the way for ever. Once its pact has ended, the pact's successor speaks for it.
+		if m.place(s) == unordered && (s.At.Known || p.inForce()) {
+			return old
+		}
+	}
+	return f.judgeRecords()
+}
+
+// byUse implements OC6.
+func (f *Facts) byUse() (_ Answer, decided bool) {
+	m, own, other := &f.Member, &f.Own, f.Partner
+	stillThatPair := f.StartedWith != "" && m.Pact.ID == f.StartedWith && m.Voters <= 2 && m.hasPartner()
+	switch {
+	case !stillThatPair || !m.missesUse(own):
+		return Answer{}, false
+	case other == nil:
+		return Answer{Next: AskPartner}, true
+	case other.Solo, other.Pact.ID == "", other.Pact.Index > m.Pact.Index, own.WonBy(other.Pact.Token):
+		return Answer{}, false
+	case other.Pact.Held && !m.Pact.Held: // this member may have caught up since, so it is for the partner to stop
+		return Answer{}, false
+	}
+	why := "the witness says that both members have old data: an old copy of a disk was put back, and only the newer disk has all writes"
+	return Answer{Next: Stop, Why: why + describeClaim(own), Revision: own.Claim.At.Reached()}, true
+}
+
+// missesUse reports whether the records show a use of the member's pact that it does not know of. A member that has given its
+// pact up, or is alone, may have seen it spent. Only a recovery, or a leader whose pair has forgotten the pact, ends it.
+func (m *Member) missesUse(own *Pact) bool {
+	stranger := own.Token != "" && !own.Spent() && own.Token != m.Pact.Token
+	replaced := own.Ended || m.Pact.Held && own.Spent()
+	return own.Known && (stranger || replaced && !m.solo())
+}
+
+// describeClaim returns a sentence for the end of a message, or "".
+func describeClaim(p *Pact) string {
+	if !p.Claim.At.Known || p.Spent() {
+		return ""
+	}
+	return fmt.Sprintf(". %s took over after revision %d", p.Claimant, p.Claim.At.Tally.Revision)
+}
+
+// byLaterRecords gathers the facts for OC7.
+func (f *Facts) byLaterRecords() Answer {
+	switch {
+	case !f.Listed && f.reliesOnPact():
+		return Answer{Next: List, Presumed: Serve}
+	case !f.Listed:
+		return Answer{Next: List}
+	case len(f.Pacts) == 0:
+		return Answer{Next: Serve}
+	case !f.Current:
+		return Answer{Next: CatchUp}
+	}
+	return f.judgeRecords()
+}
+
+// judgeRecords implements OC7.
+func (f *Facts) judgeRecords() Answer {
+	m, v := &f.Member, Answer{Next: Stop}
+	var exposed bool
+	for p, s := range f.records {
+		if m.place(s) == later {
+			exposed = exposed || !f.sheltered(p, s)
+			v.Revision = max(v.Revision, s.Revision)
+			v.Forks = append(v.Forks, m.forksLacked(s)...)
+		}
+	}
+	if !exposed {
+		return Answer{Next: Serve, End: f.overruled()}
+	}
+	v.Why = "this member runs on an old copy of its disk, and its cluster has been a pair since"
+	if len(v.Forks) > 0 {
+		v.Why = "this member's data is from before a recovery or a forced start of its cluster"
+	}
+	v.Why += fmt.Sprintf(": the witness says that the cluster has reached revision %d or more", v.Revision)
+	return v
+}
+
+// overruled implements OC9. A recovered history has done so before it made a pact of its own.
+func (f *Facts) overruled() (ids []string) {
+	m := &f.Member
+	for p, s := range f.records {
+		if p.inForce() && m.overrules(s) && !slices.Contains(ids, p.ID) {
+			ids = append(ids, p.ID)
+		}
+	}
+	if f.Own.inForce() && (m.hasPartner() || !slices.Contains(ids, f.Own.ID)) {
+		return nil
+	}
+	return ids
+}
+
+// records yields each record with its pact. Those of the member's own pact come from Own, because a long listing may lack them.
+func (f *Facts) records(yield func(*Pact, *Stage) bool) {
+	pacts := []*Pact{&f.Own}
+	for i := range f.Pacts {
+		if f.Pacts[i].ID != f.Own.ID {
+			pacts = append(pacts, &f.Pacts[i])
+		}
+	}
+	for _, p := range pacts {
+		for s := range p.stages {
+			if !yield(p, s) {
+				return
+			}
+		}
+	}
+}

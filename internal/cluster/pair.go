@@ -1,0 +1,292 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
+	"github.com/keelson-io/keelson/internal/cluster/witness"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+)
+
+// The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
+// pair_witness.go asks the witness, pair_old.go gathers the facts for package oldcopy, pair_calls.go has the calls between the two, and
+// pair_conditions.go tells the operator.
+
+// pair is what --witness adds to a managed cluster.
+type pair struct {
+	*replica
+	links   *links
+	member  member
+	managed *manager
+
+	place witness.Backend
+	proof *witness.Fitness
+	began time.Time
+	age   startCheck
+
+	// stopping is set once this member has begun a planned stop.
+	stopping   atomic.Bool
+	superseded wait.Once
+	// lookAgain asks watchWitness for a look.
+	lookAgain chan struct{}
+
+	// Only keepWhole uses these fields.
+	nextPact string           // has its first record, and nobody holds it
+	outdated []oldcopy.Memory // pacts that the next new one replaces
+	// stageOfNextPact is what the record of nextPact names.
+	stageOfNextPact oldcopy.Stage
+	// A partner has caught up if it has reached goal, a recent commit index. goal is 0 while no partner catches up.
+	goal      uint64
+	goalSetAt time.Time
+
+	// Only takeOver uses these fields. They keep it from claiming a pact that it cannot win.
+	lostPact    string
+	lostBecause error
+
+	foundMu sync.Mutex
+	found   pairFindings
+}
+
+// pairFindings is what the goroutines of a pair tell each other.
+type pairFindings struct {
+	// witness, pact and claim say why the last look at the witness, the last new pact and the last claim have failed.
+	witness, pact, claim error
+	// welcome says why a partner that is connected does not vote.
+	welcome error
+	// spent is a pact that the witness does not have as open.
+	spent string
+	// toEnd has the pacts that lack their last record.
+	toEnd []oldPact
+	// unshared is a pact of this member that the partner lacks.
+	unshared string
+}
+
+// oldPact is a pact that is replaced, with the token of one member. With recovered it is ended whoever has won it.
+type oldPact struct {
+	oldcopy.Memory
+	recovered bool
+}
+
+func newPair(c *Cluster, place witness.Backend) *pair {
+	return &pair{
+		replica: c.replica, links: c.links, member: c, managed: c.manager,
+		place: place, proof: witness.NewFitness(place), lookAgain: make(chan struct{}, 1),
+	}
+}
+
+func (p *pair) launch(spawn func(store.Task)) {
+	for _, task := range []store.Task{p.takeOver, p.keepWhole, p.watchWitness, p.watchAge, p.report} {
+		spawn(task)
+	}
+}
+
+func (p *pair) note(change func(*pairFindings)) {
+	p.foundMu.Lock()
+	defer p.foundMu.Unlock()
+	change(&p.found)
+}
+
+func (p *pair) findings() (f pairFindings) {
+	p.note(func(now *pairFindings) { f = *now })
+	return f
+}
+
+func (p *pair) side() raft.PairState {
+	s, _ := p.log.Pair().State()
+	return s
+}
+
+// keepWhole promotes a partner that has returned, and makes a pact whenever the two have none that is open.
+func (p *pair) keepWhole(ctx context.Context) error {
+	for ctx.Err() == nil && p.member.ended() == nil {
+		s, changed := p.log.Pair().State()
+		_, term, leading, moved := p.log.Leader()
+		pause := idleInterval
+		if s.Partner == 0 && p.nextPact != "" {
+			p.dropNextPact()
+		}
+		var unwelcome, unagreed error
+		switch {
+		case s.Solo() && leading:
+			for _, id := range p.absent(p.store.Index()) {
+				pause = busyInterval
+				unwelcome = p.welcome(ctx, id)
+			}
+		case s.Partner != 0 && !s.Lost:
+			if unagreed = p.agree(ctx, term, s); unagreed != nil {
+				changed = nil // the attempt itself may have changed the state
+				if p.findings().pact == nil {
+					pause = busyInterval
+				}
+			}
+		}
+		p.note(func(f *pairFindings) {
+			f.welcome = unwelcome
+			f.pact = unagreed
+		})
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-moved:
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}
+
+// welcome implements P6, and the partner's half of P7.
+func (p *pair) welcome(ctx context.Context, id uint64) error {
+	if p.links.Conn(id) == nil {
+		p.goal = 0
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	switch other, err := p.look(ctx, id); {
+	case errors.Is(err, errNoWitness):
+	case err != nil:
+		return err
+	case p.yieldsTo(ctx, id, other), other.Solo:
+		return fmt.Errorf("%s has also taken over", p.nameOf(id))
+	case other.Unfit != "":
+		return fmt.Errorf("%s is not fit: %s", p.nameOf(id), other.Unfit)
+	}
+	s, err := p.log.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if p.goal == 0 || time.Since(p.goalSetAt) > catchUpTime {
+		p.goal = s.Commit
+		p.goalSetAt = time.Now()
+	}
+	if progress := s.Progress[id]; progress.Match < p.goal || !progress.Active {
+		return fmt.Errorf("%s is catching up", p.nameOf(id))
+	}
+	p.goal = 0
+	if err = p.member.configureWith(ctx, id); err == nil {
+		p.logger.Info("the partner has caught up, and votes", "name", p.nameOf(id))
+	}
+	return err
+}
+
+// agree compares the pacts of the two members. The leader makes a new one if need be.
+func (p *pair) agree(ctx context.Context, term uint64, s raft.PairState) error {
+	ctx, cancel := p.withinTerm(ctx, term)
+	defer cancel()
+	other, err := p.look(ctx, s.Partner)
+	shared := other.GetHeld() && other.GetPact() == s.Pact.ID
+	if err == nil || errors.Is(err, errNoWitness) {
+		p.note(func(f *pairFindings) {
+			if f.unshared = s.Pact.ID; shared {
+				f.unshared = ""
+			}
+		})
+	}
+	if _, now, leading, _ := p.log.Leader(); err != nil || !leading || now != term || p.protects(s) && other.Token == "" {
+		return err
+	}
+	return p.renew(ctx, term, s, other)
+}
+
+// renew implements P1.
+func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *peerspb.Side) error {
+	for _, old := range []oldcopy.Memory{{ID: s.Pact.ID, Token: s.Pact.Token}, {ID: other.Pact, Token: other.Token}} {
+		if witness.CheckPact(old.ID) == nil && !slices.Contains(p.outdated, old) {
+			p.outdated = lastOf(append(p.outdated, old), maxToEnd)
+		}
+	}
+	if other.Unfit != "" {
+		return fmt.Errorf("%s is not fit: %s", p.nameOf(s.Partner), other.Unfit)
+	}
+	if err := p.checkAgeForPact(ctx); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(p.findings().toEnd, func(x oldPact) bool { return x.recovered }) {
+		if err := p.endPacts(ctx); err != nil { // a restart finds that pact only until the new one replaces it
+			return err
+		}
+	}
+	if err := p.beginPact(ctx); err != nil {
+		return err
+	}
+	r := &peerspb.PactRequest{Pact: p.nextPact, Term: term}
+	released, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Ticket, error) { return c.Release(ctx, r) })
+	if err != nil {
+		return err
+	}
+	// A third member can come and go before keepWhole notices it, and so can the partner.
+	if now, named := p.stage(), p.stageOfNextPact; now.Changes != named.Changes || now.Index != named.Index {
+		p.dropNextPact()
+		return errors.New("the members have changed while the pair was agreeing on its witness")
+	}
+	p.nextPact = ""
+	r.Ticket = released.Ticket
+	if r.Index, err = p.log.Pair().Bind(ctx, raft.Round{ID: r.Pact, Term: term, Partner: s.Partner}); err != nil {
+		return err
+	}
+	for _, old := range p.outdated {
+		p.endLater(oldPact{Memory: old})
+	}
+	p.outdated = nil
+	if _, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Accept(ctx, r) }); err != nil {
+		return err
+	}
+	p.logger.Info("the pair is healthy: either member can take over if the other fails", "pact", r.Pact)
+	return nil
+}
+
+// dropNextPact gives up the unused pact. Its record is from an earlier pair, and would not show the next pair to an old copy (P10).
+func (p *pair) dropNextPact() {
+	p.endLater(oldPact{Memory: oldcopy.Memory{ID: p.nextPact}})
+	p.nextPact = ""
+}
+
+// withinTerm returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.
+func (p *pair) withinTerm(ctx context.Context, term uint64) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, 2*witnessTimeout)
+	go func() {
+		for ctx.Err() == nil {
+			_, now, _, moved := p.log.Leader()
+			if now != term {
+				cancel()
+			}
+			select {
+			case <-moved:
+			case <-ctx.Done():
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
+// protects reports whether both members hold an open pact in a fit place, as far as this one knows.
+func (p *pair) protects(s raft.PairState) bool {
+	f := p.findings()
+	return s.MayClaim() && s.Pact.Token == "" && f.spent != s.Pact.ID && f.unshared != s.Pact.ID && p.proof.Unfit() == nil
+}
+
+// awaitCounted waits until a starting member votes, and then a little for its pact. Whoever restarts the two in turn waits for that.
+func (p *pair) awaitCounted(ctx context.Context) bool {
+	for since := time.Now(); ; {
+		s := p.side()
+		if leader, _, _, _ := p.log.Leader(); leader == 0 || !s.Voting {
+			since = time.Now()
+		} else if _, err := p.store.Linearizable(ctx); err == nil && s == p.side() { // the read brings the member up to date
+			if s.Partner == 0 || p.protects(s) || p.findings().witness != nil || time.Since(since) > helloTimeout {
+				return true
+			}
+		}
+		if !wait.Sleep(ctx, p.flags.HeartbeatInterval/2) {
+			return false
+		}
+	}
+}

@@ -1,0 +1,256 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+)
+
+// This file gathers the facts for oldcopy.Judge, and carries its verdicts out. It has the occasions of P7, P9 and P10, and decides nothing.
+
+// describe returns what this member knows of itself.
+func (p *pair) describe() oldcopy.Member {
+	ix, s := p.store.Index(), p.side()
+	added, removed := len(ix.Members())+len(ix.RemovedMembers()), len(ix.RemovedMembers())
+	m := oldcopy.Member{
+		Lineage: ix.Lineage(), Revision: ix.Rev, Changes: added + removed, Voters: s.Voters, Voting: s.Voting, Since: s.Since,
+		Pact: oldcopy.LastPact{ID: s.Pact.ID, Partner: s.Pact.Partner, Index: s.Pact.Index, Token: s.Pact.Token, Held: s.Pact.Held()},
+	}
+	for _, f := range p.managed.ownForks() {
+		m.Forks = append(m.Forks, oldcopy.Fork{ID: f.Id, Recovery: f.Recovery, Overrules: f.Overrules})
+	}
+	for _, other := range p.log.Members() {
+		if other.ID != p.Self().Member {
+			m.Others = append(m.Others, other.ID)
+		}
+	}
+	return m
+}
+
+func (p *pair) stage() oldcopy.Stage {
+	m := p.describe()
+	return m.Stage()
+}
+
+// sideOf converts the answer of a member. The answer is nil if that member runs without --witness.
+func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
+	return &oldcopy.Side{
+		ID: id, Name: p.nameOf(id), Solo: s.GetSolo(), Lineage: lineage.Decode(s.GetLineage()), WithThird: s.GetWithThird(),
+		Pact: oldcopy.LastPact{ID: s.GetPact(), Index: s.GetIndex(), Token: s.GetToken(), Held: s.GetHeld()},
+	}
+}
+
+// decide judges the facts for the member as it is now, and stops the member if it is old.
+func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
+	f.Member = p.describe()
+	v := oldcopy.Judge(*f)
+	f.Partner = nil // the next step takes time
+	if f.StartedWith != "" {
+		p.age.noteVerdict(v)
+		if v.Next != oldcopy.ReadOwn && v.Next != oldcopy.AskPartner {
+			f.StartedWith = ""
+		}
+	}
+	if v.Next == oldcopy.Stop {
+		p.supersede(ctx, v)
+	}
+	return v
+}
+
+func (p *pair) supersede(ctx context.Context, v oldcopy.Answer) {
+	note := &peerspb.Supersession{Why: v.Why, Revision: v.Revision, Lineage: v.Lineage.Encode()}
+	for _, id := range v.Forks {
+		noteFork(note, id)
+	}
+	p.superseded.Do(func() {
+		own, _ := p.managed.state(context.WithoutCancel(ctx), nil) // the note also works without it
+		p.managed.giveWay(note, own)
+	})
+}
+
+// examine adds facts until the member is judged, and returns nil if it may serve. After an error the verdict names the failed step.
+func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer, err error) {
+	for err == nil {
+		switch v = p.decide(ctx, f); v.Next {
+		case oldcopy.Stop:
+			err = errors.New(v.Why)
+		case oldcopy.Serve:
+			return v, p.overrule(ctx, v.End)
+		case oldcopy.ReadOwn:
+			f.Own, f.Current = oldcopy.Pact{}, false
+			if f.Member.Pact.ID != "" {
+				f.Own, err = p.witness().Look(ctx, f.Member.Pact.ID)
+			}
+		case oldcopy.List:
+			f.Pacts, err = p.witness().Pacts(ctx)
+			f.Listed, f.Current = err == nil, false
+		case oldcopy.CatchUp:
+			_, err = p.store.Linearizable(ctx)
+			f.Current = err == nil
+		case oldcopy.AskPartner:
+			f.Partner, err = p.askPartner(ctx, f.Member.Pact.Partner)
+		}
+	}
+	return v, err
+}
+
+func (p *pair) overrule(ctx context.Context, pacts []string) error {
+	for _, id := range pacts {
+		if err := p.witness().Overrule(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *pair) askPartner(ctx context.Context, id uint64) (*oldcopy.Side, error) {
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	other, err := p.look(ctx, id)
+	if err != nil && !errors.Is(err, errNoWitness) {
+		return nil, err
+	}
+	return p.sideOf(id, other), nil
+}
+
+// yieldsTo stops an only voter if the other's answer shows that it is old (P7). It does not wait for the witness.
+func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) bool {
+	return p.decide(ctx, &oldcopy.Facts{Partner: p.sideOf(id, other)}).Next == oldcopy.Stop
+}
+
+// startCheck is the state of P9 and P10 in one run of a member. It is safe for concurrent use.
+type startCheck struct {
+	mu sync.Mutex
+	// facts has the questions that are open, and what the witness has answered so far. Buckets charge for each request.
+	facts oldcopy.Facts
+	// doubted is set while the partner must explain a use of the pact (P9).
+	doubted bool
+	// presumed is the Presumed of the last attempt that failed.
+	presumed oldcopy.Step
+}
+
+func (c *startCheck) with(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+}
+
+// noteVerdict ends P9 with the first verdict that has got past it.
+func (c *startCheck) noteVerdict(v oldcopy.Answer) {
+	c.with(func() {
+		switch v.Next {
+		case oldcopy.ReadOwn, oldcopy.Stop:
+		case oldcopy.AskPartner:
+			c.doubted = c.facts.StartedWith != ""
+		default:
+			c.facts.StartedWith, c.doubted = "", false
+		}
+	})
+}
+
+func (c *startCheck) mayVote() (may bool) {
+	c.with(func() { may = !c.doubted })
+	return may
+}
+
+func (p *pair) tune(o *raft.Options) {
+	asked := o.MayVote
+	o.MayVote = func() bool { return asked() && p.age.mayVote() }
+}
+
+// beginAgeCheck notes which questions the start has raised.
+func (p *pair) beginAgeCheck(s raft.PairState) {
+	f := oldcopy.Facts{Starting: p.forcing != nil || s.Voting}
+	if p.forcing == nil && !s.Solo() && p.isPair() {
+		f.StartedWith = s.Pact.ID
+	}
+	p.age.with(func() { p.age.facts = f })
+}
+
+// checkAgeBeforeServing makes a first, brief attempt, and leaves the rest to watchAge. But a member that is presumed old waits here.
+func (p *pair) checkAgeBeforeServing(ctx context.Context, s raft.PairState) {
+	brief, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	switch {
+	case p.forcing != nil: // P10 needs the fork
+	case !s.Solo(): // P10 needs a leader
+		var f oldcopy.Facts
+		if p.age.with(func() { f.StartedWith = p.age.facts.StartedWith }); f.StartedWith != "" {
+			_, _ = p.examine(brief, &f)
+			p.age.with(func() { p.age.facts.Own = f.Own })
+		}
+	default:
+		if v, err := p.checkAge(brief); err != nil {
+			p.repeatAgeCheck(ctx, v, func(last oldcopy.Answer) bool { return last.Presumed == oldcopy.Stop })
+		}
+	}
+}
+
+// watchAge repeats checkAge until that has decided.
+func (p *pair) watchAge(ctx context.Context) error {
+	p.repeatAgeCheck(ctx, oldcopy.Answer{}, func(oldcopy.Answer) bool { return true })
+	return nil
+}
+
+func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(last oldcopy.Answer) bool) {
+	for warned := false; while(v) && p.member.ended() == nil; {
+		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		var err error
+		v, err = p.checkAge(errand)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		p.age.with(func() { p.age.presumed = v.Presumed })
+		pause := claimBackoff.Max
+		switch v.Next {
+		case oldcopy.AskPartner:
+			pause = busyInterval // an election waits for the answer
+		case oldcopy.ReadOwn, oldcopy.List:
+			if !warned {
+				p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
+				warned = true
+			}
+		}
+		wait.Sleep(ctx, pause)
+	}
+}
+
+// checkAge returns nil once neither P9 nor P10 stops this member.
+func (p *pair) checkAge(ctx context.Context) (oldcopy.Answer, error) {
+	var f oldcopy.Facts
+	if p.age.with(func() { f = p.age.facts }); !f.Starting && f.StartedWith == "" {
+		return oldcopy.Answer{Next: oldcopy.Serve}, nil
+	}
+	if p.awaitForceDone(ctx); ctx.Err() != nil {
+		return oldcopy.Answer{}, ctx.Err()
+	}
+	v, err := p.examine(ctx, &f)
+	p.age.with(func() {
+		switch known := &p.age.facts; {
+		case err == nil:
+			*known = oldcopy.Facts{}
+		case f.Listed:
+			known.Own, known.Pacts, known.Listed = f.Own, f.Pacts, true
+		case f.Own.ID != "":
+			known.Own = f.Own
+		}
+	})
+	return v, err
+}
+
+// checkAgeForPact keeps an old copy from making a pact, which would hide its age. A pair whose pact is in force does not lose its
+// failover to a witness that cannot be listed.
+func (p *pair) checkAgeForPact(ctx context.Context) (err error) {
+	var presumed oldcopy.Step
+	if p.age.with(func() { presumed = p.age.presumed }); presumed != oldcopy.Serve {
+		_, err = p.checkAge(ctx)
+	}
+	return err
+}

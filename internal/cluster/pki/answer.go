@@ -1,0 +1,242 @@
+package pki
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+)
+
+// Side returns the TLS configuration for a client that asks for Protocol, or nil. Only the port of trust.Address.ForMachines has one.
+func (g Gate) Side(hello *tls.ClientHelloInfo) *tls.Config {
+	k := g.keeper
+	if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != Protocol || g.members != (k.o.Self.PeerURL != "") {
+		return nil
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: []string{Protocol}, Certificates: []tls.Certificate{*k.pair()},
+		ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
+	}
+}
+
+// ServeSide answers one call on a connection with the configuration of Side.
+func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
+	k := g.keeper
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	_ = conn.SetDeadline(time.Now().Add(callTimeout)) // a failure shows in the read
+	cert := conn.ConnectionState().PeerCertificates[0]
+	caller := trust.KeyID(cert)
+	r, introduced, err := k.readRequest(conn, caller)
+	if err != nil {
+		return
+	}
+	var resp response
+	switch known := k.known.Load(); {
+	case known.Machines[caller].State >= trust.Evicted:
+		err = ErrEvicted
+	case r.Join != nil && bytes.Equal(r.Join.Machine.Cert, cert.Raw):
+		resp, err = k.answerNewcomer(ctx, r.Join)
+		k.logRefusal(conn, err)
+	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // KY2, JN2
+		err = unavailable{errors.New("the server does not know the caller's key")}
+	case known.Machines[caller].State == trust.Leaving && r.Swap != nil:
+		err = errors.New("this machine is leaving the cluster: run the command on another")
+	default:
+		resp, err = k.answerMachine(ctx, r)
+	}
+	if err != nil {
+		resp = response{Error: err.Error(), Unavailable: isUnavailable(err), Evicted: errors.Is(err, ErrEvicted)}
+	}
+	_ = json.NewEncoder(conn).Encode(resp) // the caller notices
+}
+
+// readRequest reads much only from a machine that is recorded, or that has introduced itself.
+func (k *Keeper) readRequest(conn io.Reader, caller string) (r request, introduced bool, _ error) {
+	limited := &io.LimitedReader{R: conn, N: maxStrangerMessage}
+	if k.known.Load().Trusts(caller) {
+		limited.N = maxMessage
+	}
+	messages := json.NewDecoder(limited)
+	if err := messages.Decode(&r); err != nil || r.Introduction == nil {
+		return r, false, err
+	}
+	if introduced = k.known.Load().Accepts(caller, r.Introduction); introduced {
+		limited.N = maxMessage
+	}
+	r = request{}
+	err := messages.Decode(&r)
+	return r, introduced, err
+}
+
+// The server logs at most maxRefusals refused newcomers in refusalPeriod, because anyone who reaches the port can cause them.
+const maxRefusals, refusalPeriod = 10, time.Minute
+
+func (k *Keeper) logRefusal(conn *tls.Conn, err error) {
+	if err == nil {
+		return
+	}
+	if _, due := k.refusals.Admit(time.Now(), maxRefusals, refusalPeriod); due {
+		k.o.Logger.Warn("a request to join was refused", "remote-addr", conn.RemoteAddr().String(), "error", err.Error())
+	}
+}
+
+func (k *Keeper) answerMachine(ctx context.Context, r request) (resp response, err error) {
+	switch {
+	case r.Exchange != nil:
+		return k.answerExchange(r.Exchange)
+	case r.Swap != nil:
+		resp.Swapped, err = k.swap(ctx, r.Swap.Old, r.Swap.New)
+	case r.Read:
+		var all *trust.Record
+		if resp.Logged, all, err = k.read(ctx); err == nil {
+			resp.Record = all.Encode()
+		}
+	default:
+		err = errors.New("the server does not know this call: run the same version of Keelson on all machines")
+	}
+	return resp, err
+}
+
+func (k *Keeper) answerExchange(r *exchangeRequest) (resp response, _ error) {
+	other, err := trust.Decode(r.Record)
+	if err == nil && other != nil {
+		err = k.learn(other)
+	}
+	if err != nil {
+		return resp, err
+	}
+	known := k.known.Load()
+	if own := known.Encode(); own != r.Record && trust.Fingerprint([]byte(own)) != r.Fingerprint {
+		resp.Record = own
+	}
+	if !r.Report {
+		return resp, nil
+	}
+	resp.Report = &Report{Uses: k.uses(known)}
+	if c, failing := k.Failure(); failing {
+		resp.Report.Failure = c.Text
+	}
+	if log := k.log.Load(); log != nil {
+		_, resp.Report.Members = (*log).Latest()
+	}
+	return resp, nil
+}
+
+// answerNewcomer implements the rules JN3 to JN6.
+func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp response, _ error) {
+	id := j.Machine.ID()
+	judge := func(r *trust.Record) error {
+		if r.Trusts(id) { // the response to an earlier enrollment was lost
+			resp.Outlook = k.outlook(r, id)
+			resp.Outlook.Lost = resp.Outlook.Replaces
+			return checkSame(r.Machines[id], j.Machine)
+		}
+		if err := r.Claim(j.Secret, id, k.system.Now()); err != nil {
+			return err
+		}
+		after, err := k.withNewcomer(ctx, r, j.Machine)
+		if err != nil {
+			return err
+		}
+		resp.Outlook = k.outlook(after, id)
+		if old, replaces := r.Named(j.Machine.Name); replaces {
+			if resp.Outlook.Lost = k.absences.lost(old.ID()); j.OnlyLost && !resp.Outlook.Lost && j.Step != stepCheck {
+				return fmt.Errorf("the machine %s at %s has just joined or responded. Choose another name with --name", old.Name, old.ForMachines())
+			}
+		}
+		if j.Step == stepEnroll {
+			*r = *after
+		}
+		return nil
+	}
+	var r *trust.Record
+	var err error
+	if j.Step == stepClaim || j.Step == stepEnroll {
+		r, err = change(ctx, k, judge)
+	} else if _, r, err = k.read(ctx); err == nil {
+		err = judge(r)
+	}
+	switch {
+	case err != nil:
+		return resp, err
+	case j.Step == stepEnroll:
+		clear(r.Invitations)
+		resp.Record = r.Encode()
+	case j.Step == stepClaim && k.o.Settings != nil:
+		if resp.Settings, err = k.o.Settings(); err != nil {
+			return resp, fmt.Errorf("the member cannot pass its settings on: %w", err)
+		}
+	}
+	return resp, nil
+}
+
+func checkSame(recorded, m trust.Machine) error {
+	if recorded.Name != m.Name {
+		return fmt.Errorf("this machine has joined as %s already: give that name", recorded.Name)
+	}
+	return nil
+}
+
+// withNewcomer returns a new record that has the machine.
+func (k *Keeper) withNewcomer(ctx context.Context, r *trust.Record, m trust.Machine) (*trust.Record, error) {
+	if m.PeerURL == "" {
+		return nil, errors.New("a newcomer needs a peer URL")
+	}
+	if old, replaces := r.Named(m.Name); replaces && k.answers(ctx, old) {
+		return nil, fmt.Errorf("the machine %s still runs at %s. Choose another name with --name, or stop that machine first", old.Name, old.ForMachines())
+	}
+	if err := m.VouchedBy(k.keyID, k.key); err != nil {
+		return nil, err
+	}
+	after := r.Clone()
+	if err := after.Add(m); err != nil {
+		return nil, err
+	}
+	ca, err := after.Unseal(k.keyID, k.seal)
+	if err != nil {
+		return nil, unavailable{err}
+	}
+	if err := after.CheckAddress(ca, m.Address); err != nil {
+		return nil, err
+	}
+	return after, after.Share(ca)
+}
+
+// answers reports whether a machine runs, with its recorded key.
+func (id *identity) answers(ctx context.Context, m trust.Machine) bool {
+	conn, err := id.connect(ctx, contactOf(m))
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// Outlook says what becomes of a newcomer.
+type Outlook struct {
+	// Replaces is set if it takes the place of a machine with its name.
+	Replaces bool `json:"replaces,omitempty"`
+	// Lost is set if that machine has been silent for LostAfter, or is replaced already. A member of version 0.5 never sets it.
+	Lost bool `json:"lost,omitempty"`
+	// Votes is set unless it waits as a spare.
+	Votes bool `json:"votes,omitempty"`
+	// Machines counts the cluster's machines, the newcomer included.
+	Machines int `json:"machines"`
+}
+
+func (k *Keeper) outlook(r *trust.Record, id string) *Outlook {
+	own, roll := r.Machines[id], r.Roll(id)
+	size := selfmanage.SizeFor(roll.Staying, k.o.Witness)
+	if log := k.log.Load(); log != nil { // an even number of members stays after an eviction
+		_, members := (*log).Latest()
+		size = max(size, min(len(members), roll.Staying))
+	}
+	return &Outlook{Replaces: own.Place != own.Number, Votes: roll.Peers.Rank(own.Name) < size, Machines: roll.Staying}
+}

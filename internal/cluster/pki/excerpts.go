@@ -1,0 +1,286 @@
+package pki
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// This file keeps the record's public part in the destination of the backup. It implements the rules EX5 to EX7.
+
+// ExcerptStorage is the destination of a backup. *backup.Dir and *backup.S3 implement it.
+type ExcerptStorage interface {
+	PutObject(ctx context.Context, name string, data []byte) error
+	// ReadObject returns fs.ErrNotExist for a missing object.
+	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
+	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
+	RemoveObject(ctx context.Context, name string) error
+	// String returns the path or URL, ending in a slash.
+	String() string
+}
+
+const (
+	excerptFolder, excerptSuffix = "revocations/v1/", ".json"
+
+	// A keeper compares its record with the backup after each change, and every backupInterval.
+	backupInterval = 5 * time.Minute
+	// backupPatience is how long a start or a stop waits for a destination that hangs.
+	backupPatience = 3 * time.Second
+	// listings is how often a reader begins again if a server replaces a file meanwhile.
+	listings = 3
+)
+
+// backupRetry is the pause after a comparison has failed.
+var backupRetry = wait.Backoff{First: time.Second, Max: 15 * time.Second}
+
+var errDamagedExcerpt = errors.New("is damaged")
+
+func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + excerptSuffix }
+
+// Excerpts are the excerpts of one place.
+type Excerpts = []*trust.Excerpt
+
+// ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
+func ReadExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err error) {
+	for range listings {
+		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return all, err
+}
+
+func readExcerptsOnce(ctx context.Context, place ExcerptStorage) (all Excerpts, _ error) {
+	var names []string
+	err := place.ListObjects(ctx, excerptFolder, func(name string, _ int64) {
+		if strings.HasSuffix(name, excerptSuffix) {
+			names = append(names, name)
+		}
+	})
+	var damage error
+	for _, name := range names {
+		text, unread := place.ReadObject(ctx, name, 0, maxMessage)
+		if unread != nil {
+			return all, unread
+		}
+		if e, err := trust.DecodeExcerpt(text); err == nil {
+			all = append(all, e)
+		} else {
+			damage = fmt.Errorf("%s%s %w (%v): put an intact copy there, or remove the file", place, name, errDamagedExcerpt, err)
+		}
+	}
+	return all, cmp.Or(err, damage)
+}
+
+// Heed applies excerpts to the directory of a stopped server.
+func (d *Dir) Heed(excerpts Excerpts) error {
+	r := d.record.Clone()
+	if r.Heed(excerpts); r.Encode() == d.record.Encode() {
+		return nil
+	}
+	return (&writer{identity: d.identity, dir: d.path}).writeRecord(r) // the server derives the other files when it starts
+}
+
+// Foresee returns warnings about what Heed would do, apart from revoking certificates. It changes nothing.
+func (d *Dir) Foresee(excerpts Excerpts) (warnings []string) {
+	r := d.record.Clone()
+	r.Heed(excerpts)
+	if len(r.Staying()) < len(d.record.Staying()) {
+		warnings = append(warnings, "the backup shows the eviction of "+trust.Names(r.Leaving())+", and the restore applies it")
+	}
+	if c, missing := missingCA(r, excerpts); missing {
+		warnings = append(warnings, c.Text+". "+c.Remedy)
+	}
+	return warnings
+}
+
+// missingCA returns the condition of a record that has missed a rotation.
+func missingCA(r *trust.Record, excerpts Excerpts) (_ condition.Condition, missing bool) {
+	newer := r.MissingCA(excerpts)
+	if newer == nil && !r.Stranded() {
+		return condition.Condition{}, false
+	}
+	name, effect := "the newer CA", "the clients that have certificates of that CA"
+	if newer != nil {
+		name += " " + trust.DescribeCA(newer)
+	}
+	if r.Stranded() {
+		effect = "all clients, because its own CA is retired"
+	}
+	return condition.Condition{
+		Name: condition.CAMissing,
+		Text: "the backup shows a CA rotation that this machine has missed. The machine lacks " + name + ", and refuses " + effect,
+		Remedy: "Start a machine that has the newer CA. If none is left, set the cluster up again from its backup, with a copy of that CA's " +
+			trust.SignerFile + " as keelson init --ca. Without such a copy, run keelson cert rotate-ca, and give each client a new certificate",
+	}, true
+}
+
+// backupState is what a keeper knows of the backup's destination.
+type backupState struct {
+	excerpts atomic.Pointer[Excerpts]
+	// unheeded has the excerpts that appeared while the server ran, and that said more than its record.
+	unheeded atomic.Pointer[Excerpts]
+	// failure is nil unless two comparisons in a row have failed.
+	failure atomic.Pointer[error]
+	changed chan struct{}
+	// heard is closed when the first reading has ended.
+	heard chan struct{}
+
+	// Only keepBackup uses these. saved is the ID of the last excerpt that was known to be there. caughtUp is set by the first whole reading.
+	saved    string
+	caughtUp bool
+}
+
+// AwaitBackup returns when the keeper has applied the backup's revocations, or has failed to read them. It waits only briefly.
+func (k *Keeper) AwaitBackup(ctx context.Context) {
+	if k.o.Backup == nil {
+		return
+	}
+	select {
+	case <-k.backup.heard:
+	case <-ctx.Done():
+	case <-time.After(backupPatience):
+		k.o.Logger.Warn("the backup's destination is slow, so the server starts before it has read the revocations there")
+	}
+}
+
+// keepBackup compares the record with the backup until ctx ends. It then still saves a last change.
+func (k *Keeper) keepBackup(ctx context.Context) {
+	for failures := 0; ; {
+		pause := backupInterval
+		if err := k.compareWithBackup(ctx); err == nil {
+			failures = 0
+			k.backup.failure.Store(nil)
+		} else {
+			if failures++; failures > 1 && ctx.Err() == nil {
+				k.backup.failure.Store(&err)
+			}
+			pause = backupRetry.Pause(failures)
+		}
+		if !k.awaitUnsaved(ctx, pause) {
+			break
+		}
+	}
+	if k.excerptUnsaved() {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), backupPatience)
+		defer cancel()
+		if err := k.compareWithBackup(last); err != nil {
+			k.o.Logger.Warn("the backup may lack the last revocations", "error", err)
+		}
+	}
+}
+
+// awaitUnsaved returns true after the pause, or when the record's public part has changed. It returns false when ctx ends.
+func (k *Keeper) awaitUnsaved(ctx context.Context, pause time.Duration) bool {
+	for due := time.After(pause); ctx.Err() == nil; {
+		select {
+		case <-ctx.Done():
+		case <-due:
+			return true
+		case <-k.backup.changed:
+			if k.excerptUnsaved() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// ownExcerpt returns the excerpt that this machine should save, and the CA to sign it. It returns nil if there is none.
+func (k *Keeper) ownExcerpt() (*trust.Excerpt, *trust.Signer) {
+	r := k.known.Load()
+	e := r.Excerpt()
+	if e == nil {
+		return nil, nil
+	}
+	ca, err := r.Unseal(k.keyID, k.seal)
+	if err != nil { // this machine is leaving, or Failure reports the missing key. The other machines save the excerpt
+		return nil, nil
+	}
+	return e, ca
+}
+
+func (k *Keeper) excerptUnsaved() bool {
+	own, _ := k.ownExcerpt()
+	return own != nil && own.ID() != k.backup.saved
+}
+
+// compareWithBackup heeds the excerpts that were there at the start, and adds the server's own if it is missing.
+func (k *Keeper) compareWithBackup(ctx context.Context) error {
+	found, unread := ReadExcerpts(ctx, k.o.Backup)
+	if unread == nil || len(found) > 0 {
+		k.backup.excerpts.Store(&found)
+		if !k.backup.caughtUp {
+			k.heed(found)
+			k.backup.caughtUp = unread == nil
+		}
+		k.backup.unheeded.Store(new(k.known.Load().Lacks(found)))
+	}
+	if !wait.Closed(k.backup.heard) {
+		close(k.backup.heard)
+	}
+	own, ca := k.ownExcerpt()
+	if own == nil || unread != nil && !errors.Is(unread, errDamagedExcerpt) {
+		return unread
+	}
+	if !slices.ContainsFunc(found, func(e *trust.Excerpt) bool { return e.ID() == own.ID() }) {
+		text, err := own.Sign(ca)
+		if err == nil {
+			err = k.o.Backup.PutObject(ctx, excerptName(own), text)
+		}
+		if err != nil {
+			return err
+		}
+		for _, old := range found {
+			if own.Covers(old) && !slices.Contains(*k.backup.unheeded.Load(), old) {
+				_ = k.o.Backup.RemoveObject(ctx, excerptName(old)) // a file that stays, as under Object Lock, does no harm
+			}
+		}
+		if unread != nil { // the damaged file may have been this one
+			_, unread = ReadExcerpts(ctx, k.o.Backup)
+		}
+	}
+	k.backup.saved = own.ID()
+	return unread
+}
+
+func (k *Keeper) heed(excerpts Excerpts) {
+	old := k.known.Load()
+	r := old.Clone()
+	if r.Heed(excerpts); r.Encode() != old.Encode() {
+		k.o.Logger.Info("the backup has revocations that this machine lacked, and the server applies them")
+		_ = k.learn(r) // r has the server's own CAs
+	}
+}
+
+// checkBackup returns the conditions that follow from the backup.
+func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
+	if c, missing := missingCA(r, *cmp.Or(k.backup.excerpts.Load(), new(Excerpts))); missing {
+		found = append(found, c)
+	}
+	if foreign := r.Lacks(*cmp.Or(k.backup.unheeded.Load(), new(Excerpts))); len(foreign) > 0 {
+		found = append(found, condition.Condition{
+			Name: condition.BackupFailing,
+			Text: fmt.Sprintf("%s%s revokes a certificate, retires a CA or evicts a machine, and this server has not heard of that from its cluster. "+
+				"The server applies the file at its next start", k.o.Backup, excerptName(foreign[0])),
+			Remedy: "If a copy of this cluster uses the same destination, stop the copy, and remove the file before any server restarts. " +
+				"Otherwise restore this server's connection to the other machines",
+		})
+	} else if err := k.backup.failure.Load(); err != nil {
+		found = append(found, condition.Condition{
+			Name: condition.BackupFailing, Text: "the list of revoked certificates in the backup cannot be read or updated: " + (*err).Error(),
+			Remedy: "Fix the backup directory or bucket. The server needs its folder " + excerptFolder + ", and retries automatically",
+		})
+	}
+	return found
+}

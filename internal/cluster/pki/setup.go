@@ -1,0 +1,235 @@
+package pki
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+)
+
+// Founder makes the directory of a cluster's first machine, or of a server on Postgres.
+type Founder struct {
+	Dir  string
+	Self Self
+	// CA is the CA of the clients. If it is nil, a new one is made.
+	CA *trust.Signer
+	// Existing is the record of the store in Postgres, if it has one.
+	Existing *trust.Record
+	// Excerpts are those in the backups that the server comes from, or continues.
+	Excerpts []*trust.Excerpt
+	Machine  machine.Machine
+}
+
+// Check returns the error that Found would meet, apart from those of the disk. It changes nothing.
+func (f Founder) Check(ctx context.Context) error {
+	if d, err := f.resume(); d != nil || err != nil {
+		return err
+	}
+	id, err := newIdentity(f.Machine)
+	if err == nil {
+		_, err = f.record(ctx, id)
+	}
+	return err
+}
+
+// Found writes the directory. It may be repeated.
+func (f Founder) Found(ctx context.Context) error {
+	d, err := f.resume()
+	if err != nil {
+		return err
+	}
+	if d != nil {
+		return d.complete()
+	}
+	id, err := keepIdentity(f.Dir, f.Machine)
+	if err != nil {
+		return err
+	}
+	r, err := f.record(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := f.judge(r); err != nil {
+		return err
+	}
+	return (&writer{identity: id, dir: f.Dir}).writeAll(r)
+}
+
+// resume returns the directory if an earlier run has written its record.
+func (f Founder) resume() (*Dir, error) {
+	d, err := openFor(f.Dir, f.Self, f.Machine)
+	if d != nil && f.CA != nil && d.record.CAs[f.CA.ID()].Cert == nil {
+		return nil, fmt.Errorf("%s has another CA than the one that was given", f.Dir)
+	}
+	return d, err
+}
+
+// openFor returns nil and no error for a directory that is not set up.
+func openFor(dir string, self Self, m machine.Machine) (*Dir, error) {
+	switch d, err := Open(dir, m); {
+	case errors.Is(err, ErrNotSetUp):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case d.Evicted():
+		return nil, fmt.Errorf("%s: %w", dir, ErrEvicted)
+	case d.Self() != self:
+		return nil, fmt.Errorf("%s was set up for the machine %s at %s: give the same name and address", dir, d.Self().Name, d.Self().ClientURL)
+	default:
+		return d, nil
+	}
+}
+
+// complete writes the files that an interrupted run has left out. It leaves a whole directory to its server, which may be running.
+func (d *Dir) complete() error {
+	if exists(d.Path(trust.SignerFile)) {
+		return nil
+	}
+	return (&writer{identity: d.identity, dir: d.path}).writeDerived(d.record)
+}
+
+func (f Founder) record(ctx context.Context, id *identity) (_ *trust.Record, err error) {
+	ca := f.CA
+	switch {
+	case f.Existing != nil:
+		return f.addToExisting(ctx, id)
+	case ca == nil:
+		if ca, err = trust.NewSigner(); err != nil {
+			return nil, err
+		}
+	}
+	return trust.New(id.entry(f.Self), ca)
+}
+
+func (f Founder) addToExisting(ctx context.Context, id *identity) (*trust.Record, error) {
+	r := f.Existing.Clone()
+	clear(r.Invitations)
+	const copyIt = "Copy " + trust.SignerFile + " from one of its servers, and give that file as --ca"
+	switch old, replaces := r.Named(f.Self.Name); {
+	case f.CA == nil:
+		return nil, errors.New("the store in this database has a CA already. " + copyIt)
+	case r.CAs[f.CA.ID()].Cert == nil:
+		return nil, errors.New("the store in this database has another CA than the one that was given. " + copyIt)
+	case f.CA.ID() != r.NewestCA():
+		return nil, errors.New("the store's CA was rotated since the given copy was made. " + copyIt)
+	case replaces && id.answers(ctx, old):
+		return nil, fmt.Errorf("the server %s still runs at %s. Choose another name with --name, or stop that server first", old.Name, old.ForMachines())
+	}
+	if err := r.Add(id.entry(f.Self)); err != nil {
+		return nil, err
+	}
+	return r, r.Share(f.CA)
+}
+
+// Newcomer makes the directory of a machine that was invited. Each of its methods may be repeated.
+type Newcomer struct {
+	Dir     string
+	Self    Self
+	Token   trust.Token
+	Machine machine.Machine
+	// OnlyLost makes Claim and Enroll refuse to replace a machine, unless Outlook.Lost is set.
+	OnlyLost bool
+}
+
+// Check asks whether the machine could join. It changes nothing, and does not use the token up.
+func (n Newcomer) Check(ctx context.Context) (Outlook, error) {
+	if _, err := openFor(n.Dir, n.Self, n.Machine); err != nil {
+		return Outlook{}, err
+	}
+	id, err := readIdentity(n.Dir, n.Machine)
+	if err != nil {
+		if id, err = newIdentity(n.Machine); err != nil {
+			return Outlook{}, err
+		}
+	}
+	resp, err := n.ask(ctx, id, stepCheck)
+	if err != nil {
+		return Outlook{}, err
+	}
+	return *resp.Outlook, nil
+}
+
+// Claim binds the token to this machine, and returns the member's settings. It writes only the machine's keys.
+func (n Newcomer) Claim(ctx context.Context) (settings []byte, _ Outlook, _ error) {
+	if _, err := openFor(n.Dir, n.Self, n.Machine); err != nil {
+		return nil, Outlook{}, err
+	}
+	id, err := keepIdentity(n.Dir, n.Machine)
+	if err != nil {
+		return nil, Outlook{}, err
+	}
+	resp, err := n.ask(ctx, id, stepClaim)
+	if err != nil {
+		return nil, Outlook{}, err
+	}
+	return resp.Settings, *resp.Outlook, nil
+}
+
+// Enroll enters the machine in the cluster's record, and completes the directory.
+func (n Newcomer) Enroll(ctx context.Context) (Outlook, error) {
+	d, err := openFor(n.Dir, n.Self, n.Machine)
+	if err != nil {
+		return Outlook{}, err
+	}
+	id, err := keepIdentity(n.Dir, n.Machine)
+	if err != nil {
+		return Outlook{}, err
+	}
+	resp, err := n.ask(ctx, id, stepEnroll)
+	if err != nil {
+		return Outlook{}, err
+	}
+	if d != nil {
+		return *resp.Outlook, d.complete()
+	}
+	r, err := trust.Decode(resp.Record)
+	if err != nil || r == nil || !r.Trusts(id.keyID) {
+		return Outlook{}, errors.Join(errors.New("the member has sent no record with this machine"), err)
+	}
+	id.cert = r.Machines[id.keyID].Cert
+	return *resp.Outlook, (&writer{identity: id, dir: n.Dir}).writeAll(r)
+}
+
+// joinPatience is how long a newcomer waits for members that answer, but have no leader or are starting.
+const joinPatience = 10 * time.Second
+
+// ask tries the token's members in turn. Each step may be repeated, so a lost response is no reason to stop.
+func (n Newcomer) ask(ctx context.Context, id *identity, step string) (*response, error) {
+	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost}}
+	for began := time.Now(); ; {
+		var failures []error
+		for _, to := range n.Token.Members {
+			switch resp, err := id.call(ctx, to, r); {
+			case err == nil && resp.Outlook != nil:
+				return resp, nil
+			case err == nil:
+				failures = append(failures, fmt.Errorf("%s: %w", to.Address, errNoAnswer))
+			case isUnavailable(err), errors.Is(err, errNoAnswer):
+				failures = append(failures, err)
+			default:
+				return nil, err
+			}
+		}
+		if !slices.ContainsFunc(failures, mayPass) || time.Since(began) > joinPatience || !wait.Sleep(ctx, retryPause) {
+			return nil, fmt.Errorf("no member that the token names could take the request:\n%w\n%s", errors.Join(failures...), adviceFor(failures))
+		}
+	}
+}
+
+// mayPass reports whether the right server has been reached, and could not help at the moment.
+func mayPass(err error) bool { return errors.As(err, new(busy)) || errors.Is(err, errNoAnswer) }
+
+func adviceFor(failures []error) string {
+	switch all := errors.Join(failures...); {
+	case slices.ContainsFunc(failures, mayPass):
+		return "Run keelson status on a member, and try again when the cluster has a leader"
+	case errors.Is(all, errOtherKey), errors.Is(all, errNotKeeper):
+		return "The token is of another cluster, or that machine has been replaced. Run keelson member invite on a member for a new one"
+	}
+	return "Check that those servers run, and that the firewall lets this machine reach their ports"
+}

@@ -1,0 +1,319 @@
+package selfmanage
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+)
+
+// This file decides which of two histories serves. DESIGN.md has the rules H1 to H9.
+
+// History is what a member knows of its own history. The member must have the entry that adds it.
+type History struct {
+	*peerspb.State
+	// Has reports whether the member's log has all removals of a fork.
+	Has func(*peerspb.Fork) bool
+	// Removed reports whether the member's log has removed a member.
+	Removed func(id uint64) bool
+	// Current is set if the member has shown since the survey that it has all writes of its history. Only H8 needs that.
+	Current bool
+	// StartingPair is set for a member of a pair that does not serve yet (H7).
+	StartingPair bool
+}
+
+// Reaction says what a member does about the other histories in a survey.
+type Reaction struct {
+	// Rivals are the servers that serve another history, or keep one.
+	Rivals Survey
+	// Forked is set if a fork lies between this member and another. A report of the member's removal is then no ordinary one.
+	Forked bool
+	// Yield is set if this member must stop serving. It lacks the version and the member's own state.
+	Yield *peerspb.Supersession
+	// Ranked is set if a recovery or the lineage is the reason to yield. Any other reason must last for a while, because a survey is not one moment.
+	Ranked bool
+	// BeforeServing is set if a starting member yields at once although nothing ranks the two: another restore of its store serves (H7).
+	BeforeServing bool
+}
+
+// relation is how another member's history relates to this one.
+type relation struct {
+	apart   bool // the two are not members of one history
+	foreign bool // they did not even begin as one
+	// theirs and ours are the forks that only one of the two has.
+	theirs, ours []*peerspb.Fork
+	// wins and loses are set if a recovery or the lineage ranks the two. why is the reason of the lineage, with a %s for the other.
+	wins, loses bool
+	why         string
+	// unrecorded is set if this member loses to a recovery of an older version.
+	unrecorded bool
+}
+
+func (h History) relate(x *peerspb.State) (r relation) {
+	if x.Cluster != h.Cluster || x.Origin != nil && x.GetOrigin() != h.GetOrigin() {
+		r = relation{apart: true, foreign: true}
+		if r.loses = h.StartingPair && x.Cluster != h.Cluster && x.Leader != 0 && !x.Founding && restoredWithout(x, h.State); r.loses {
+			r.why = "the cluster was restored without this member, and %s has the restored data"
+		}
+		return r
+	}
+	r.theirs = filter(x.Forks, func(f *peerspb.Fork) bool { return len(f.Removals) > 0 && !h.Has(f) })
+	r.ours = filter(h.Forks, func(f *peerspb.Fork) bool { return slices.Contains(x.Lacks, f.Id) || removes(f, x.Member) })
+	if len(r.theirs)+len(r.ours) > 0 {
+		theirs, ours := forksInForce(r.theirs, r.ours), forksInForce(r.ours, r.theirs)
+		r.apart = true
+		r.wins = len(theirs) == 0 && slices.ContainsFunc(ours, (*peerspb.Fork).GetRecovery)
+		r.loses = len(ours) == 0 && slices.ContainsFunc(theirs, (*peerspb.Fork).GetRecovery)
+		return r
+	}
+	// An older version records no fork. Its recovery shows in the revision (H3).
+	r.apart = x.CallerRemoved || h.Removed(x.Member) || haveUnknownLeaders(h.State, x)
+	r.wins = h.Removed(x.Member) && lists(x, h.Member) && lineage.GuessRaised(x.Revision, h.Revision)
+	r.loses = x.CallerRemoved && lists(h.State, x.Member) && lineage.GuessRaised(h.Revision, x.Revision)
+	if r.unrecorded = r.loses; r.wins || r.loses {
+		return r
+	}
+	switch {
+	case h.Current && !h.Removed(x.Member) && isOldCopy(h.State, x, x.CallerRemoved):
+		r.apart, r.loses, r.why = true, true, "this member runs on an old copy of its disk, and %s has later writes"
+	case !x.CallerRemoved && isOldCopy(x, h.State, h.Removed(x.Member)):
+		r.wins = true
+	case x.Leader != x.Member || !lineage.Compare(lineageOf(h.State), lineageOf(x)).Parted():
+	case wouldFollow(h.State, x) && !h.Removed(x.Member): // H9
+		r.apart, r.loses, r.why = true, true, "the other members were rolled back, and %s leads a diverged history"
+	case h.Leader == 0:
+		r.apart = true
+	}
+	return r
+}
+
+// wouldFollow reports whether the leader b is a's, or is about to be. It is not if it does not know a. Nor is a server that leads only
+// itself, if a has a majority without it.
+func wouldFollow(a, b *peerspb.State) bool {
+	voters := len(filter(a.Members, func(m *peerspb.Member) bool { return !m.Learner }))
+	switch {
+	case a.Leader == a.Member, IsOnlyVoter(a):
+		return false
+	case a.Leader == b.Member:
+		return true
+	}
+	leadsOnlyItself := IsOnlyVoter(b) && voters > 2
+	return a.Leader == 0 && lists(b, a.Member) && !leadsOnlyItself
+}
+
+func lineageOf(s *peerspb.State) *lineage.Lineage { return lineage.Decode(s.GetLineage()) }
+
+// Lacks reports whether a member lacks writes of a relative, which nobody has given up.
+func Lacks(member, other *peerspb.State) bool {
+	return lineageOf(member).Judge(lineageOf(other).Point()).Lost()
+}
+
+// isOldCopy implements H8. a must not have removed b, and removed says that b has removed a.
+// Two members that have both gone on alone are left to the rules of a pair.
+func isOldCopy(a, b *peerspb.State, removed bool) bool {
+	bothAlone := IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member)
+	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || bothAlone {
+		return false
+	}
+	behind := lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind
+	joinedLater := lists(b, a.Member) && !lists(a, b.Member)
+	return behind || removed || joinedLater
+}
+
+// IsOnlyVoter reports whether a member commits by itself.
+func IsOnlyVoter(s *peerspb.State) bool {
+	return isVoter(s, s.Member) && !slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return !m.Learner && m.Id != s.Member })
+}
+
+// restoredWithout reports whether a's history has a restore that is later than all of b's. It never holds both ways.
+func restoredWithout(a, b *peerspb.State) bool {
+	switch x, y := lineageOf(a), lineageOf(b); {
+	case !x.Related(y.Point()):
+		return lineage.GuessRaised(b.Revision, a.Revision)
+	case y.Restored != 0 && len(y.SinceRestore()) == 0: // no write shows whether a has seen that restore
+		return lineage.GuessRaised(y.Restored, x.Restored)
+	default:
+		return x.Restored > y.Restored && x.KnowsRestoreOf(y)
+	}
+}
+
+// haveUnknownLeaders reports whether two members have different leaders, and one does not know the other's. The disk image of a member
+// from before its cluster grew leads alone, and nobody was removed.
+func haveUnknownLeaders(a, b *peerspb.State) bool {
+	return a.Leader != 0 && b.Leader != 0 && a.Leader != b.Leader && (!lists(a, b.Leader) || !lists(b, a.Leader))
+}
+
+// forksInForce returns the forks that no fork of the other history overrules.
+func forksInForce(forks, others []*peerspb.Fork) []*peerspb.Fork {
+	return filter(forks, func(f *peerspb.Fork) bool {
+		return !slices.ContainsFunc(others, func(o *peerspb.Fork) bool { return slices.Contains(o.Overrules, f.Id) })
+	})
+}
+
+func removes(f *peerspb.Fork, member uint64) bool {
+	return slices.ContainsFunc(f.Removals, func(r *peerspb.Removal) bool { return r.Member == member })
+}
+
+func lists(s *peerspb.State, member uint64) bool {
+	return slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return m.Id == member })
+}
+
+func recoveries(s *peerspb.State) int { return len(filter(s.Forks, (*peerspb.Fork).GetRecovery)) }
+
+func filter[T any](all []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(x T) bool { return !keep(x) })
+}
+
+// Shares reports whether a server runs as a member of this history.
+func (h History) Shares(a Answer) bool { return a.isMember() && !h.relate(a.State).apart }
+
+// Judge compares the member's history with those in a survey that the member has made. peers is its --peers.
+func (h History) Judge(s Survey, peers Peers) (v Reaction) {
+	for _, a := range s {
+		if a.isSuperseded() {
+			v.Rivals = append(v.Rivals, a)
+		}
+		if !a.isMember() || h.Shares(a) {
+			continue
+		}
+		r := h.relate(a.State)
+		byFork := len(r.ours) > 0 || r.split(h.Member) != nil || r.unrecorded
+		byLineage := r.why != ""
+		if h.Leader == 0 && a.State.CallerRemoved && !byFork && !byLineage {
+			continue // an ordinary removal, whatever has happened since
+		}
+		v.Forked = v.Forked || len(r.theirs)+len(r.ours) > 0
+		// A removed member names its old leader for a moment. A cluster that is being founded serves nobody, so it stops no leader.
+		serves := a.State.Leader != 0 && !h.ledBy(r, a.State) && (!a.State.Founding || h.Leader == 0)
+		if serves {
+			v.Rivals = append(v.Rivals, a)
+		}
+		switch {
+		case v.Ranked:
+		case r.loses:
+			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the recovered data"), a.Name))
+			v.Ranked = true
+		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
+			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves a diverged history (cluster %x, revision %d), and this member's side has no quorum of the peers",
+				a.Name, a.State.Cluster, a.State.Revision))
+			v.BeforeServing = h.StartingPair && a.State.Cluster != h.Cluster && lineageOf(h.State).Related(lineageOf(a.State).Point())
+		}
+	}
+	return v
+}
+
+// ledBy reports whether another server names a leader of this history. After an ordinary removal that may be any member of it: the
+// removed server hears of no later election.
+func (h History) ledBy(r relation, x *peerspb.State) bool {
+	ordinary := !r.foreign && len(r.theirs)+len(r.ours) == 0 && !r.wins && !x.CallerRemoved && h.Removed(x.Member)
+	return x.Leader == h.Leader || ordinary && lists(h.State, x.Leader)
+}
+
+// split returns the fork that removed a member, if that member's history has not forked itself. Raft's terms can be compared only then.
+func (r relation) split(member uint64) *peerspb.Fork {
+	if i := slices.IndexFunc(r.theirs, func(f *peerspb.Fork) bool { return removes(f, member) }); i >= 0 && len(r.ours) == 0 {
+		return r.theirs[i]
+	}
+	return nil
+}
+
+func (r relation) yield(h History, to Answer, why string) *peerspb.Supersession {
+	y := &peerspb.Supersession{Why: why, Split: r.split(h.Member), Revision: to.State.Revision, Lineage: to.State.Lineage, Ranked: r.loses}
+	for _, f := range r.theirs {
+		y.Forks = append(y.Forks, f.Id)
+	}
+	return y
+}
+
+// givesWay implements rules H4 and H5, and the tie of H7, for a rival that has a leader.
+func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peers) bool {
+	sides := h.sides(rival, s, peers)
+	winner := nobody
+	// Spares belong to no side. So if no side has a majority of the whole list, only the wanted peers count.
+	for _, n := range []uint32{uint32(len(peers)), max(h.Wanted, rival.Wanted), min(h.Wanted, rival.Wanted)} {
+		winner = cmp.Or(winner, majority(sides[:min(n, uint32(len(sides)))]))
+	}
+	switch {
+	case h.Leader != 0:
+		return winner == them || winner == nobody && !(r.foreign && h.isRestoredPair(rival))
+	case winner == them:
+		return true
+	}
+	// A member without a leader follows the fork that removed it, unless its own side is about to elect one.
+	running := s.where(func(a Answer) bool { return h.Shares(a) && isVoter(h.State, a.State.Member) })
+	return r.split(h.Member) != nil && len(running) <= len(filter(h.Members, func(m *peerspb.Member) bool { return !m.Learner }))/2
+}
+
+// isRestoredPair reports whether this member of a pair was restored without a rival of another cluster. It never holds for both.
+func (h History) isRestoredPair(rival *peerspb.State) bool {
+	return h.Wanted == 2 && rival.Wanted == 2 && !h.Founding && restoredWithout(h.State, rival)
+}
+
+type side int
+
+const (
+	nobody side = iota
+	us
+	them
+)
+
+// sides returns the side of each peer. A silent peer is on the side that has it as a voter, unless both have.
+func (h History) sides(rival *peerspb.State, s Survey, peers Peers) []side {
+	all := make([]side, len(peers))
+	for i, p := range peers {
+		var a Answer
+		if j := slices.IndexFunc(s, func(a Answer) bool { return a.URL == p.URL }); j >= 0 {
+			a = s[j]
+		}
+		switch ours, theirs := votesAt(h.State, p.URL), votesAt(rival, p.URL); {
+		case h.Shares(a), a.State == nil && ours && !theirs:
+			all[i] = us
+		case a.isMember() && a.State.Cluster == rival.Cluster && lists(rival, a.State.Member), a.State == nil && theirs && !ours:
+			all[i] = them
+		}
+	}
+	return all
+}
+
+func majority(all []side) side {
+	for _, s := range []side{us, them} {
+		if len(filter(all, func(x side) bool { return x == s })) > len(all)/2 {
+			return s
+		}
+	}
+	return nobody
+}
+
+func isVoter(s *peerspb.State, member uint64) bool {
+	return slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return m.Id == member && !m.Learner })
+}
+
+func votesAt(s *peerspb.State, url string) bool {
+	return slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return !m.Learner && slices.Contains(m.PeerUrls, url) })
+}
+
+// IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more (H6).
+func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
+	led, _ := s.Led() // of several clusters none counts
+	theirs := lineageOf(led)
+	return lineage.Compare(kept, theirs) == lineage.Behind && theirs.KnowsRestoreOf(kept)
+}
+
+// MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.
+func (s Survey) MayRevive(own *peerspb.State) error {
+	if led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 }); len(led) > 0 {
+		return fmt.Errorf("a diverged history is being served: %v. To discard it and use the data of this server, stop those servers first", led)
+	}
+	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
+	newest := slices.MaxFunc(s.where(func(a Answer) bool {
+		x := a.State
+		return x == own || a.isSuperseded() && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
+			lists(own, x.Member) && lists(x, own.Member) && slices.EqualFunc(x.Forks, own.Forks, sameForks)
+	}), byAge)
+	if newest.State != own {
+		return fmt.Errorf("%s has the newest data of this history: run the command there", newest.Name)
+	}
+	return nil
+}

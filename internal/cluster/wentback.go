@@ -1,0 +1,87 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/raise"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has a member's part of the rules B6 and B7 in internal/lineage/README.md. It keeps the term from falling, and tells package
+// raise of the histories that only a member can see.
+
+// lowestTermOf implements B7. A standby only notes a raise, because it must keep the revisions of its source.
+func lowestTermOf(ix *mvcc.Index) uint64 { return uint64(max(ix.Raised(), ix.Standby().Raised)) }
+
+// Term implements store.Consensus. Raft's own term reaches the lowest one a moment later, or with --sync=relaxed at the next start.
+func (c *Cluster) Term() uint64 {
+	term, _ := c.Leadership()
+	return max(term, c.lowestTerm.Load())
+}
+
+// RaiseTerm implements store.Consensus.
+func (c *Cluster) RaiseTerm(term uint64) {
+	for old := c.lowestTerm.Load(); old < term; old = c.lowestTerm.Load() {
+		if c.lowestTerm.CompareAndSwap(old, term) {
+			wait.Nudge(c.changed)
+		}
+	}
+}
+
+// leaveLowTerm is called on the leader. It reports whether an election has begun.
+func (c *Cluster) leaveLowTerm(ctx context.Context, term uint64) bool {
+	lowest := c.lowestTerm.Load()
+	if term >= lowest || c.flags.Relaxed || !c.forceDone() {
+		return false
+	}
+	c.logger.Info("raising the Raft term above all that clients may have seen", "from", term, "above", lowest)
+	return c.log.RaiseTerm(ctx, lowest) == nil
+}
+
+// learnOfCutLog is called at a start, and when Raft has found committed entries missing.
+func (c *Cluster) learnOfCutLog() {
+	if revision, lost := datadir.LostAfter(c.flags.DataDir, c.store.Index().Rev); lost {
+		c.guard.Learn(raise.Of(raise.History{Name: "the end of its Raft log", Revision: revision, Lost: true}))
+	}
+}
+
+// learnOfDivergence finds out how far each member has got that has committed entries which this leader never had.
+func (c *Cluster) learnOfDivergence(ctx context.Context) {
+	for _, m := range c.store.Index().Members() {
+		noted, diverged := c.rivalry.diverged.Load(m.ID)
+		if !diverged {
+			continue
+		}
+		revision := noted.(int64)
+		if revision == 0 {
+			conn, err := c.connections().Conn(m.ID)
+			if err != nil {
+				continue
+			}
+			theirs, err := hashOf(ctx, conn, 0) // members may make this call without a login
+			if err != nil {
+				continue // watchRivals asks again
+			}
+			revision = theirs.GetHeader().GetRevision()
+			c.rivalry.diverged.Store(m.ID, revision)
+		}
+		c.learn(raise.History{Name: fmt.Sprintf("the writes of the member %x", m.ID), Revision: revision, Lost: true})
+	}
+}
+
+// learnOfPeer is called with the state of a server that has given way to this history, and serves its own no more.
+func (r *replica) learnOfPeer(s *peerspb.State) {
+	r.learn(raise.History{Name: "the former data of " + s.Name, Revision: s.Revision, Lineage: lineage.Decode(s.Lineage)})
+}
+
+// learn passes a history on if this member leads. The callers repeat it, and most histories are known by then.
+func (r *replica) learn(h raise.History) {
+	if _, _, leading, _ := r.log.Leader(); leading && h.LostIn(r.store.Index()) {
+		r.guard.Learn(raise.Of(h))
+	}
+}

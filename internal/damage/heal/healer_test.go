@@ -1,0 +1,121 @@
+package heal
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/kit/simtime"
+)
+
+// hangingPlace counts its listings, and answers none.
+type hangingPlace struct {
+	archive.Objects
+	listings atomic.Int64
+}
+
+func (p *hangingPlace) String() string { return "the place" }
+
+func (p *hangingPlace) ScanObjects(ctx context.Context, _ string, _ func() func(string, int64) string) error {
+	p.listings.Add(1)
+	<-ctx.Done()
+	return errors.New("no answer")
+}
+
+// runHealer serves a store with one key, whose other members are away. The result damages the value, and reads it.
+func runHealer(t *testing.T, o Options) (_ *Healer, readDamaged func()) {
+	ctx, mem, logger := t.Context(), memory.NewStore(), slog.New(slog.DiscardHandler)
+	store, err := sqllog.Open(ctx, sqllog.Options{Log: mem.Open(), Logger: logger})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := New(Server{Store: store, Conditions: condition.NewList(logger), Logger: logger, MembersAway: func() bool { return true }}, o)
+	go store.Run(ctx)
+	go h.Run(ctx)
+	if _, err := store.Do(ctx, &pb.PutRequest{Key: []byte("k"), Value: []byte("v")}, 2); err != nil {
+		t.Fatal(err)
+	}
+	position := store.Index().Get("k", 2).Position
+	return h, func() {
+		mem.Damage(position, memory.BadValue)
+		if _, err := store.PastValues(ctx, []int64{position}); err == nil {
+			t.Fatal("the damaged value was read")
+		}
+	}
+}
+
+// Rules HE4 and HE5, by the fake clock.
+func TestBackupThatHangs(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		place := new(hangingPlace)
+		h, read := runHealer(t, Options{Place: place})
+		time.Sleep(time.Hour)
+		if h.Check(t.Context()); place.listings.Load() != 0 {
+			t.Error("a sound store has listed its backup")
+		}
+		var waited time.Duration
+		for range 24 * 60 {
+			began := time.Now()
+			read()
+			waited += time.Since(began)
+			time.Sleep(time.Minute)
+		}
+		if n := place.listings.Load(); waited != readPatience || n < 20 || n > 40 {
+			t.Errorf("in a day, reads have waited for %v, and the backup was listed %d times", waited, n)
+		}
+	})
+}
+
+// Rule HE6.
+func TestNoDeleteWhileMembersAreAway(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		h, read := runHealer(t, Options{})
+		read()
+		h.Check(t.Context())
+		if all := h.Conditions.All(); len(all) != 1 || all[0].Command != nil || !strings.HasPrefix(all[0].Remedy, "Start the members") {
+			t.Errorf("got %v", all)
+		}
+	})
+}
+
+func TestParseNote(t *testing.T) {
+	for text, want := range map[string][]int64{
+		"keelson-suspects-v1: 0 7 9\n": {anywhere, 7, 9},
+		"keelson-suspects-v1: -1 x 9":  {9},
+		"keelson-suspects-v2: 7":       nil,
+		"at most 7 MB":                 nil,
+	} {
+		if got := parseNote(text); !slices.Equal(got, want) {
+			t.Errorf("%q: got %v, want %v", text, got, want)
+		}
+	}
+}
+
+// A host words the remedy anew, from the reason and the template.
+func TestNoSoundCopy(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		h, read := runHealer(t, Options{})
+		synctest.Wait()
+		h.MembersAway = func() bool { return false }
+		read()
+		h.Check(t.Context())
+		c := h.Conditions.All()[0]
+		if c.Reason != reason.NoSoundCopy || !strings.Contains(c.Template.Fill("HEAL", ""), "use HEAL --from") ||
+			!strings.Contains(c.Remedy, "use keelson backup heal --from") {
+			t.Errorf("got %#v", c)
+		}
+	})
+}

@@ -1,0 +1,235 @@
+package repair
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file decides what to do about what cannot be recovered.
+
+// raise is added to the revision after a loss (RP4). Lost writes may have had any number of revisions.
+const raise = headroom.Revisions
+
+// changes maps a key to its new state. nil deletes the key.
+type changes map[string]*mvccpb.KeyValue
+
+// remedy drops the rows with bad values, reports all losses, and returns the entries to append.
+func (p *plan) remedy() (entries []drivers.Entry, _ error) {
+	p.reportMended()
+	p.reportGaps()
+	c := p.changesFromSource()
+	compact := p.settleBadValues(c)
+	p.rows = slices.DeleteFunc(p.rows, func(r salvage.Row) bool { return r.BadValue })
+	emit := func(e drivers.Entry) error {
+		entries = append(entries, e)
+		return nil
+	}
+	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev && !p.mayLackRelaxedWrites() {
+		if compact == 0 {
+			return nil, nil
+		}
+		p.say(Changed, "the store is compacted at revision %d. All current values stay", compact)
+		err := mvcc.NewRestorer(compact, emit).Finish(&mvcc.Metadata{})
+		return entries, err
+	}
+	p.expireOrphans(c)
+	auth, err := p.secure()
+	if err != nil {
+		return nil, err
+	}
+	r := mvcc.NewRestorer(0, emit)
+	rev, err := p.write(r, c)
+	if err == nil {
+		err = r.Finish(auth)
+	}
+	if err == nil {
+		err = r.Descend(p.lineageAfter(c, rev), rev)
+	}
+	return entries, err
+}
+
+// mayLackRelaxedWrites reports whether the store may have crashed with --sync=relaxed. Clients may then have seen higher revisions.
+func (p *plan) mayLackRelaxedWrites() bool {
+	return p.db.Reserved || p.raft.Reserved || p.db.VersionLost && !p.raft.Stopped
+}
+
+func (p *plan) reportMended() {
+	for i := range p.rows {
+		if row := &p.rows[i]; row.Mended {
+			item := Item{Outcome: Mended}
+			if r, _ := mvcc.Decode(entryOf(row)); len(r.Changes) > 0 {
+				item.Key, item.Revision = r.Changes[0].Key, r.Changes[0].Main
+			}
+			p.sayOf(item, "one flipped bit at position %d is located by the checksum, and undone", row.Position)
+		}
+	}
+}
+
+func (p *plan) reportGaps() {
+	const effect = "A key that changed there keeps its older state: it is missing, or has an older value, or exists although it was deleted"
+	const others = "Changes of leases, users, roles, members, quotas or alarms may be lost too"
+	for _, g := range p.gaps {
+		item, revisions := Item{Outcome: Unknown, Revision: g.from}, fmt.Sprintf("from revision %d on", g.from)
+		if g.to != unbounded {
+			item.Until, revisions = g.to, fmt.Sprintf("at revisions %d to %d", g.from, g.to)
+		}
+		if g.to == g.from {
+			revisions = fmt.Sprintf("at revision %d", g.to)
+		}
+		lost := fmt.Sprintf("%s lost, at positions %d to %d", units.Agree(g.count, "entry is", "entries are"), g.first, g.last)
+		if g.count == 1 {
+			lost = fmt.Sprintf("the entry at position %d is lost", g.first)
+		}
+		switch {
+		case g.last == unbounded && p.raftLogFits():
+			p.sayOf(item, "the end of the Raft log is uncertain, and revision %d is the last certain one. A crash alone loses no synced write, but a failing disk can", p.ix.Rev)
+		case g.last == unbounded:
+			p.sayOf(item, "revision %d is the last certain one. Later writes are lost, if there were any. %s. %s", p.ix.Rev, effect, others)
+		case g.count == 0:
+			p.sayOf(item, "up to position %d it is unknown which rows must exist. Any change %s may be lost, and deleted keys may return. %s", g.last, revisions, others)
+		case g.onlyKeys:
+			p.sayOf(item, "%s. Keys changed there, %s. %s", lost, revisions, effect)
+		default:
+			p.sayOf(item, "%s. Keys may have changed there, %s. %s. %s", lost, revisions, effect, others)
+		}
+	}
+	for _, b := range p.raft.Later {
+		for i := range b.Batch.Entries {
+			r, _ := mvcc.Decode(&b.Batch.Entries[i]) // an entry that cannot be decoded has nothing to report
+			p.auth.visitLost(&r)
+			for _, c := range r.Changes {
+				what := "put"
+				if c.Tombstone() {
+					what = "deletion"
+				}
+				p.sayOf(Item{Outcome: Lost, Key: c.Key, Revision: c.Main}, "the %s of revision %d is dropped, because writes before it are lost", what, c.Main)
+			}
+		}
+	}
+}
+
+// changesFromSource returns the changes of keys that the source shows to have happened in a gap.
+func (p *plan) changesFromSource() changes {
+	c := changes{}
+	if p.source.meta == nil || len(p.gaps) == 0 {
+		return c
+	}
+	candidates := map[*gap][]string{}
+	for _, key := range slices.Sorted(maps.Keys(p.source.live)) {
+		if kv := p.source.live[key]; kv != nil && kv.ModRevision > p.newest[key].Main {
+			g := p.gapAt(kv.ModRevision)
+			candidates[g] = append(candidates[g], key)
+		}
+	}
+	for _, g := range p.gaps {
+		for _, key := range candidates[g] {
+			kv := p.source.live[key]
+			item := Item{Outcome: Changed, Key: key, Revision: kv.ModRevision}
+			// A scrub leaves no trace of a deleted key. So the key may be absent for that reason, if the source is older than the compaction.
+			_, traced := p.newest[key]
+			switch doubtful := !traced && p.source.meta.Revision < p.ix.Compact; {
+			case doubtful && g.count > 0 && int64(len(candidates[g])) > g.count:
+				item.Outcome = Unknown
+				p.sayOf(item, "the %s has it at revision %d. It was lost or deleted since, and stays absent", p.noun(), kv.ModRevision)
+				continue
+			case doubtful:
+				p.sayOf(item, "it returns with the %s's value of revision %d, although it may have been deleted since", p.noun(), kv.ModRevision)
+			default:
+				p.sayOf(item, "it gets the %s's value of revision %d, as a new revision", p.noun(), kv.ModRevision)
+			}
+			c[key] = kv
+		}
+	}
+	for key, v := range p.ix.Scan(mvcc.Everything, p.ix.Rev) {
+		// If no gap can hold the deletion, the source is of a history that the store has left, as after a restore.
+		fits := func(g *gap) bool { return g.to >= v.Main && g.from <= p.source.meta.Revision }
+		if _, live := p.source.live[key]; !live && v.Main <= p.source.meta.Revision && slices.ContainsFunc(p.gaps, fits) {
+			p.sayOf(Item{Outcome: Changed, Key: key, Revision: v.Main}, "it is deleted, because the %s shows that its deletion was lost", p.noun())
+			c[key] = nil
+		}
+	}
+	return c
+}
+
+// settleBadValues adds a change for each lost current value. It returns the revision at which the store must be compacted to free the
+// lost old versions, or 0.
+func (p *plan) settleBadValues(c changes) (compact int64) {
+	for _, b := range p.bad {
+		item := Item{Outcome: Lost, Key: b.Key, Revision: b.Main}
+		_, replaced := c[b.Key]
+		older, frees := p.source.live[b.Key], max(b.superseded, b.Main+1)
+		switch {
+		case b.superseded != 0 && frees <= p.ix.Compact:
+			item.Outcome = Mended
+			p.sayOf(item, "the damaged value of revision %d is dropped: a compaction has already freed it", b.Main)
+		case b.superseded != 0, replaced:
+			p.sayOf(item, "the old value of revision %d is lost. The key has changed since", b.Main)
+			compact = max(compact, frees)
+		case older != nil && older.ModRevision < b.Main:
+			p.sayOf(item, "the current value, of revision %d, is lost. The key goes back to the %s's value of revision %d, as a new revision", b.Main, p.noun(), older.ModRevision)
+			c[b.Key] = older
+		default:
+			p.sayOf(item, "the current value, of revision %d, is lost. The key is deleted", b.Main)
+			c[b.Key] = nil
+		}
+	}
+	return compact
+}
+
+// expireOrphans deletes the keys whose lease does not exist, as the end of that lease would.
+func (p *plan) expireOrphans(c changes) {
+	expire := func(key string, rev, lease int64) {
+		if lease != 0 && p.ix.Lease(lease) == nil {
+			p.sayOf(Item{Outcome: Lost, Key: key, Revision: rev}, "it is deleted, because its lease %x has expired or is lost", lease)
+			c[key] = nil
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(c)) {
+		expire(key, c[key].GetModRevision(), c[key].GetLease())
+	}
+	for key, v := range p.ix.Scan(mvcc.Everything, p.ix.Rev) {
+		if _, changed := c[key]; !changed {
+			expire(key, v.Main, v.Lease)
+		}
+	}
+}
+
+// write makes the changes above every revision that a client can have seen, and compacts there. It returns the new revision.
+func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
+	rev := p.ix.Rev
+	if p.source.meta != nil {
+		rev = max(rev, p.source.meta.Revision)
+	}
+	rev += raise
+	for _, key := range slices.Sorted(maps.Keys(c)) {
+		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
+		if from := c[key]; from != nil {
+			kv.Value, kv.Lease, kv.ModRevision, kv.CreateRevision, kv.Version = from.Value, from.Lease, rev, rev, 1
+			if old != nil {
+				kv.CreateRevision, kv.Version = old.Create, old.Count+1
+			}
+		} else if old == nil {
+			continue
+		}
+		data, err := proto.Marshal(kv)
+		if err == nil {
+			err = r.Add(&mvcc.Row{Main: rev, Tombstone: c[key] == nil, KeyValue: data})
+		}
+		if err != nil {
+			return 0, err
+		}
+		rev++
+	}
+	p.say(Changed, "the revision is raised from %d to %d and marked as compacted, so that all clients list again. Older revisions can no longer be read", p.ix.Rev, rev)
+	return rev, r.Bump(rev)
+}

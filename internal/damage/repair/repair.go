@@ -1,0 +1,242 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/base/scratch"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+// Options configures a repair.
+type Options struct {
+	// DataDir and WALDir are those of the server.
+	DataDir, WALDir string
+	// From has older data of the same store, which count up to the moment At. It is opened only if something is lost. Optional.
+	From *source.Source
+	At   source.Moment
+	// Opened is called with the state of From, if the repair needs it. Optional.
+	Opened func(*source.State)
+	// Apply makes the changes. Otherwise Run only reports them.
+	Apply bool
+	// Progress is called with the name of each step. Optional.
+	Progress func(step string)
+	// Machine has the wall clock. Only tests set it.
+	Machine machine.Machine
+
+	// stepped is called after each change of the exchange. Tests return an error, to stop there as a kill would.
+	stepped func() error
+}
+
+// Outcome classifies an Item.
+type Outcome string
+
+const (
+	// Damaged describes a fault of a file.
+	Damaged Outcome = "damaged"
+	// Mended is a remedy that loses nothing.
+	Mended Outcome = "mended"
+	// Lost is a known loss, with its remedy.
+	Lost Outcome = "lost"
+	// Unknown is a loss whose content or extent is unknown.
+	Unknown Outcome = "unknown"
+	// Changed is a change that a loss makes necessary.
+	Changed Outcome = "changed"
+)
+
+// Item is one line of a report. It may name keys, but never has their values.
+type Item struct {
+	Outcome Outcome
+	// Key is set if the item is about one key.
+	Key string
+	// Revision is that of the key's change. For an Unknown item it is the first revision that may be affected, and Until is the last
+	// one. Until is 0 if there is no limit.
+	Revision, Until int64
+	// Text is the whole message, without the key.
+	Text string
+}
+
+// Report is the result of Run.
+type Report struct {
+	Items []Item
+	// Sound is set if nothing needs a repair. Applied is set if the store was repaired.
+	Sound, Applied bool
+	// EndUncertain is set if the Raft log is sound and stays, but may have lost its last writes. A server then starts with a warning.
+	EndUncertain bool
+	// Loses is set if the repair loses data or history.
+	Loses bool
+	// Kept names the folders with the old files.
+	Kept []string
+	// Store describes the store after the repair.
+	Store verify.Summary
+}
+
+var discard = slog.New(slog.DiscardHandler)
+
+// Run examines the store, and repairs it if o.Apply is set. If no repair is possible, the error names the remedy, and the report still
+// lists the damage. Run returns drivers.ErrLocked if a server is running.
+func Run(ctx context.Context, o Options) (Report, error) {
+	if o.Progress == nil {
+		o.Progress = func(string) {}
+	}
+	member := datadir.MemberDir(o.DataDir)
+	if _, err := os.Stat(member); err != nil {
+		return Report{}, datadir.NoStore(o.DataDir, err)
+	}
+	for _, dir := range []string{member, o.WALDir} {
+		if !exists(dir) {
+			continue
+		}
+		lock, err := datastore.LockDir(dir, discard)
+		if err != nil {
+			return Report{}, fmt.Errorf("a server or another repair uses %s: stop it first: %w", dir, drivers.ErrLocked)
+		}
+		defer lock.Close()
+	}
+	f, err := findFiles(o)
+	switch {
+	case err != nil:
+		return Report{}, err
+	case exists(f.note):
+		return f.resume(ctx)
+	}
+	o.Progress("reading the database")
+	db, err := sqlite.Salvage(ctx, f.database)
+	if err != nil {
+		return Report{}, err
+	}
+	defer db.Close()
+	o.Progress("checking the store")
+	found, fault := f.checkUnchanged(ctx)
+	if fault == nil || ctx.Err() != nil {
+		return Report{Sound: fault == nil, Store: found.Summary, EndUncertain: found.endUncertain}, ctx.Err()
+	}
+	if errors.Is(fault, errNoCopy) {
+		return Report{}, fault
+	}
+	if info, err := os.Stat(f.database + "-wal"); err == nil && info.Size() > 0 {
+		return Report{}, fmt.Errorf("%w. A repair cannot read %s-wal, which an old Keelson has left: restore a snapshot", fault, f.database)
+	}
+	o.Progress("reading the Raft log")
+	raftLog, err := raft.Salvage(f.raftDir, db)
+	if err != nil {
+		return Report{}, err
+	}
+	p := &plan{files: f, db: db, raft: raftLog, machine: o.Machine}
+	o.Progress("planning the repair")
+	if err = p.make(ctx, fault); err == nil && o.Apply {
+		err = p.apply(ctx)
+	}
+	return p.report, err
+}
+
+// files locates the files of a store.
+type files struct {
+	Options
+	database, raftDir string
+	note              string // see datadir.Repairing
+}
+
+func findFiles(o Options) (f files, err error) {
+	f = files{Options: o, database: datadir.Database.In(o.DataDir)}
+	member := filepath.Dir(f.database)
+	f.note = datadir.Repairing.In(o.DataDir)
+	if exists(filepath.Join(member, "snap", "db")) && !exists(f.database) {
+		return f, fmt.Errorf("%s holds the data of an etcd, which this command cannot repair", o.DataDir)
+	}
+	if info, err := os.Lstat(f.database); err == nil && info.Mode()&os.ModeSymlink != 0 {
+		if f.database, err = filepath.EvalSymlinks(f.database); err != nil {
+			return f, err
+		}
+	}
+	f.raftDir, err = datadir.Dirs{DataDir: o.DataDir, WALDir: o.WALDir}.FindRaftDir()
+	return f, err
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// checkUnchanged is like check for the store's own files. Opening a database rolls its journal back, so it then checks a copy (RP1).
+func (f files) checkUnchanged(ctx context.Context) (checked, error) {
+	switch {
+	case !exists(f.database):
+		return checked{}, fmt.Errorf("%s is missing", f.database)
+	case !exists(datadir.Journal.Beside(f.database)):
+		return check(ctx, f.database, f.raftDir)
+	}
+	dir, err := scratch.New("", "repair")
+	if err == nil {
+		defer dir.Remove()
+		path := filepath.Join(dir.Path, filepath.Base(f.database))
+		if err = errors.Join(copyFile(f.database, path), copyFile(f.database+"-journal", path+"-journal")); err == nil {
+			return check(ctx, path, f.raftDir)
+		}
+	}
+	return checked{}, fmt.Errorf("%w: %w. Set TMPDIR to a directory with enough space for the database", errNoCopy, err)
+}
+
+// errNoCopy says nothing about the store.
+var errNoCopy = errors.New("the database has a journal, and no copy could be made to check it")
+
+func copyFile(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := owner.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, disk.SyncFile(out), out.Close())
+}
+
+var errNoRaftLog = errors.New("the Raft log is missing")
+
+type checked struct {
+	verify.Summary
+	endUncertain bool
+}
+
+// check examines a store as keelson check does. The error is the first fault.
+func check(ctx context.Context, database, raftDir string) (checked, error) {
+	log, err := raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: database, ReadOnly: true}, Dir: raftDir, Logger: discard})
+	if err != nil {
+		return checked{}, err
+	}
+	sum, err := walk(ctx, log)
+	if err == nil && log.LostRaftLog() {
+		err = errNoRaftLog
+	}
+	return checked{sum, log.EndUncertain()}, errors.Join(err, log.Close())
+}
+
+func walk(ctx context.Context, log drivers.Log) (verify.Summary, error) {
+	var first error
+	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) {
+		if first == nil {
+			first = errors.New(f.String())
+		}
+	}})
+	if first != nil {
+		return sum, first
+	}
+	return sum, err
+}

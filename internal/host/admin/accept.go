@@ -1,0 +1,179 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// Conditions returns the conditions that an entry records. They hold on all hosts, whether or not the store is loaded.
+func Conditions(e *catalog.Store) (list []condition.Condition) {
+	if e.State == catalog.Damaged {
+		list = append(list, condition.Condition{
+			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
+			Remedy: "The store's data is untouched. Restore a copy of the entry, and restart the host. " +
+				"Or remove the entry with the following command, and create the store again as docs/advanced/many-stores.md says",
+			Command: Command("delete", e.Name, "--forget"),
+		})
+	}
+	if w := e.WentBack; w != nil {
+		text := "the catalog lost changes to this store, and those changes have since been repeated"
+		if lost := lostChanges(e); len(lost) > 0 {
+			text = "the catalog has lost changes of this store: " + strings.Join(lost, "; ")
+		}
+		list = append(list, condition.Condition{
+			Name: condition.CatalogWentBack, Text: text, Since: w.Since,
+			Remedy: "First repeat those of the lost changes that you still want", Command: Command("accept", e.Name),
+		})
+	}
+	if e.Lost > 0 {
+		list = append(list, WritesLost(e.Name, e.Lost))
+	}
+	if e.ServerCert != "" && e.ServerKey == "" {
+		list = append(list, condition.Condition{
+			Name: condition.ServerKeyMissing, Text: "the backup had no usable key for the store's server certificate, so its clients see the host's certificate",
+			Remedy: "Set the store's certificate and key again", Command: Command("set", e.Name, ServerFiles(e.Name)...),
+		})
+	}
+	return list
+}
+
+// WritesLost returns the condition of a store that has lost writes up to a revision.
+func WritesLost(name string, revision int64) condition.Condition {
+	return condition.Condition{
+		Name: condition.WritesLost, Text: fmt.Sprintf("the store has lost acknowledged writes, after clients had seen revision %d", revision),
+		Remedy:  fmt.Sprintf(`Restore the writes from the backup, unless you accept their loss with "keelson store accept %s"`, name),
+		Command: Command("restore", name),
+	}
+}
+
+// lostChanges describes the changes that would lead from a held entry to the one that was lost.
+func lostChanges(e *catalog.Store) (list []string) {
+	if e.WentBack == nil {
+		return nil
+	}
+	seen := e.WentBack.Seen
+	if e.WentBack.Missing {
+		list = append(list, "create (its entry is written again, but its data may be gone)")
+	}
+	switch {
+	case seen == nil:
+		return append(list, "delete --purge")
+	case seen.ID != e.ID:
+		list = append(list, "delete --purge, and create with the ID "+seen.ID)
+	case seen.Location != e.Location:
+		list = append(list, "restore or migrate, into "+seen.Location)
+	}
+	for _, difference := range differences(e, seen) {
+		list = append(list, "set "+difference)
+	}
+	if seen.State != e.State {
+		list = append(list, map[catalog.State]string{catalog.Active: "resume", catalog.Suspended: "suspend", catalog.Deleted: "delete"}[seen.State])
+	}
+	return list
+}
+
+// NoteLoss holds a store on all hosts, because its data at a location have lost writes up to a revision.
+// It changes nothing if the store has left that location, or if the loss is accepted already. It does not wait for the hosts.
+func (s *Service) NoteLoss(ctx context.Context, name, location string, revision int64) error {
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+		e := all.Stores[name]
+		if e == nil || location != e.Location && location != e.LostLocation() || revision <= e.Lost || revision < e.Raised {
+			return e, nil
+		}
+		e = edited(e)
+		e.Lost = revision
+		return e, nil
+	})
+	return err
+}
+
+// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (AD5).
+func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreAcceptResponse, error) {
+	all, err := s.catalog.Read(ctx, 0)
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	held, err := find(all, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	if held.Location == "" {
+		return nil, wrongState(held)
+	}
+	if err := s.await(ctx, all); err != nil { // no host may serve the store while its revision is raised
+		return nil, unavailable(err)
+	}
+	raised, err := s.host.Raise(ctx, held)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, status.Errorf(codes.FailedPrecondition, `the data of the store %q is gone: run "keelson store restore %[1]s", `+
+			`or "keelson store delete --purge %[1]s"`, r.Name)
+	case err != nil:
+		return nil, unavailable(err)
+	}
+	defer s.host.Resumed(r.Name)
+	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Store, _ *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		switch {
+		case !e.Held() && e.Raised >= raised:
+			return e, nil
+		case e.Location != held.Location || e.Lost > held.Lost && e.Lost >= raised || !sameHold(e.WentBack, held.WentBack):
+			return nil, status.Errorf(codes.Aborted, `the store %q has changed meanwhile: see "keelson store show %[1]s", and try again`, r.Name)
+		}
+		return accepted(e, raised, now), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &adminpb.StoreAcceptResponse{Store: resp.Store, Changed: resp.Changed, Revision: raised, LostChanges: validAll(lostChanges(held))}, nil
+}
+
+func sameHold(a, b *catalog.WentBack) bool {
+	return a == b || a != nil && b != nil && a.Since.Equal(b.Since)
+}
+
+// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (AD6).
+func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
+	e = edited(e)
+	if w := e.WentBack; w != nil {
+		if w.Seen != nil && w.Seen.Location != e.Location &&
+			!slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == w.Seen.Location }) {
+			e.Retired = append(e.Retired, catalog.Retired{Location: w.Seen.Location})
+		}
+		for i := range e.Retired {
+			e.Retired[i].Since = now
+		}
+		if e.State == catalog.Deleted {
+			e.DeletedAt = now
+		}
+	}
+	e.WentBack, e.Lost, e.Raised = nil, 0, max(e.Raised, raised)
+	return e
+}
+
+// refilled ends the holds that new data settle. e has its new location. Other lost changes still need an operator.
+func refilled(e *catalog.Store, now time.Time) *catalog.Store {
+	e.Lost, e.Raised = 0, 0
+	w := e.WentBack
+	if w == nil || w.Seen == nil || w.Seen.ID != e.ID {
+		return e
+	}
+	seen := *w.Seen
+	seen.Location = e.Location
+	e = accepted(e, 0, now)
+	if !catalog.Alike(&seen, e) {
+		e.WentBack = &catalog.WentBack{Seen: &seen, Edited: true, Since: w.Since}
+	}
+	return e
+}

@@ -1,0 +1,180 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+)
+
+// Create implements keelson.v1.Stores. Each call fills a location of its own, and the first to finish wins.
+func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*adminpb.StoreChangeResponse, error) {
+	want, err := withSettings(&catalog.Store{Name: r.Name, ID: catalog.NewID(r.Name), State: catalog.Creating}, r.Settings, allFields)
+	if err != nil {
+		return nil, err
+	}
+	location, state := want.ID, catalog.Active
+	if r.Suspended {
+		state = catalog.Suspended
+	}
+	l, err := s.update(ctx, r.Name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) { return s.reserve(want, all, now) })
+	if err != nil {
+		return nil, err
+	}
+	e, made := l.Stores[r.Name], false
+	if e.State == catalog.Creating {
+		if l, err = s.fillNew(ctx, e, location, state); err != nil {
+			if l, err = s.abandon(ctx, r.Name, location, err); err != nil {
+				return nil, err
+			}
+		}
+		if e = l.Stores[r.Name]; e.Location == location {
+			made = true
+			s.log(ctx, "created a store", r.Name, "id", e.ID, "changes", strings.Join(differences(new(catalog.Store), e), "; "))
+		} else {
+			_, _ = s.abandon(ctx, r.Name, location, nil) // another call has won
+		}
+	}
+	resp := &adminpb.StoreChangeResponse{Store: s.describe(e), Changed: made}
+	if !made {
+		resp.Previous = resp.Store
+	}
+	return resp, s.publish(ctx, l)
+}
+
+// reserve returns the entry for a store that is to be created, with want.ID as a location to fill. A finished store stays as it is.
+func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	e := all.Stores[want.Name]
+	switch {
+	case e == nil || remnant(e):
+		next := edited(want)
+		if next.Created = now; e != nil {
+			next.Retired, next.Reviewed = e.Retired, e.Reviewed
+		}
+		// Check skips what an existing entry already has, and a remnant has no clients.
+		return withFilling(next, want.ID, now), s.check(new(catalog.Store), next, all.With(want.Name, nil), now)
+	case e.State == catalog.Deleted, e.State == catalog.Damaged, e.Recovering:
+		return nil, wrongState(e)
+	}
+	if list := differences(e, want); len(list) > 0 {
+		remedy := `use "keelson store set" to change them`
+		if e.State == catalog.Creating {
+			remedy = "it is not finished, so delete it first"
+		}
+		return nil, status.Errorf(codes.AlreadyExists, "the store %q exists with other settings: %s. This would change %s", e.Name, remedy, strings.Join(list, "; "))
+	}
+	if e.State == catalog.Creating {
+		return withFilling(e, want.ID, now), nil
+	}
+	return e, nil
+}
+
+// fillNew makes the data of a new store. It returns a listing in which the store is finished, perhaps by another call.
+func (s *Service) fillNew(ctx context.Context, reserved *catalog.Store, location string, state catalog.State) (*catalog.Listing, error) {
+	if err := s.host.Make(ctx, at(reserved, location)); err != nil {
+		return nil, fmt.Errorf("making the data of the store %q: %w", reserved.Name, err)
+	}
+	return s.update(ctx, reserved.Name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		switch e := all.Stores[reserved.Name]; {
+		case e == nil || e.ID != reserved.ID || e.State == catalog.Deleted || e.State == catalog.Creating && !filling(e, location):
+			return nil, status.Errorf(codes.Aborted, "the store %q was deleted while it was being created", reserved.Name)
+		case e.State == catalog.Creating:
+			return switched(e, location, state, now), nil
+		default:
+			return e, nil
+		}
+	})
+}
+
+// Replace gives a store other data. It suspends the store on all hosts, and calls fill, which must make durable data at next.Location.
+// Then it switches to that location, and gives the store its former state. The old data are kept for catalog.KeepDeleted.
+//
+// After an error the store has its old data, unless the error says that the change is saved or its outcome unknown. After a crash the
+// store stays suspended until it is resumed or replaced again. Replace fails if one of these happens while it runs.
+func (s *Service) Replace(ctx context.Context, name string, fill func(ctx context.Context, next *catalog.Store) error) error {
+	location := catalog.NewID(name)
+	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		e, err := find(all, name)
+		if err != nil {
+			return nil, err
+		}
+		if e.State != catalog.Active && e.State != catalog.Suspended {
+			return nil, wrongState(e)
+		}
+		e = edited(withFilling(e, location, now))
+		e.State, e.Replacing = catalog.Suspended, catalog.Replacing{Location: location, Former: cmp.Or(e.Replacing.Former, e.State)}
+		return e, nil
+	})
+	if status.Code(err) == codes.Unavailable {
+		_, err = s.abandon(ctx, name, location, err) // the store may have been suspended
+	}
+	if err != nil {
+		return err
+	}
+	old := l.Stores[name]
+	s.log(ctx, "suspended a store to replace its data", name, "id", old.ID, "location", location)
+	if err = s.await(ctx, l); err == nil {
+		err = fill(ctx, at(old, location))
+	}
+	if err == nil {
+		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+			switch e := all.Stores[name]; {
+			case e != nil && e.Location == location:
+				return e, nil
+			case e != nil && e.Replacing.Location == location && filling(e, location):
+				return switched(e, location, e.Replacing.Former, now), nil
+			}
+			return nil, status.Errorf(codes.Aborted, "the new data is not used: the store %q was resumed, deleted or given other data meanwhile", name)
+		})
+	}
+	if err != nil {
+		l, err = s.abandon(ctx, name, location, err)
+	}
+	if err != nil {
+		s.log(ctx, "the replacement of a store's data has failed", name, "id", old.ID, "error", err)
+		return err
+	}
+	s.log(ctx, "replaced the data of a store", name, "id", old.ID, "location", location, "retired", old.Location)
+	defer s.host.Resumed(name)
+	return s.publish(ctx, l)
+}
+
+// at returns the entry of an active store at a location that is being filled.
+func at(e *catalog.Store, location string) *catalog.Store {
+	e = edited(e)
+	e.Location, e.State, e.Retired, e.Replacing = location, catalog.Active, nil, catalog.Replacing{}
+	return e
+}
+
+// filling reports whether a location is being filled, and may still become the store's.
+func filling(e *catalog.Store, location string) bool {
+	return slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location && r.Filling && !r.Due })
+}
+
+// withFilling returns an entry that lists a location as being filled (AD1).
+func withFilling(e *catalog.Store, location string, now time.Time) *catalog.Store {
+	if !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location }) {
+		e = edited(e)
+		e.Retired = append(e.Retired, catalog.Retired{Location: location, Since: now, Filling: true})
+	}
+	return e
+}
+
+// switched returns an entry that uses a location which has been filled (AD2).
+func switched(e *catalog.Store, location string, state catalog.State, now time.Time) *catalog.Store {
+	e = edited(e)
+	e.Retired = slices.DeleteFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })
+	if e.Location != "" {
+		e.Retired = append(e.Retired, catalog.Retired{Location: e.Location, Since: now})
+	}
+	e.Location, e.State, e.Replacing = location, state, catalog.Replacing{}
+	return refilled(e, now)
+}

@@ -1,0 +1,182 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+)
+
+// cleanupTime bounds the cleanup after a failure, which goes on when the caller has left.
+const cleanupTime = time.Minute
+
+// purged returns the remnant of a store, in which all locations are due.
+func purged(e *catalog.Store) *catalog.Store {
+	next := &catalog.Store{Name: e.Name, ID: e.ID, State: catalog.Deleted, Retired: slices.Clone(e.Retired), Reviewed: e.Reviewed}
+	if e.Location != "" {
+		next.Retired = append(next.Retired, catalog.Retired{Location: e.Location})
+	}
+	for i := range next.Retired {
+		next.Retired[i].Due = true
+	}
+	return next
+}
+
+// aged returns an entry in which everything that has expired is due. It returns e if there is nothing new.
+func aged(e *catalog.Store, now time.Time) *catalog.Store {
+	if e == nil {
+		return nil
+	}
+	if e.Worn {
+		e = edited(e) // so that it is written again
+	}
+	if e.WentBack != nil {
+		return e // AD6
+	}
+	// What was dated before the clock was set gets its day from now on.
+	if walltime.Undated(e.DeletedAt.UnixMilli(), now.UnixMilli()) {
+		e = edited(e)
+		e.DeletedAt = now
+	}
+	if e.State == catalog.Deleted && !remnant(e) && now.Sub(e.DeletedAt) >= catalog.KeepDeleted {
+		e = purged(e)
+	}
+	for i, r := range e.Retired {
+		if walltime.Undated(r.Since.UnixMilli(), now.UnixMilli()) {
+			e = edited(e)
+			e.Retired[i].Since = now
+			continue
+		}
+		// After this time nobody fills a location any more.
+		if (r.Filling || !r.Due) && now.Sub(r.Since) >= catalog.KeepDeleted {
+			e = edited(e)
+			e.Retired[i].Due, e.Retired[i].Filling = true, false
+		}
+	}
+	return e
+}
+
+// Sweep drops the deleted stores and the retired locations that have expired, and what an interrupted change has left. It also mends
+// worn entries.
+func (s *Service) Sweep(ctx context.Context) error {
+	all, err := s.catalog.Read(ctx, 0)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for name, e := range all.Stores {
+		// The local clock only chooses the candidates. The catalog's clock decides.
+		if aged(e, time.Now()) == e && !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Due && !r.Filling }) {
+			continue
+		}
+		if e.Worn {
+			s.logger.Warn("one of the two copies of a store's entry in the catalog is damaged, and is written again; check the disk", "store", name)
+		}
+		l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+			return aged(all.Stores[name], now), nil
+		})
+		if err == nil {
+			err = s.dropDue(ctx, l, name)
+		}
+		if errs = append(errs, err); ctx.Err() != nil {
+			break
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// dropDue drops the due locations of an entry in l (AD3). A location that may still be filled stays listed (AD4).
+func (s *Service) dropDue(ctx context.Context, l *catalog.Listing, name string) error {
+	e := l.Stores[name]
+	if e == nil {
+		return nil
+	}
+	if err := s.publish(ctx, l); err != nil {
+		return err
+	}
+	var errs []error
+	var dropped []string
+	for _, r := range e.Retired {
+		if !r.Due {
+			continue
+		}
+		if err := s.host.Drop(ctx, r.Location); err != nil {
+			errs = append(errs, fmt.Errorf("dropping %s: %w", r.Location, err))
+			continue
+		}
+		s.log(ctx, "dropped data of a store", name, "location", r.Location)
+		if !r.Filling {
+			dropped = append(dropped, r.Location)
+		}
+	}
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+		return without(all.Stores[name], dropped), nil
+	})
+	if err = errors.Join(append(errs, err)...); err != nil {
+		return status.Errorf(codes.Unavailable, "data of the store %q may be left, and the hosts try again every few minutes: %v", name, err)
+	}
+	return nil
+}
+
+// without returns an entry that does not list some locations, or nil if it has no location left.
+func without(e *catalog.Store, locations []string) *catalog.Store {
+	gone := func(r catalog.Retired) bool { return slices.Contains(locations, r.Location) }
+	if e == nil || !slices.ContainsFunc(e.Retired, gone) {
+		return e
+	}
+	e = edited(e)
+	if e.Retired = slices.DeleteFunc(e.Retired, gone); e.Location == "" && len(e.Retired) == 0 {
+		return nil
+	}
+	if slices.Contains(locations, e.Replacing.Location) {
+		e.Replacing = catalog.Replacing{} // a day after a crash. The store stays suspended
+	}
+	return e
+}
+
+// abandon gives up a location that the caller has stopped filling, and ends its replacement. It returns cause.
+// But a switch may have failed only in appearance. If the store has used the location, abandon keeps it, and returns a listing and no error.
+func (s *Service) abandon(ctx context.Context, name, location string, cause error) (*catalog.Listing, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	defer cancel()
+	var used, listed bool
+	l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+		e := all.Stores[name]
+		if e == nil {
+			return nil, nil
+		}
+		i := slices.IndexFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })
+		listed = i >= 0
+		used = e.Location == location || listed && !e.Retired[i].Filling && !e.Retired[i].Due
+		if used || !listed {
+			return e, nil
+		}
+		e = edited(e)
+		e.Retired[i].Due, e.Retired[i].Filling = true, false
+		if e.Replacing.Location == location {
+			e.State, e.Replacing = e.Replacing.Former, catalog.Replacing{}
+		}
+		return e, nil
+	})
+	switch {
+	case err == nil && used:
+		return l, nil
+	case err == nil && listed:
+		err = s.dropDue(ctx, l, name)
+	case err == nil:
+		err = s.host.Drop(ctx, location)
+	case cause != nil:
+		cause = fmt.Errorf(`%w. The outcome is unknown: see "keelson store show %s"`, cause, name)
+	}
+	if err != nil {
+		s.logger.Warn("cannot clean up after an unfinished change of a store", "store", name, "location", location, "error", err)
+	}
+	return nil, unavailable(cause)
+}

@@ -1,0 +1,213 @@
+package admin
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/spelling"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// Host is the host on which the service runs. Its methods must be safe for concurrent use.
+type Host interface {
+	Trust() catalog.Trust
+	// Apply takes a listing up at once. It returns when connections are closed and stores are unloaded as the listing demands.
+	// It must ignore a listing that is older than its own.
+	Apply(ctx context.Context, l *catalog.Listing) error
+	// Make creates an empty store at s.Location, durably.
+	Make(ctx context.Context, s *catalog.Store) error
+	// Raise settles the lost writes of a store, if its entry or its data know of any. It then returns the new revision, and otherwise 0.
+	// The error wraps fs.ErrNotExist if the data are gone.
+	Raise(ctx context.Context, s *catalog.Store) (revision int64, err error)
+	// Resumed is called when a store may have data that no backup has. It must not wait.
+	Resumed(name string)
+	// Drop removes the data at a location, durably. They may be incomplete or missing.
+	Drop(ctx context.Context, location string) error
+	// Describe returns the flags with which a plain keelson serves a store, and "keelson at" finds its backup. They have no passwords.
+	Describe(s *catalog.Store) (dataFlags, backupFlags []string)
+	// Listing returns the listing that the host has applied. It does not wait for the database.
+	Listing() *catalog.Listing
+	// Stats returns the stores that are loaded on this host, have failed here or have a condition here, by name.
+	Stats() map[string]Stats
+	Health() Health
+	// Check looks for the conditions of the host and its stores, until that is done or ctx ends.
+	Check(ctx context.Context)
+	// Prove gathers the evidence of each store, by name. The answers lack the host's conditions.
+	Prove(ctx context.Context, within time.Duration) map[string]condition.Answer
+}
+
+// Stats is what a host knows about one store.
+type Stats struct {
+	// Loaded is false for a store that has failed. Only LastError and Conditions are set then.
+	Loaded      bool
+	Connections int
+	Revision    int64
+	Keys        int64
+	// Bytes is the size that counts against Quota.
+	Bytes, Quota int64
+	// Alarms has the raised alarms, such as NOSPACE.
+	Alarms []string
+	// Requests and Writes count from the time when the store was loaded.
+	Requests, Writes int64
+	// ClientBytes is the memory of open requests and unread answers. Slowed is how long the store was slowed down for the others.
+	ClientBytes int64
+	Slowed      time.Duration
+	// BackupFailing is set if this host's last attempt at a backup of the store has failed.
+	BackupFailing bool
+	// Conditions is the store's list on this host.
+	Conditions []condition.Condition
+	// Promises is what a loaded store has found at its last check.
+	Promises condition.Answer
+	// LastError is why the store last failed, or "".
+	LastError string
+	// Idle is set for a store that is not loaded, and has not failed. Only Conditions and BackupFailing are set then.
+	Idle bool
+}
+
+// Options configure a Service. All fields are required.
+type Options struct {
+	Catalog catalog.Catalog
+	Host    Host
+	// Logger gets a line for each change.
+	Logger *slog.Logger
+}
+
+// Service is the server of keelson.v1.Stores.
+type Service struct {
+	adminpb.UnimplementedStoresServer
+	catalog catalog.Catalog
+	host    Host
+	logger  *slog.Logger
+}
+
+// New returns the service. The host must call Sweep every few minutes.
+func New(o Options) *Service { return &Service{catalog: o.Catalog, host: o.Host, logger: o.Logger} }
+
+// Register adds the service to a server that only administrators can reach.
+func (s *Service) Register(g *grpc.Server) { adminpb.RegisterStoresServer(g, s) }
+
+// Ping implements keelson.v1.Stores.
+func (s *Service) Ping(context.Context, *adminpb.StorePingRequest) (*adminpb.StorePingResponse, error) {
+	machine, _ := os.Hostname()
+	return &adminpb.StorePingResponse{Machine: valid(machine)}, nil
+}
+
+// Administrator names the caller for the log: by the common name of its certificate, or as the admin socket.
+func Administrator(ctx context.Context) string {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return "(the host itself)"
+	}
+	if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && len(info.State.PeerCertificates) > 0 {
+		return info.State.PeerCertificates[0].Subject.String()
+	}
+	return "(admin socket)"
+}
+
+func (s *Service) log(ctx context.Context, message, name string, args ...any) {
+	s.logger.Info(message, append([]any{"store", name, "administrator", Administrator(ctx)}, args...)...)
+}
+
+// remnant reports whether an entry is all that is left of a purged store (AD4).
+func remnant(e *catalog.Store) bool { return e.State == catalog.Deleted && e.Location == "" }
+
+// find returns the entry of a store.
+func find(all *catalog.Listing, name string) (*catalog.Store, error) {
+	if e := all.Stores[name]; e != nil && !remnant(e) {
+		return e, nil
+	}
+	if err := catalog.CheckName(name); err != nil {
+		return nil, invalid(err)
+	}
+	if meant := spelling.Closest(name, names(all)); meant != "" {
+		return nil, status.Errorf(codes.NotFound, "there is no store %q. Did you mean %q?", name, meant)
+	}
+	return nil, status.Errorf(codes.NotFound, `there is no store %q: see "keelson store list"`, name)
+}
+
+// names returns the sorted names of all stores.
+func names(all *catalog.Listing) (list []string) {
+	for name, e := range all.Stores {
+		if !remnant(e) {
+			list = append(list, name)
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+// edited returns a copy of an entry in which the fields and the elements of Retired may be changed.
+func edited(e *catalog.Store) *catalog.Store {
+	next := *e
+	next.Retired, next.Worn = slices.Clone(e.Retired), false
+	return &next
+}
+
+// edit is the callback of Catalog.Update.
+type edit = func(all *catalog.Listing, now time.Time) (*catalog.Store, error)
+
+// update is like Catalog.Update, but returns gRPC's errors.
+func (s *Service) update(ctx context.Context, name string, change edit) (*catalog.Listing, error) {
+	l, err := s.catalog.Update(ctx, name, change)
+	return l, unavailable(err)
+}
+
+// awaitTime bounds the wait for the hosts. It is below the commands' default timeout, so that the error can name the late hosts.
+const awaitTime = 90 * time.Second
+
+// await returns when all running hosts have taken up a listing (HO4).
+func (s *Service) await(ctx context.Context, l *catalog.Listing) error {
+	ctx, cancel := context.WithTimeout(ctx, awaitTime)
+	defer cancel()
+	if err := s.host.Apply(ctx, l); err != nil {
+		return err
+	}
+	return s.catalog.AwaitHosts(ctx, l.Version)
+}
+
+// publish is like await, for a listing with a change that stays.
+func (s *Service) publish(ctx context.Context, l *catalog.Listing) error {
+	if err := s.await(ctx, l); err != nil {
+		return status.Errorf(codes.Unavailable, "the change is saved, but not every host has carried it out yet: %v. Run the command again", err)
+	}
+	return nil
+}
+
+func invalid(err error) error { return status.Error(codes.InvalidArgument, err.Error()) }
+
+// unavailable gives the code UNAVAILABLE to an error that has no code yet.
+func unavailable(err error) error {
+	if _, ok := status.FromError(err); ok {
+		return err
+	}
+	return status.Error(codes.Unavailable, err.Error())
+}
+
+// DamageAdvice says what to do about a store in the state catalog.Damaged.
+const DamageAdvice = "its entry in the catalog is damaged, so no client can connect. Its data is untouched. Put a copy of the entry back, and restart " +
+	`the host. Or forget the entry with "keelson store delete --forget", create the store again, and restore or migrate the data into it`
+
+// wrongState returns the error for a store that is damaged, deleted or not yet made.
+func wrongState(e *catalog.Store) error {
+	if e.State == catalog.Damaged {
+		return status.Errorf(codes.FailedPrecondition, "the store %q: %s", e.Name, DamageAdvice)
+	}
+	if e.Recovering {
+		return status.Errorf(codes.FailedPrecondition, `the store %q is being recovered. If that was interrupted, run "keelson store recover" again`, e.Name)
+	}
+	if e.State == catalog.Creating {
+		return status.Errorf(codes.FailedPrecondition, `the store %q is still being created. If that was interrupted, run "keelson store create" again, or delete the store`, e.Name)
+	}
+	return status.Errorf(codes.FailedPrecondition, `the store %q is deleted: "keelson store resume %[1]s" brings it back, and "keelson store delete --purge %[1]s" frees its name`, e.Name)
+}

@@ -1,0 +1,294 @@
+package catalog
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+)
+
+// The one row of catalog is the lock of all changes. Each change gives that row and the entry a new version and a random stamp.
+// Hosts compare stamps, because a database that is restored or fails over may use a version twice. lineage.go has their format.
+const tablesSQL = `
+CREATE TABLE {schema}.catalog (one boolean PRIMARY KEY DEFAULT true CHECK (one), format int NOT NULL, version bigint NOT NULL, stamp text NOT NULL);
+CREATE TABLE {schema}.catalog_stores (name text PRIMARY KEY, version bigint NOT NULL, stamp text NOT NULL, entry bytea NOT NULL);
+CREATE TABLE {schema}.catalog_hosts (id text PRIMARY KEY, machine bytea NOT NULL, applied bigint NOT NULL, seen timestamptz NOT NULL);
+INSERT INTO {schema}.catalog VALUES (true, %d, 1, '%s');
+`
+
+const (
+	headSQL = `SELECT format, pg_catalog.split_part(stamp, ' ', 1), (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000000)::bigint,
+	pg_catalog.concat(extract(epoch FROM pg_catalog.pg_postmaster_start_time()), ' ', tableoid) FROM {schema}.catalog`
+	// creationLock is the advisory lock of hosts that create a catalog. Logs are created under the same lock.
+	creationLock = 0x4b65656c
+	// heartbeat is how often a host that has nothing new to tell writes its row.
+	heartbeat = HostTTL / 5
+)
+
+// runningSQL is true for the row of a running host. After a restart of the database, each host gets time to connect again.
+// The row may be one heartbeat older than the host's last Read.
+var runningSQL = fmt.Sprintf("greatest(seen, pg_postmaster_start_time()) > clock_timestamp() - interval '%d ms'", (HostTTL + heartbeat).Milliseconds())
+
+// database is a catalog in Postgres. The turn of its link guards all fields.
+type database struct {
+	link
+	host string // this host's ID
+
+	*snapshot              // what this host has seen last
+	epoch     atomic.Value // a string; it needs no turn
+
+	applied int64     // what this host's row says
+	seen    time.Time // when that row was written
+}
+
+// OpenPostgres opens the catalog in a schema, and creates it if it is missing. It uses one connection, and calls config for each new one.
+func OpenPostgres(ctx context.Context, config func() (*pgconn.Config, error), schema string) (Catalog, error) {
+	d := &database{
+		link: link{config: config, schema: pgclient.Quote(schema), turn: make(chan struct{}, 1)},
+		host: rand.Text(), snapshot: &snapshot{listing: new(Listing)},
+	}
+	err := d.retry(ctx, patience, func(ctx context.Context) error {
+		if err := d.create(ctx, schema); err != nil {
+			return err
+		}
+		_, err := d.refresh(ctx, beginSQL+headSQL+"; COMMIT")
+		return err
+	})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("opening the catalog in the schema %s: %w", schema, err), d.Close())
+	}
+	return d, nil
+}
+
+// create makes only what is missing, because CREATE needs more privileges than a running host.
+func (d *database) create(ctx context.Context, schema string) error {
+	rows, err := d.query(ctx, fmt.Sprintf(beginSQL+`SELECT pg_advisory_xact_lock(%d);
+		SELECT count(relname) FROM pg_namespace n LEFT JOIN pg_class ON relnamespace = n.oid AND relname = 'catalog'
+		WHERE nspname = convert_from(decode('%x', 'hex'), 'UTF8') GROUP BY nspname`, creationLock, schema))
+	if err != nil {
+		return err
+	}
+	var sql string
+	if len(rows) == 0 {
+		sql = "CREATE SCHEMA {schema};"
+	}
+	if len(rows) == 0 || rows[0][0] == "0" {
+		sql += fmt.Sprintf(tablesSQL, format, rand.Text())
+	}
+	_, err = d.query(ctx, sql+"COMMIT")
+	return err
+}
+
+// head is the row of headSQL.
+type head struct {
+	random string // the random part of the stamp
+	now    time.Time
+}
+
+// head runs a query that ends in headSQL.
+func (d *database) head(ctx context.Context, sql string) (head, error) {
+	rows, err := d.query(ctx, sql)
+	if err != nil {
+		return head{}, err
+	}
+	if len(rows) != 1 {
+		return head{}, final{errors.New("the table catalog has lost its row: restore the schema from a backup of the database")}
+	}
+	if found := number(rows[0][0]); found != format {
+		return head{}, final{errFormat(found)}
+	}
+	d.epoch.Store(rows[0][3])
+	return head{rows[0][1], time.UnixMicro(number(rows[0][2])).UTC()}, nil
+}
+
+// refresh runs a query that ends in headSQL, and brings the listing up to date. It returns the database's time.
+func (d *database) refresh(ctx context.Context, sql string) (time.Time, error) {
+	for {
+		h, err := d.head(ctx, sql)
+		if random, _, _ := strings.Cut(d.stamp, " "); err != nil || h.random == random {
+			return h.now, err
+		}
+		next, err := d.load(ctx, d.listing.Version)
+		if err != nil {
+			return h.now, err
+		}
+		if next.continues(d.snapshot) {
+			d.snapshot = next
+			return h.now, nil
+		}
+		// holdLost ends the caller's transaction, so the query runs again.
+		if err := d.holdLost(ctx); err != nil {
+			return h.now, err
+		}
+	}
+}
+
+func (d *database) Epoch() string {
+	epoch, _ := d.epoch.Load().(string)
+	return epoch
+}
+
+// number converts an integer column.
+func number(text string) int64 {
+	n, _ := strconv.ParseInt(text, 10, 64)
+	return n
+}
+
+// load reads the catalog. It takes the entries that have not changed after a version from the present snapshot.
+func (d *database) load(ctx context.Context, after int64) (*snapshot, error) {
+	sql := fmt.Sprintf(`SELECT '', stamp, version, NULL FROM {schema}.catalog UNION ALL
+		SELECT name, stamp, version, CASE WHEN version > %d THEN encode(entry, 'hex') END FROM {schema}.catalog_stores`, after)
+	if d.conn.TxStatus() == 'I' {
+		sql = beginSQL + sql + "; COMMIT"
+	}
+	rows, err := d.query(ctx, sql)
+	if err != nil {
+		return nil, err
+	}
+	s := &snapshot{listing: &Listing{Stores: make(map[string]*Store, len(rows))}, rows: make(map[string]change, len(rows))}
+	for _, row := range rows {
+		name, last, value := row[0], change{number(row[2]), row[1]}, row[3]
+		switch {
+		case name == "":
+			s.listing.Version, s.stamp = last.version, last.stamp
+			continue
+		case last.stamp == d.rows[name].stamp:
+			s.listing.Stores[name] = d.listing.Stores[name]
+		case value == "" && after > 0:
+			return d.load(ctx, 0)
+		default:
+			data, _ := hex.DecodeString(value)
+			if s.listing.Stores[name], err = decode(name, data); err != nil {
+				return nil, final{fmt.Errorf("the row %q of the table catalog_stores cannot be used: %w", name, err)}
+			}
+		}
+		s.rows[name] = last
+	}
+	return s, nil
+}
+
+func (d *database) Read(ctx context.Context, applied int64) (l *Listing, err error) {
+	err = d.retry(ctx, 0, func(ctx context.Context) error {
+		// The host's row is committed before the catalog is read. So a change is either in the listing, or waits for this host.
+		if now := time.Now(); applied > d.applied || now.Sub(d.seen) >= heartbeat {
+			applied = max(applied, d.applied)
+			machine, _ := os.Hostname()
+			if _, err := d.query(ctx, fmt.Sprintf(beginSQL+`SET LOCAL synchronous_commit = off;
+				INSERT INTO {schema}.catalog_hosts VALUES ('%s', decode('%x', 'hex'), %d, clock_timestamp())
+				ON CONFLICT (id) DO UPDATE SET applied = excluded.applied, seen = excluded.seen;
+				DELETE FROM {schema}.catalog_hosts WHERE id IN (SELECT id FROM {schema}.catalog_hosts WHERE NOT %s FOR UPDATE SKIP LOCKED);
+				COMMIT`, d.host, machine, applied, runningSQL)); err != nil {
+				return err
+			}
+			d.applied, d.seen = applied, now
+		}
+		_, err := d.refresh(ctx, headSQL)
+		l = d.listing
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("reading the catalog: %w", err)
+	}
+	return l, nil
+}
+
+func (d *database) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (l *Listing, err error) {
+	var refusal error
+	sent := false
+	err = d.retry(ctx, patience, func(ctx context.Context) error {
+		now, err := d.refresh(ctx, beginSQL+headSQL+" FOR UPDATE")
+		if err != nil {
+			return err
+		}
+		l = d.listing
+		var s *Store
+		// If an earlier commit got no answer, commit again even without a change. That waits until the earlier one is durable too.
+		if s, refusal = change(l, now); refusal != nil || s == l.Stores[name] && !sent {
+			return nil
+		}
+		sent = true
+		err = d.commit(ctx, d.snapshot, l.Version+1, map[string]*Store{name: s})
+		l = d.listing
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("changing the catalog: %w", err)
+	}
+	if refusal != nil {
+		return nil, refusal
+	}
+	return l, nil
+}
+
+// commit stores the version that follows parent, and ends the transaction that holds the lock. A nil entry is removed.
+func (d *database) commit(ctx context.Context, parent *snapshot, version int64, entries map[string]*Store) error {
+	next := &snapshot{&Listing{version, maps.Clone(parent.listing.Stores)}, parent.lineage().child(), maps.Clone(parent.rows)}
+	var sql strings.Builder
+	fmt.Fprintf(&sql, "UPDATE {schema}.catalog SET version = %d, stamp = '%s';", version, next.stamp)
+	for name, s := range entries {
+		fmt.Fprintf(&sql, "DELETE FROM {schema}.catalog_stores WHERE name = convert_from(decode('%x', 'hex'), 'UTF8');", name)
+		if s == nil {
+			delete(next.listing.Stores, name)
+			delete(next.rows, name)
+			continue
+		}
+		entry, err := encode(name, s) // checks the name
+		if err != nil {
+			return final{err}
+		}
+		row := change{version, next.stamp[:randomLength]}
+		next.listing.Stores[name], next.rows[name] = s, row
+		fmt.Fprintf(&sql, "INSERT INTO {schema}.catalog_stores VALUES ('%s', %d, '%s', decode('%x', 'hex'));", name, version, row.stamp, entry)
+	}
+	if _, err := d.query(ctx, sql.String()+"COMMIT"); err != nil {
+		return err
+	}
+	d.snapshot = next
+	return nil
+}
+
+func (d *database) AwaitHosts(ctx context.Context, version int64) error {
+	sql := fmt.Sprintf(beginSQL+"SELECT encode(machine, 'hex') FROM {schema}.catalog_hosts WHERE id <> '%s' AND applied < %d AND %s ORDER BY 1; COMMIT",
+		d.host, version, runningSQL)
+	var late []string
+	for {
+		err := d.retry(ctx, patience, func(ctx context.Context) error {
+			rows, err := d.query(ctx, sql)
+			if err == nil {
+				late = nil
+				for _, row := range rows {
+					machine, _ := hex.DecodeString(row[0])
+					late = append(late, strconv.Quote(string(machine)))
+				}
+			}
+			return err
+		})
+		switch {
+		case err == nil && late == nil:
+			return nil
+		case err == nil && wait.Sleep(ctx, pause):
+		case ctx.Err() != nil && late != nil:
+			return fmt.Errorf("waiting for the hosts on %s: %w", strings.Join(late, ", "), ctx.Err())
+		default:
+			return fmt.Errorf("waiting for the other hosts: %w", err)
+		}
+	}
+}
+
+// Close removes this host's row, so that no change waits for it. The host must have closed its clients' connections.
+func (d *database) Close() error {
+	d.close(fmt.Sprintf(beginSQL+"DELETE FROM {schema}.catalog_hosts WHERE id = '%s'; COMMIT", d.host))
+	return nil
+}

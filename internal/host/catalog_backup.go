@@ -1,0 +1,271 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/host/admin"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/host/catalogbackup"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// This file implements rule HO16.
+
+const (
+	// compareInterval is how often an unchanged catalog is compared with its backup.
+	compareInterval = 5 * time.Minute
+	// saveTime limits one comparison with its uploads. The next one goes on from there.
+	saveTime = time.Minute
+	// lastSaveTime is the same for a host that stops.
+	lastSaveTime = 10 * time.Second
+)
+
+// catalogSaver keeps the backup of the catalog.
+type catalogSaver struct {
+	catalogbackup.Backup
+	catalog catalog.Catalog // not traced, so that remnants can be removed
+	// sleep is how a recovery waits while it watches the backup.
+	sleep func(context.Context, time.Duration) bool
+
+	// saving is held during a comparison or an acceptance. It guards saved.
+	saving wait.Mutex
+	saved  map[string]*catalog.Store // the entries that the backup is known to have
+
+	mu       sync.Mutex
+	troubles map[string]condition.Condition
+}
+
+// openSaver sets h.saver if the host keeps backups.
+func (h *Host) openSaver() error {
+	plain := h.catalog
+	backedUp := h.settings.backup.enabled
+	if h.catalog = (catalog.Traced{Catalog: plain, KeepRemnants: backedUp}); !backedUp {
+		return nil
+	}
+	place, err := h.hosting.Backups("")
+	if err != nil {
+		return err
+	}
+	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, sleep: wait.Sleep}
+	h.saver.Recipients, err = agekeys.Recipients(h.settings.backup.recipients)
+	return err
+}
+
+var saveBackoff = wait.Backoff{First: time.Second, Max: saveTime}
+
+// saveCatalog saves each change of the catalog, until ctx ends. No command waits for that.
+func (h *Host) saveCatalog(ctx context.Context) error {
+	var (
+		reasons  reminder.Reminder
+		tried    *catalog.Listing
+		err      error
+		due      time.Time
+		failures int
+	)
+	save := func(ctx context.Context, limit time.Duration) {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		tried = h.Listing()
+		if err = h.saver.save(ctx, tried); err != nil && !errors.Is(err, context.Canceled) && reasons.Due(err.Error()) {
+			h.logger.Error("the backup of the catalog has failed", "error", err)
+		}
+	}
+	tidied := time.Now()
+	for wait.Sleep(ctx, pollInterval) {
+		if h.Listing() == tried && time.Now().Before(due) {
+			continue
+		}
+		save(ctx, saveTime)
+		if err != nil || len(h.saver.conditions()) > 0 {
+			failures++
+			due = time.Now().Add(saveBackoff.Pause(failures))
+		} else {
+			failures = 0
+			due = time.Now().Add(compareInterval)
+		}
+		if time.Since(tidied) > sweepInterval {
+			tidied = time.Now()
+			h.saver.removeRemnants(ctx)
+		}
+	}
+	if h.Listing() != tried || err != nil {
+		save(context.WithoutCancel(ctx), lastSaveTime)
+	}
+	return nil
+}
+
+// listBackup lists the backup, and then reads the catalog (CB3).
+func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
+	histories, err := s.List(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, err := s.catalog.Read(ctx, 0)
+	return histories, all, err
+}
+
+// save uploads the entries that the backup lacks, and notes the conditions. After a failure it judges by the given listing.
+func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	histories, all, failure := s.listBackup(ctx)
+	if failure != nil {
+		troubles := s.conditions()
+		for name, e := range known.Stores {
+			if _, noted := troubles[name]; !noted && s.saved[name] != e {
+				troubles[name] = catalogUnsaved()
+			}
+		}
+		s.report(troubles)
+		return failure
+	}
+	for name := range all.Stores {
+		if histories[name] == nil {
+			histories[name] = catalogbackup.History{}
+		}
+	}
+	troubles := map[string]condition.Condition{}
+	s.saved = map[string]*catalog.Store{}
+	for name, history := range histories {
+		e := all.Stores[name]
+		if e != nil && (e.WentBack != nil || e.State == catalog.Damaged) {
+			continue // it is reported already, and the backup may know better
+		}
+		switch err := s.Save(ctx, history, e); {
+		case errors.Is(err, catalogbackup.ErrNewer):
+			troubles[name] = newerCatalog(name, history, e)
+		case err != nil:
+			troubles[name] = catalogUnsaved()
+			failure = err
+		default:
+			s.saved[name] = e
+		}
+	}
+	s.report(troubles)
+	return failure
+}
+
+// removeRemnants removes the entries that only prove a purge, once the backup has that.
+func (s *catalogSaver) removeRemnants(ctx context.Context) {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	for name, e := range s.saved {
+		if e == nil || e.Exists() || len(e.Retired) > 0 {
+			continue
+		}
+		if _, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+			if all.Stores[name] != e {
+				return all.Stores[name], nil
+			}
+			return nil, nil
+		}); err != nil {
+			return // a remnant does no harm until the next time
+		}
+	}
+}
+
+func (s *catalogSaver) report(troubles map[string]condition.Condition) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.troubles = troubles
+}
+
+// conditions returns a copy of the conditions, by the store's name. s may be nil.
+func (s *catalogSaver) conditions() map[string]condition.Condition {
+	all := map[string]condition.Condition{}
+	if s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		maps.Copy(all, s.troubles)
+	}
+	return all
+}
+
+func catalogUnsaved() condition.Condition {
+	return condition.Condition{
+		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog",
+		Remedy: "Fix the cause that the host's log names. The host retries automatically",
+	}
+}
+
+func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) condition.Condition {
+	c := condition.Condition{Name: condition.NewerCatalog, Command: admin.Command("accept", name)}
+	switch id := history.Present(); {
+	case !e.Exists():
+		c.Text = "the backup has a store that this host lacks, in the folder " + id
+		c.Remedy = `Recover that store from the backup, unless you discard it with "keelson store accept %s"`
+		c.Command = admin.Command("recover", name)
+	case id == "":
+		c.Text = "the backup says that this store was purged"
+		c.Remedy = `Keep the store, unless you delete it permanently with "keelson store delete --purge %s"`
+	default:
+		c.Text = "the backup has an entry for this store name that is missing from the host's catalog: " + history.Newest()
+		c.Remedy = `To use the store from the backup, purge the host's store, and run "keelson store recover %s". Otherwise keep the host's store`
+	}
+	c.Remedy = fmt.Sprintf(c.Remedy, name)
+	return c
+}
+
+// overrule makes the catalog's entry the newest one in the backup. It reports whether that gave anything up.
+func (s *catalogSaver) overrule(ctx context.Context, name string) (bool, error) {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	histories, all, err := s.listBackup(ctx)
+	if err != nil {
+		return false, err
+	}
+	e := all.Stores[name]
+	if histories[name].LeadsTo(e) || e != nil && (e.State == catalog.Creating || e.State == catalog.Damaged) {
+		return false, nil
+	}
+	if err := s.Overrule(ctx, histories[name], e); err != nil {
+		return false, err
+	}
+	troubles := s.conditions()
+	delete(troubles, name)
+	s.report(troubles)
+	return true, nil
+}
+
+// storesService is the admin service, whose Accept also ends the condition newer_catalog.
+type storesService struct {
+	*admin.Service
+	host *Host
+}
+
+// Accept implements keelson.v1.Stores. It gives up only what the host has reported.
+func (s storesService) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreAcceptResponse, error) {
+	h := s.host
+	e := h.Listing().Stores[r.Name]
+	lostPurge := h.saver != nil && e != nil && e.WentBack != nil && e.WentBack.Seen == nil
+	reported := h.saver.conditions()[r.Name].Name == condition.NewerCatalog
+	resp, err := s.Service.Accept(ctx, r)
+	if reported && status.Code(err) == codes.NotFound {
+		resp = new(adminpb.StoreAcceptResponse)
+		err = nil
+	}
+	if err != nil || !reported && !lostPurge {
+		return resp, err
+	}
+	changed, err := h.saver.overrule(ctx, r.Name)
+	if err != nil && reported { // otherwise the hold has ended, and the host reports the rest later
+		return nil, status.Errorf(codes.Unavailable, "%v. Run the command again", err)
+	}
+	if changed {
+		resp.Changed = true
+		h.logger.Info("discarded a newer entry in the backup of the catalog", "store", r.Name, "administrator", admin.Administrator(ctx))
+	}
+	return resp, nil
+}

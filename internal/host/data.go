@@ -1,0 +1,216 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/host/admin"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has what the calls of keelson.v1.StoreData share. Their rules:
+//
+//   - HD1. What can be checked is checked before the store is suspended. What may have changed since is checked again afterwards.
+//   - HD2. The old data are only read, and a restore works without them.
+//   - HD3. A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's
+//     own backup.
+
+// maxReplacing is how many stores get new data at a time on one host. The other calls wait, and their stores serve meanwhile.
+const maxReplacing = 2
+
+type dataService struct {
+	adminpb.UnimplementedStoreDataServer
+	*Host
+}
+
+// replacement is one call.
+type replacement struct {
+	*Host
+	entry   *catalog.Store // has the location of the old data
+	resp    *adminpb.StoreDataResponse
+	marked  int64            // the lost revision that the old data record, or 0
+	lineage *lineage.Lineage // of the old data, or nil
+}
+
+// call finds a store that may get new data, and calls fn. A panic ends only this call.
+func (h *Host) call(ctx context.Context, name string, fn func(context.Context, *replacement) error) (*adminpb.StoreDataResponse, error) {
+	// Show has the words for a name that is wrong.
+	if _, err := h.service.Show(ctx, &adminpb.StoreRequest{Name: name}); err != nil {
+		return nil, err
+	}
+	r := &replacement{Host: h, resp: new(adminpb.StoreDataResponse)}
+	ctx = contain.With(ctx, func(err error) {
+		h.logger.Error("new data for a store have caused a panic", "store", name, "error", err)
+	})
+	err := r.find(ctx, name)
+	if err == nil {
+		err = contain.Call(ctx, func() error { return fn(ctx, r) })
+	}
+	if _, coded := status.FromError(err); !coded {
+		err = status.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.resp, nil
+}
+
+// find reads the store's entry.
+func (r *replacement) find(ctx context.Context, name string) error {
+	all, err := r.catalog.Read(ctx, 0)
+	if err != nil {
+		return status.Errorf(codes.Unavailable, "read the catalog: %v", err)
+	}
+	e := all.Stores[name]
+	switch {
+	case e == nil || r.entry != nil && e.ID != r.entry.ID:
+		return fmt.Errorf("the store %q was deleted meanwhile", name)
+	case e.State == catalog.Deleted:
+		return fmt.Errorf(`the store %q is deleted: run "keelson store resume %[1]s" first`, name)
+	case e.State == catalog.Damaged:
+		return fmt.Errorf("the store %q: %s", name, admin.DamageAdvice)
+	case e.State == catalog.Creating:
+		return fmt.Errorf(`the store %q is still being created: run "keelson store create" again`, name)
+	}
+	r.entry = e
+	r.resp.Quota = max(r.hosting.Quota(tenantOf(e)), 0)
+	r.resp.Suspended = e.State == catalog.Suspended && e.Replacing.Former != catalog.Active
+	r.resp.OldFlags, _ = r.Describe(e)
+	return nil
+}
+
+func (r *replacement) note(format string, args ...any) {
+	r.resp.Notes = append(r.resp.Notes, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\ufffd"))
+}
+
+// replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (HD1).
+func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Destination) error) error {
+	select {
+	case r.replacing <- struct{}{}:
+		defer func() { <-r.replacing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return r.service.Replace(ctx, r.entry.Name, func(ctx context.Context, next *catalog.Store) error {
+		r.resp.Notes = nil
+		err := r.find(ctx, next.Name)
+		if err == nil {
+			err = contain.Call(ctx, func() error { return fill(ctx, r.hosting.Destination(tenantOf(next))) })
+		}
+		if err != nil {
+			return status.Errorf(codes.FailedPrecondition, "%v. The store is as it was", err)
+		}
+		return nil
+	})
+}
+
+// readOldData returns the state of the store's present data.
+func (r *replacement) readOldData(ctx context.Context) (ix *mvcc.Index, err error) {
+	r.mu.Lock()
+	if t := r.tenants[r.entry.Name]; t != nil && t.isLoaded() && !t.stopping && t.entry.Location == r.entry.Location {
+		ix = t.hosted.Store().Data.Index()
+	}
+	r.mu.Unlock()
+	if ix == nil {
+		err = contain.Call(ctx, func() (err error) {
+			ix, err = r.hosting.Index(ctx, tenantOf(r.entry))
+			return err
+		})
+	}
+	r.resp.OldRevision = 0
+	r.resp.OldKeys = 0
+	r.lineage = nil
+	if err == nil {
+		r.resp.OldRevision = ix.Rev
+		r.resp.OldKeys = ix.Keys()
+		r.marked = loss.Marked(ix.Alarms())
+		r.lineage = ix.Lineage()
+	}
+	return ix, err
+}
+
+// lostWrites reports whether the entry or the old data record a loss of writes. Call old first.
+func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 0 }
+
+// checkOld reads the present data. It refuses data that another program has open. Unless they may be replaced, it also refuses data
+// that are not known to be empty.
+func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
+	const remedy = "--replace discards its data, after keeping it for a day"
+	if !r.entry.Exists() {
+		return nil // the store is being recovered
+	}
+	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.hasPendingBackup(r.entry.Location)
+	ix, err := r.readOldData(ctx)
+	switch locked := errors.Is(err, drivers.ErrLocked); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case locked && mayRun:
+		return nil // the store is being loaded or unloaded, and the second check decides
+	case locked:
+		return fmt.Errorf("another program has the data of the store %q open: stop it (%w)", r.entry.Name, err)
+	case err != nil && mayReplace:
+		r.note("The old data cannot be read (%v). The store's clients must not have seen a revision above the new one.", err)
+		return nil
+	case err != nil:
+		return fmt.Errorf("the store %q cannot be read (%w): %s", r.entry.Name, err, remedy)
+	case mayReplace:
+		return nil
+	case r.lostWrites():
+		return fmt.Errorf("the store %q has lost writes, so its clients may have seen higher revisions: %s", r.entry.Name, remedy)
+	}
+	if users := len(ix.Metadata().Users); ix.Keys() > 0 || users > 0 {
+		return fmt.Errorf("the store %q has %s and %s: %s", r.entry.Name, units.Count(ix.Keys(), "key"), units.Count(users, "user"), remedy)
+	}
+	return nil
+}
+
+// seen returns the highest revision that the store's clients may have seen (HD3), and the points of its data and backups.
+// Call checkOld first.
+func (r *replacement) seen(ctx context.Context) (reached int64, points []lineage.Point) {
+	reached, points = max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry)), r.lineage.Points()
+	switch own, err := r.list(ctx, r.entry.ID); {
+	case errors.Is(err, errNoPlace):
+	case err != nil && r.resp.OldRevision == 0:
+		r.note("The store's own backup cannot be listed (%v), so the new revision may be too low.", err)
+	case err == nil:
+		inPlace, err := source.HistoriesIn(ctx, own)
+		if err != nil && r.resp.OldRevision == 0 {
+			r.note("The store's snapshots may have higher revisions: %v.", err)
+		}
+		for _, h := range inPlace {
+			reached, points = max(reached, h.Reached), append(points, h.Points...)
+		}
+	}
+	return reached, points
+}
+
+// record puts the result of a restore or of its preview into the response.
+func (r *replacement) record(request restore.Request, result restore.Result) {
+	r.resp.SourceRevision = result.At.Revision
+	r.resp.Revision = result.Revision
+	r.resp.Keys = result.Keys
+	r.resp.Leases = result.Leases
+	r.resp.Rows = result.Rows
+	r.resp.Hashkv = result.Hash
+	switch alarms := units.Count(result.Alarms, "alarm"); {
+	case result.Alarms == 0:
+	case request.AsIs:
+		r.note("The data has %s, so the store may refuse writes: keelson status has the remedy.", alarms)
+	default:
+		r.note("The store had %s at that moment. The restored one has none.", alarms)
+	}
+}

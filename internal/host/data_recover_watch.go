@@ -1,0 +1,105 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/internal/backup/restore"
+)
+
+// This file notices that the old host still writes its backup. A recovery would then bury the newer writes, and become its rival.
+
+// maxListing is how many folders are listed at a time.
+const maxListing = 8
+
+var errOldHostRuns = errors.New("the old host may still run. Stop it, and run the command again. For a drill, use --dry-run or a copy of the backup")
+
+func stillWritten(name string) error {
+	return fmt.Errorf("the backup of the store %s has just changed, so %w", name, errOldHostRuns)
+}
+
+// folderState is the state of a store's folder at one time.
+type folderState struct {
+	extents []restore.Extent
+	quiet   time.Duration // how long the folder must stand still
+	err     error
+}
+
+func (r *recovery) listFolder(ctx context.Context, folder string) (s folderState) {
+	listed, err := r.list(ctx, folder)
+	if err != nil {
+		return folderState{err: err}
+	}
+	for _, store := range listed.Stores {
+		s.extents = append(s.extents, restore.ExtentOf(store))
+		s.quiet = max(s.quiet, restore.QuietTime(store, r.settings.backup.continuous))
+	}
+	return s
+}
+
+// listFolders lists the folders of the stores that the host lacks, and returns them by the store's name.
+func (r *recovery) listFolders(ctx context.Context) map[string]folderState {
+	var mu sync.Mutex
+	var g errgroup.Group
+	g.SetLimit(maxListing)
+	all := map[string]folderState{}
+	for name, history := range r.histories {
+		if !lacks(history, r.listing.Stores[name]) {
+			continue
+		}
+		g.Go(func() error {
+			s := r.listFolder(ctx, history.Present())
+			mu.Lock()
+			defer mu.Unlock()
+			all[name] = s
+			return nil
+		})
+	}
+	_ = g.Wait() // each sighting has its own error, which fails only that store
+	return all
+}
+
+// watch returns an error unless the backup stands still. It also watches the stores that were not named, because those may be busier.
+func (r *recovery) watch(ctx context.Context) error {
+	r.watched = r.listFolders(ctx)
+	var quiet time.Duration
+	for _, s := range r.watched {
+		quiet = max(quiet, s.quiet)
+	}
+	r.logger.Info("watching the backup before a recovery, because the old host may still run", "for", quiet.String())
+	if !r.saver.sleep(ctx, quiet) {
+		return ctx.Err()
+	}
+	later := r.listFolders(ctx)
+	histories, listing, err := r.saver.listBackup(ctx)
+	if err != nil {
+		return err
+	}
+	for name, history := range histories {
+		a, b := r.watched[name], later[name]
+		grown := a.err == nil && b.err == nil && !slices.Equal(a.extents, b.extents)
+		if lacks(history, listing.Stores[name]) && (grown || !slices.Equal(history, r.histories[name])) {
+			return stillWritten(name)
+		}
+	}
+	return nil
+}
+
+// confirm returns an error if a store's folder has changed since the start of the watch.
+func (r *recovery) confirm(ctx context.Context, name, folder string) error {
+	before := r.watched[name]
+	now := r.listFolder(ctx, folder)
+	if err := errors.Join(before.err, now.err); err != nil {
+		return err
+	}
+	if !slices.Equal(before.extents, now.extents) {
+		return stillWritten(name)
+	}
+	return nil
+}

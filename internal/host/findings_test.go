@@ -1,0 +1,77 @@
+package host
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+func TestKnownDamageOutlastsRestart(t *testing.T) {
+	slow.Test(t)
+	db := pg.Run(t, pg.Options{}) // in a directory, the Raft log would heal the value
+	flag := "--datastore=" + db.URL("postgres")
+	f, sound, flipped := newFixture(t, flag), []byte("a sound value"), []byte("a Sound value")
+	red := f.create("red")
+	for _, value := range [][]byte{sound, []byte("last")} {
+		nt.Must[*pb.PutResponse](t)(pb.NewKVClient(f.as(red)).Put(nt.Patient(t), &pb.PutRequest{Key: value[:1], Value: value}))
+	}
+	location := f.Listing().Stores["red"].Location
+	restart := func(from, to []byte) {
+		f.stop()
+		nt.Must[string](t)(db.Query(t.Context(), fmt.Sprintf("UPDATE %s.log SET value = '%s' WHERE value = '%s'", location, to, from)))
+		f.start(flag)
+		f.wantOwner(red, "red")
+		f.Check(nt.Patient(t))
+	}
+	restart(sound, flipped)
+	if _, err := pb.NewKVClient(f.as(red)).Range(nt.Patient(t), &pb.RangeRequest{Key: sound[:1]}); err == nil {
+		t.Fatal("the value is not damaged")
+	}
+	if restart(flipped, flipped); !hasCondition(f.conditions()["red"], condition.DamagedValue) {
+		t.Errorf("after a restart: %+v", f.findings.of(location))
+	}
+	if restart(flipped, sound); !f.findings.of(location).empty() {
+		t.Errorf("after the repair: %+v", f.findings.of(location))
+	}
+}
+
+func TestDamagedFindingsStopNoHost(t *testing.T) {
+	f := newFixture(t)
+	red := f.create("red")
+	for _, text := range []string{"", "null", `{"` + f.Listing().Stores["red"].Location + `": {"conditions": [{"name": "later"}], "compacted": -9}}`} {
+		f.stop()
+		if err := os.WriteFile(f.findings.path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f.start()
+		f.wantOwner(red, "red")
+		if f.Check(nt.Patient(t)); len(f.conditions()["red"]) > 0 {
+			t.Errorf("with %q: %v", text, f.conditions())
+		}
+	}
+}
+
+func TestFindingsOutlastPowerCut(t *testing.T) {
+	device, logger := simdisk.New(t.TempDir(), 1), slog.New(slog.DiscardHandler)
+	defer device.Close()
+	f := openFindings(filepath.Join(device.Dir(), "data"), logger)
+	f.set("red", newFinding([]condition.Condition{{Name: condition.DamagedValue}}, 0))
+	f.save()
+	for range 20 { // each cut loses other changes
+		after := t.TempDir()
+		device.Image(simdisk.PowerCut, after)
+		if openFindings(filepath.Join(after, "data"), logger).of("red").empty() {
+			t.Fatal("the finding is lost")
+		}
+	}
+}

@@ -1,0 +1,193 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+)
+
+const (
+	// pollInterval is how often a host reads the catalog and the files of the authorities.
+	pollInterval = 500 * time.Millisecond
+	pollTimeout  = 10 * time.Second
+	// unloadPatience is how long a change waits for a store whose connections are closed. One store must not hold up all commands.
+	unloadPatience = 15 * time.Second
+	sweepInterval  = 5 * time.Minute
+)
+
+// follow takes up the changes of the catalog and of the authorities, until ctx ends.
+func (h *Host) follow(ctx context.Context) error {
+	var reasons reminder.Reminder
+	warn := func(text string, err error) {
+		if err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
+			h.logger.Warn(text, "error", err)
+		}
+	}
+	for wait.Sleep(ctx, pollInterval) {
+		warn("the CA files cannot be used; the earlier ones stay in use", h.rereadTrust())
+		warn("the catalog cannot be read; soon no new connection is admitted", h.readCatalog(ctx))
+	}
+	return nil
+}
+
+func (h *Host) rereadTrust() error {
+	h.applying.Lock()
+	defer h.applying.Unlock()
+	next, err := h.trust.reread(h.settings.trust, true)
+	if err == nil && next != h.trust {
+		h.trust = next
+		h.logger.Info("the CA files have changed")
+	}
+	return err
+}
+
+func (h *Host) readCatalog(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+	defer cancel()
+	began := time.Now()
+	listing, err := h.catalog.Read(ctx, h.applied())
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		h.own.catalogErr.Store(&err)
+	}
+	if err != nil {
+		return fmt.Errorf("read the catalog: %w", err)
+	}
+	h.install(listing)
+	h.readAt.Store(&began)
+	return nil
+}
+
+// outOfDate reports whether the other hosts may have stopped waiting for this one (HO4).
+func (h *Host) outOfDate() bool {
+	return h.database != nil && time.Since(*h.readAt.Load()) > catalog.HostTTL
+}
+
+// ending is a tenant that a version of the catalog has told to stop.
+type ending struct {
+	*tenant
+	version  int64
+	deadline time.Time
+}
+
+// applied returns the version up to which this host has carried all changes out.
+func (h *Host) applied() int64 {
+	h.applying.Lock()
+	defer h.applying.Unlock()
+	h.ending = slices.DeleteFunc(h.ending, func(e ending) bool {
+		if wait.Closed(e.done) {
+			return true
+		}
+		if time.Now().Before(e.deadline) {
+			return false
+		}
+		h.logger.Error("the store has no connections any more, but has not stopped", "store", e.entry.Name)
+		return true
+	})
+	switch r := h.rules.Load(); {
+	case len(h.ending) > 0:
+		return h.ending[0].version - 1
+	case r != nil:
+		return r.listing.Version
+	}
+	return 0
+}
+
+// appliedCheck is how often Apply checks whether its listing is in effect.
+const appliedCheck = 10 * time.Millisecond
+
+// Apply implements admin.Host.
+func (h *Host) Apply(ctx context.Context, listing *catalog.Listing) error {
+	h.install(listing)
+	for h.applied() < listing.Version {
+		if !wait.Sleep(ctx, appliedCheck) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// install implements rule HO4. It does not wait for the stores that it stops. An older listing changes nothing.
+func (h *Host) install(listing *catalog.Listing) {
+	h.applying.Lock()
+	defer h.applying.Unlock()
+	old := h.rules.Load()
+	var previous *catalog.Router
+	if old != nil {
+		if listing.Version <= old.listing.Version {
+			listing = old.listing
+		}
+		if listing == old.listing && h.trust == old.trust {
+			return
+		}
+		previous = old.router
+	}
+	next := &rules{listing: listing, trust: h.trust, router: catalog.NewRouter(listing, h.trust.Trust, previous)}
+	stopping, dueForComparison := h.switchRules(old, next)
+	for c, t := range dueForComparison {
+		// An open connection outlives its certificate, as in etcd.
+		if route, err := next.routeAt(c.state, c.since); err != nil || (route.Store == nil) != (t == nil) || t != nil && route.Store.ID != t.entry.ID {
+			c.hangUp()
+		}
+	}
+	for _, t := range stopping {
+		h.ending = append(h.ending, ending{t, listing.Version, time.Now().Add(unloadPatience)})
+	}
+}
+
+// switchRules installs new rules. It returns the tenants that must end, and the connections that the new rules may refuse.
+func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparison map[*connection]*tenant) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.rules.Store(next)
+	if old == nil {
+		return nil, nil
+	}
+	changed := func(name string) bool { return old.listing.Stores[name] != next.listing.Stores[name] }
+	maps.DeleteFunc(h.failures, func(name string, _ *failure) bool { return changed(name) })
+	dueForComparison = map[*connection]*tenant{}
+	doubt := func(conns map[*connection]struct{}, t *tenant) {
+		for c := range conns {
+			dueForComparison[c] = t
+		}
+	}
+	if old.trust != next.trust {
+		doubt(h.adminConns, nil)
+	}
+	for name, t := range h.tenants {
+		was, now := old.listing.Stores[name], next.listing.Stores[name]
+		switch {
+		case !changed(name):
+		case now == nil || !now.Serves() || !t.entry.Serves() || now.Location != t.entry.Location:
+			t.disconnectAndUnload()
+			stopping = append(stopping, t)
+			continue
+		case now.Quota != t.entry.Quota && t.diverged == nil:
+			t.unload() // the clients connect again, and load it with the new quota
+			stopping = append(stopping, t)
+		}
+		if old.trust != next.trust || was != now && (was == nil || was.ClientCA != now.ClientCA || !slices.Equal(was.ClientNames, now.ClientNames)) {
+			doubt(t.conns, t)
+		}
+	}
+	return stopping, dueForComparison
+}
+
+// firstSweepDelay is the time from the start to the first sweep.
+const firstSweepDelay = time.Second
+
+// sweep drops the data whose time is over, until ctx ends.
+func (h *Host) sweep(ctx context.Context) error {
+	for pause := firstSweepDelay; wait.Sleep(ctx, pause); pause = sweepInterval {
+		if err := h.service.Sweep(ctx); err != nil && ctx.Err() == nil {
+			h.logger.Warn("the data of deleted stores could not be dropped", "error", err)
+		}
+	}
+	return nil
+}

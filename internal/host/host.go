@@ -1,0 +1,277 @@
+package host
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"net/url"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"filippo.io/age"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/host/admin"
+	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// catalogConnections is how many of --datastore-connections the catalog may use.
+const catalogConnections = 1
+
+// Host is one "keelson host".
+type Host struct {
+	settings settings
+	program  process.Host
+	logger   *slog.Logger
+	catalog  catalog.Catalog
+	database *datastore.Pool // nil without --datastore
+	hosting  *process.Hosting
+	service  *admin.Service
+	receipts receipts
+	saver    *catalogSaver // nil without backups
+	findings *findings
+	board    board
+	own      ownState
+	// keys are those of --backup-identity-file. replacing is a semaphore.
+	keys      []age.Identity
+	replacing chan struct{}
+
+	clients, metrics, socket []*listen.Listener
+	// admins serves the administrators who come over TLS.
+	admins *listen.Server
+
+	// applying is held while new rules are installed. It guards the next two fields.
+	applying wait.Mutex
+	trust    *trustFiles
+	ending   []ending
+	// readAt is when the last successful read of the catalog began.
+	readAt atomic.Pointer[time.Time]
+
+	// life ends when the host stops. It is set by Run.
+	life    context.Context
+	running sync.WaitGroup // the tenants
+	loading chan struct{}  // a semaphore
+
+	// rules is replaced only while mu is held.
+	rules          atomic.Pointer[rules]
+	mu             sync.Mutex
+	tenants        map[string]*tenant
+	failures       map[string]*failure
+	lastServed     map[string]servedState    // by location
+	pendingBackups map[string]*pendingBackup // by location
+	// adminConns has the open connections of administrators.
+	adminConns map[*connection]struct{}
+}
+
+// Open opens the catalog and binds the sockets. It loads no store. Call Run to serve. The caller must call Close.
+func Open(ctx context.Context, opts config.Options, program process.Host) (*Host, error) {
+	h := &Host{
+		settings: settingsOf(opts), program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
+		replacing: make(chan struct{}, maxReplacing),
+		tenants:   map[string]*tenant{}, failures: map[string]*failure{}, adminConns: map[*connection]struct{}{},
+		lastServed: map[string]servedState{}, pendingBackups: map[string]*pendingBackup{},
+	}
+	h.board.lists = map[string]*condition.List{}
+	h.own.checks = condition.NewList(slog.New(slog.DiscardHandler)) // the board logs
+	if err := h.open(ctx, &opts); err != nil {
+		return nil, errors.Join(err, h.Close())
+	}
+	return h, nil
+}
+
+func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
+	if h.trust, err = readTrust(h.settings.trust); err != nil {
+		return err
+	}
+	if h.keys, err = agekeys.Identities(o.BackupIdentityFile); err != nil {
+		return err
+	}
+	if h.keys != nil {
+		if err := agekeys.CheckPair(h.keys, o.BackupRecipients); err != nil {
+			return err
+		}
+	}
+	if err := h.openCatalog(ctx, o); err != nil {
+		return err
+	}
+	h.findings = openFindings(h.settings.dataDir, h.logger)
+	h.hosting = process.NewHosting(*o, h.program)
+	if err := h.hosting.Check(); err != nil {
+		return err
+	}
+	if err := h.openSaver(); err != nil {
+		return err
+	}
+	if err := h.readCatalog(ctx); err != nil {
+		return err
+	}
+	if err := h.findPendingBackups(); err != nil {
+		return err
+	}
+	h.clients, h.metrics, err = h.hosting.Listen(ctx, func(o *listen.TLSOptions) {
+		o.CertificateFor = func(name string) *tls.Certificate { return h.rules.Load().router.ServerCertificate(name) }
+		o.Verify = func(state tls.ConnectionState) error {
+			_, err := h.rules.Load().route(&state)
+			return err
+		}
+	})
+	if err != nil {
+		return err
+	}
+	h.service = admin.New(admin.Options{Catalog: h.catalog, Host: h, Logger: h.logger})
+	return h.openSocket(o.Machine)
+}
+
+func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
+	if o.Datastore == "" {
+		if _, err := os.Stat(datadir.MemberDir(o.DataDir)); err == nil {
+			return fmt.Errorf("%s is the data directory of a single store: give the host another --data-dir, and move that store in with keelson migrate", o.DataDir)
+		}
+		if err := syncdir.MkdirAll(h.settings.storesDir); err != nil {
+			return fmt.Errorf("make the data directory: %w", err)
+		}
+		var err error
+		h.catalog, err = catalog.OpenDir(o.DataDir)
+		return err
+	}
+	return datastore.AwaitDatabase(ctx, h.logger, func() (err error) {
+		if h.database == nil {
+			if h.database, err = datastore.OpenPool(ctx, o, int(o.DatastoreConnections)-catalogConnections, h.logger); err != nil {
+				return err
+			}
+			h.database.Serve(&h.program.Database)
+		}
+		h.catalog, err = catalog.OpenPostgres(ctx, h.database.Tuning().ConnConfig, o.DatastoreName+"_host")
+		return err
+	})
+}
+
+// openSocket binds the admin socket, for this user alone.
+func (h *Host) openSocket(on machine.Machine) (err error) {
+	path := h.settings.adminSocket
+	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
+		return fmt.Errorf("--admin-socket: %w", err)
+	}
+	if h.socket, err = listen.Open([]url.URL{{Scheme: "unix", Path: path}}, listen.Options{Private: true, Machine: on}); err != nil {
+		return fmt.Errorf("--admin-socket: %w", err)
+	}
+	return nil
+}
+
+// Run serves until ctx ends or a socket fails. It then unloads all stores.
+func (h *Host) Run(ctx context.Context) error {
+	// The database must outlive the stores, which write while they stop.
+	base, stopBase := context.WithCancel(context.WithoutCancel(ctx))
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer stopBase()
+	if h.database != nil {
+		background.Go(func() { _ = h.database.Run(base) })
+	}
+	if h.program.OwnsProcess {
+		background.Go(func() { h.hosting.Tune(base) })
+	}
+	background.Go(func() { h.hosting.Governor.Run(base) })
+	background.Go(func() { h.guardMemory(base) })
+	web, err := h.webHandler()
+	if err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	h.life = ctx
+	go h.hosting.KeepBackupDir(ctx)
+	g.Go(h.watchItself(ctx))
+	h.admins = h.adminServer(nil)
+	for _, s := range []*listen.Server{
+		h.admins, h.adminServer(h.socket),
+		listen.NewServer(listen.ServerOptions{Listeners: h.clients, Name: "client", Log: h.logger, Route: h.route}),
+		listen.NewServer(listen.ServerOptions{Listeners: h.metrics, Name: "metrics", Log: h.logger, HTTP: web}),
+	} {
+		g.Go(func() error { return s.Run(ctx) })
+	}
+	g.Go(func() error { return h.follow(ctx) })
+	g.Go(func() error { return h.sweep(ctx) })
+	g.Go(func() error { return h.watchForLostWrites(ctx) })
+	g.Go(func() error { return h.watchConditions(ctx) })
+	g.Go(func() error { return h.recheckFindings(ctx) })
+	if h.settings.backup.continuous != 0 {
+		g.Go(func() error { return h.finishPendingBackups(ctx) })
+	}
+	if h.saver != nil {
+		g.Go(func() error { return h.saveCatalog(ctx) })
+	}
+	defer h.hosting.ShowNameplate()()
+	h.logger.Info("ready to serve client requests", "addresses", h.settings.clientURLs, "admin_socket", h.settings.adminSocket,
+		"stores", len(h.rules.Load().listing.Stores))
+	if h.program.OwnsProcess {
+		h.hosting.Ready()
+	}
+	err = g.Wait()
+	h.awaitTenants()
+	h.findings.save()
+	return err
+}
+
+// minAdminPing is the shortest time that is allowed between an administrator's pings.
+const minAdminPing = time.Second
+
+func (h *Host) adminServer(listeners []*listen.Listener) *listen.Server {
+	g := grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minAdminPing}),
+		grpc.MaxRecvMsgSize(math.MaxInt32)) // an offered value is as large as its store allows
+	healpb.RegisterHealServer(g, healService{host: h})
+	adminpb.RegisterStoresServer(g, storesService{h.service, h})
+	adminpb.RegisterStoreDataServer(g, dataService{Host: h})
+	return listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "admin", Log: h.logger, GRPC: g})
+}
+
+// stopTime is how long a stopping host waits for its stores. Each has ended its requests, and uploads the rest of its backup.
+const stopTime = time.Minute
+
+func (h *Host) awaitTenants() {
+	done := make(chan struct{})
+	go func() {
+		h.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(stopTime):
+		h.logger.Error("some stores have not stopped; their acknowledged writes are safe")
+	}
+}
+
+// Close closes the sockets, the catalog and the database. Run must have returned.
+func (h *Host) Close() (err error) {
+	for _, all := range [][]*listen.Listener{h.clients, h.metrics, h.socket} {
+		for _, l := range all {
+			err = errors.Join(err, l.Close())
+		}
+	}
+	if h.catalog != nil {
+		err = errors.Join(err, h.catalog.Close())
+	}
+	if h.database != nil {
+		err = errors.Join(err, h.database.Close())
+	}
+	return err
+}

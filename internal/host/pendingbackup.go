@@ -1,0 +1,175 @@
+package host
+
+import (
+	"context"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// This file implements rule HO15.
+
+// visitBackoff is the pause between two visits to a store.
+var visitBackoff = wait.Backoff{First: time.Second, Max: 2 * time.Minute}
+
+const (
+	// chargeTime is how long a visit waits for this host to become the one that writes the backup.
+	chargeTime = 3 * time.Second
+	visitCheck = 50 * time.Millisecond
+)
+
+// pendingBackup says that the continuous backup may lack writes at a location. Host.mu guards it.
+type pendingBackup struct {
+	name   string
+	failed bool // an attempt has failed, so the pending backup is a condition
+	due    time.Time
+	visits int
+}
+
+func backupBehind() condition.Condition {
+	return condition.Condition{
+		Name: condition.BackupBehind, Text: "the store was unloaded, and its continuous backup may lack its last writes",
+		Remedy: "Fix the cause that the host's log names. The host retries automatically. Do not remove the store's data until it has succeeded",
+	}
+}
+
+// findPendingBackups is called at the start. Each store without a receipt has a pending backup.
+func (h *Host) findPendingBackups() (err error) {
+	if h.settings.backup.continuous == 0 {
+		h.receipts, err = openReceipts(h.settings.dataDir, "")
+		return err
+	}
+	if h.receipts, err = openReceipts(h.settings.dataDir, h.settings.backup.place); err != nil {
+		return err
+	}
+	for name, e := range h.Listing().Stores {
+		if e.Location != "" && !h.receipts.has(e.Location) {
+			h.pendingBackups[e.Location] = &pendingBackup{name: name}
+		}
+	}
+	return nil
+}
+
+// runTrackingBackup runs a store. That ends with a receipt or with a pending backup.
+func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *process.HostedStore) error {
+	if h.settings.backup.continuous == 0 {
+		return p.Run(ctx)
+	}
+	if err := h.receipts.withdraw(t.Location); err != nil {
+		h.logger.Error("after a crash the host would not know that this store's backup is behind; check --data-dir", "store", t.Name, "error", err)
+	}
+	defer func() {
+		backedUp := p.Backups().StoppedComplete()
+		if backedUp {
+			h.receipts.issue(t.Location, p.Store().Data.Index().Rev)
+		}
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		switch d := h.pendingBackups[t.Location]; {
+		case backedUp:
+			delete(h.pendingBackups, t.Location)
+		case d == nil:
+			h.pendingBackups[t.Location] = &pendingBackup{name: t.Name, failed: !t.New, due: time.Now().Add(visitBackoff.First)}
+		default:
+			d.failed = true
+		}
+	}()
+	return p.Run(ctx)
+}
+
+func (h *Host) hasPendingBackup(location string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.pendingBackups[location] != nil
+}
+
+// finishPendingBackups visits the stores that have a pending backup, one at a time, until ctx ends.
+func (h *Host) finishPendingBackups(ctx context.Context) error {
+	for wait.Sleep(ctx, pollInterval) {
+		for t := h.beginVisit(); t != nil; t = h.beginVisit() {
+			h.endVisit(ctx, t, t.awaitBackup(ctx))
+		}
+	}
+	return nil
+}
+
+// beginVisit returns the tenant of the pending backup that has been due longest, or nil. It starts that tenant if needed.
+func (h *Host) beginVisit() *tenant {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var next *pendingBackup
+	stores := h.Listing().Stores
+	for location, d := range h.pendingBackups {
+		switch e, t := stores[d.name], h.tenants[d.name]; {
+		case e == nil || e.Location != location:
+			if time.Since(d.due) > visitBackoff.Max { // a new store needs a while to appear in the listing
+				delete(h.pendingBackups, location)
+			}
+		case e.Held(), e.Replacing.Location != "", t != nil && t.stopping, time.Now().Before(d.due):
+		case next == nil || d.due.Before(next.due):
+			next = d
+		}
+	}
+	if next == nil || h.life.Err() != nil || h.outOfDate() {
+		return nil
+	}
+	t := h.tenants[next.name]
+	if t == nil {
+		t = h.startTenant(stores[next.name])
+	}
+	t.visitors++
+	return t
+}
+
+// awaitBackup reports whether the backup has caught up with the store, or is in the hands of another host.
+func (t *tenant) awaitBackup(ctx context.Context) bool {
+	if t.await(ctx, t.loaded) != nil || t.server == nil {
+		return false
+	}
+	s := t.hosted.Store()
+	began := time.Now()
+	for end := s.Data.Index().End.Position; ; {
+		switch covered, failing := t.hosted.Backups().Covers(end); {
+		case covered, failing:
+			return covered
+		case !s.Group.InCharge() && time.Since(began) > chargeTime:
+			return true
+		}
+		select {
+		case <-t.done:
+			return false
+		case <-ctx.Done():
+			return false
+		case <-time.After(visitCheck):
+		}
+	}
+}
+
+// endVisit unloads the store, unless it has clients. A store that stays loaded reports on its backup itself.
+func (h *Host) endVisit(ctx context.Context, t *tenant, caughtUp bool) {
+	h.mu.Lock()
+	t.visitors--
+	// A slow load goes on, and a later visit finds it.
+	if t.isLoaded() {
+		t.unloadIfIdle()
+	} else if !t.stopping {
+		t.idle.Reset(h.settings.idleTime)
+	}
+	stopping := t.stopping
+	if caughtUp && !stopping {
+		delete(h.pendingBackups, t.entry.Location)
+	}
+	h.mu.Unlock()
+	if stopping {
+		_ = t.await(ctx, t.done) // otherwise the pending backup stays
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if d := h.pendingBackups[t.entry.Location]; d != nil {
+		d.failed = true
+		d.visits++
+		d.due = time.Now().Add(visitBackoff.Pause(d.visits))
+	}
+}

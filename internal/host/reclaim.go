@@ -1,0 +1,46 @@
+package host
+
+import (
+	"context"
+	"encoding/json"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/host/admin"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/reclaim"
+)
+
+// Reclaim implements keelson.v1.Stores.
+func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimRequest) (*adminpb.StoreReclaimResponse, error) {
+	t, leave, err := s.host.visitFor(ctx, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	if !r.DryRun {
+		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
+	}
+	var result *reclaim.Result
+	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raiseQuota(r.Name)})
+		return err
+	})
+	if (err != nil || !result.Done) && s.host.isStopping(t) {
+		return nil, status.Errorf(codes.Aborted, `the store was stopped meanwhile: see "keelson store show %s", and reclaim again`, r.Name)
+	}
+	if err != nil {
+		return nil, status.Error(codes.Unavailable, err.Error())
+	}
+	for i := range result.Problems {
+		p := &result.Problems[i]
+		p.Command = "" // it would need a certificate of the store
+		if p.Prefix != "" {
+			p.Remedy = "Ask the store's customer to delete keys, or " + raiseQuota(r.Name)
+		}
+	}
+	encoded, err := json.Marshal(result)
+	return &adminpb.StoreReclaimResponse{Result: encoded}, err
+}

@@ -1,0 +1,84 @@
+package host
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// settings has the flags that a running host reads itself. Those of its stores are in process.Hosting.
+type settings struct {
+	dataDir, storesDir string
+	clientURLs         []string
+	adminSocket        string
+	adminFlag          string // leads keelson store to this host
+	trust              trustPaths
+	backup             backupSettings
+	idleTime           time.Duration
+	requestTimeout     time.Duration
+	pprof              bool
+}
+
+type backupSettings struct {
+	enabled    bool          // of either kind
+	continuous time.Duration // the interval, or 0
+	recipients []string
+	// place identifies the directory or bucket. The receipts are stored under its hash, so its form must not change.
+	place string
+}
+
+func settingsOf(o config.Options) settings {
+	return settings{
+		dataDir:     o.DataDir,
+		storesDir:   process.StoresDir(o),
+		clientURLs:  o.ListenClientURLs.Strings(),
+		adminSocket: process.AdminSocket(o),
+		adminFlag:   process.AdminFlag(o),
+		trust:       trustPaths{clientCA: o.ClientTLS.TrustedCAFile, adminCA: o.AdminCAFile, crl: o.ClientTLS.CRLFile, cert: o.ClientTLS.CertFile},
+		backup: backupSettings{
+			enabled:    o.BackupContinuous != 0 || o.BackupSchedule != "",
+			continuous: o.BackupContinuous,
+			recipients: o.BackupRecipients,
+			place:      fmt.Sprintln(cmp.Or(o.BackupDir, o.BackupTo), o.BackupS3Endpoint, o.BackupS3Bucket, o.BackupS3Prefix),
+		},
+		idleTime:       o.IdleTime,
+		requestTimeout: o.RequestTimeout(),
+		pprof:          o.Pprof(),
+	}
+}
+
+// describeFlags returns the flags that lead a command to a store's data, and to its backup.
+func describeFlags(o config.Options) (dataFlags, backupFlags []string) {
+	absolute := func(path string) string {
+		if full, err := filepath.Abs(path); err == nil && path != "" {
+			return full
+		}
+		return path
+	}
+	dataFlags = []string{"--data-dir=" + absolute(o.DataDir)}
+	if o.Datastore != "" {
+		dataFlags = []string{"--datastore=" + shownDatastore(&o), "--datastore-name=" + o.DatastoreName}
+	}
+	if o.BackupContinuous == 0 && o.BackupSchedule == "" {
+		return dataFlags, nil
+	}
+	d := o.BackupDestination()
+	return dataFlags, append(d.ContinuousFlags(), d.Access().S3.ForReading().WithoutFiles().Flags()...)
+}
+
+// shown returns a flag's value without its secrets.
+func shown(o *config.Options, flag string) string {
+	all := o.Settings()
+	return fmt.Sprint(all[slices.IndexFunc(all, func(s config.Setting) bool { return s.Flag == flag })].Value)
+}
+
+// shownDatastore returns --datastore with those of its parameters that are known to hold no secret.
+func shownDatastore(o *config.Options) string {
+	return cmp.Or(datastore.PublicURL(o.Datastore), shown(o, "datastore"))
+}

@@ -1,0 +1,269 @@
+package kineserver
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/instance"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// Program holds the settings that the server gets from the program that runs it, such as the environment and the output streams.
+type Program struct {
+	// Host is passed to the server. Run sets its Logger.
+	Host process.Host
+	// Environ has the KINE_ and KEELSON_ variables.
+	Environ        []string
+	Stdout, Stderr io.Writer
+	// Version is Keelson's version. Optional.
+	Version string
+	// OwnHelp makes Run return flag.ErrHelp instead of printing the help.
+	OwnHelp bool
+	// Starting is called with the server's logger, before the server starts. Optional.
+	Starting func(*slog.Logger)
+}
+
+// UsageError marks an error in the command line.
+type UsageError struct{ error }
+
+// Run is the kine command. It serves until ctx ends.
+func (p Program) Run(ctx context.Context, args []string) error {
+	commands := map[string]func(context.Context, *commandLine) error{"": p.serve, "release": p.release, "accept": p.accept, "drop": p.drop}
+	word := ""
+	if len(args) > 0 && args[0] != "" && commands[args[0]] != nil {
+		word, args = args[0], args[1:]
+	}
+	c := commandLineOf(word)
+	err := c.parse(args, p.Environ)
+	switch {
+	case errors.Is(err, flag.ErrHelp) && p.OwnHelp:
+	case errors.Is(err, flag.ErrHelp):
+		_, err = fmt.Fprint(p.Stdout, usage, c.help())
+	case err != nil:
+		err = UsageError{err}
+	case c.version:
+		_, err = fmt.Fprintf(p.Stdout, "kine version v0.17 (%s)\n", strings.TrimSpace("keelson "+p.Version))
+	default:
+		c.Logger = c.newLogger(p.Stderr)
+		err = commands[word](ctx, c)
+	}
+	return err
+}
+
+func (p Program) serve(ctx context.Context, c *commandLine) error {
+	p.Host.Logger = c.Logger
+	if p.Starting != nil {
+		p.Starting(c.Logger)
+	}
+	c.Logger.Info("starting Keelson in place of kine", "version", p.Version)
+	if names := c.ignored(); len(names) > 0 {
+		c.Logger.Warn("these flags have no effect in Keelson", "flags", strings.Join(names, " "))
+	}
+	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
+		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_TO")
+	}
+	// Detect an invalid or busy address now, before the takeover makes kine's table read-only.
+	if c.metricsAddress != "0" {
+		probe, err := net.Listen("tcp", cmp.Or(c.metricsAddress, ":8080"))
+		if err != nil {
+			return fmt.Errorf("--metrics-bind-address must be a free host:port, or 0: %w", err)
+		}
+		probe.Close()
+	}
+	s, err := Start(ctx, c.Config, p)
+	if err != nil {
+		if ctx.Err() == nil {
+			return err
+		}
+		c.Logger.Info("stopped before the server was ready", "error", err)
+		return nil
+	}
+	if err := c.serveMetrics(s); err != nil {
+		return errors.Join(fmt.Errorf("--metrics-bind-address: %w", err), s.Close())
+	}
+	c.Logger.Info("Kine available at " + s.ClientURLs()[0]) // same text as in kine, because scripts wait for it
+	<-s.Done()
+	return s.Close()
+}
+
+// serveMetrics serves /metrics until the server stops. As in kine, the endpoint asks for no client certificate.
+func (c *commandLine) serveMetrics(s *instance.Instance) error {
+	if c.metricsAddress == "0" {
+		return nil
+	}
+	registry := prometheus.NewRegistry()
+	mux := http.NewServeMux()
+	if err := s.Register(registry); err != nil {
+		return err
+	}
+	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	if c.profiling {
+		mux.HandleFunc("/debug/pprof/", pprof.Index)
+		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+		mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	}
+	u := url.URL{Scheme: "http", Host: cmp.Or(c.metricsAddress, ":8080")}
+	var o listen.Options
+	var err error
+	if t := c.ServerTLSConfig; t.CertFile != "" && !c.plainMetrics {
+		u.Scheme = "https"
+		if o.TLS, err = listen.NewTLS(listen.TLSOptions{CertFile: t.CertFile, KeyFile: t.KeyFile, Log: c.Logger}); err != nil {
+			return err
+		}
+	}
+	listeners, err := listen.Open([]url.URL{u}, o)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	s.AtStop(stop)
+	go func() {
+		if err := listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "metrics", Log: c.Logger, HTTP: mux}).Run(ctx); err != nil {
+			c.Logger.Error("metrics are no longer served", "error", err)
+		}
+	}()
+	return nil
+}
+
+// existingTable returns the location of kine's table for a command other than the server.
+func (p Program) existingTable(c *commandLine, verb string) (takeover.Options, error) {
+	table, err := c.table(c.Logger)
+	if err != nil {
+		return table, err
+	}
+	if table.File+table.Postgres.URL == "" {
+		return table, errors.New("a store in memory has no table to " + verb)
+	}
+	for _, v := range p.Environ {
+		if file, ok := strings.CutPrefix(v, "KEELSON_DATASTORE_PASSWORD_FILE="); ok {
+			table.Postgres.PasswordFile = file
+		}
+	}
+	table.DryRun = c.dryRun
+	return table, nil
+}
+
+// result prints the fields as JSON, or the text, as -w says.
+func (p Program) result(c *commandLine, fields map[string]any, text string) error {
+	if c.json {
+		return json.NewEncoder(p.Stdout).Encode(fields)
+	}
+	if c.dryRun {
+		text += "\nNothing was changed."
+	}
+	_, err := fmt.Fprintln(p.Stdout, text)
+	return err
+}
+
+func (p Program) drop(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "drop")
+	if err != nil {
+		return err
+	}
+	if !c.yes && !c.dryRun {
+		return UsageError{errors.New("this removes kine's old rows permanently, and keelson kine release no longer works afterwards. Add --yes to do that")}
+	}
+	if err := takeover.Drop(ctx, table); err != nil {
+		return fmt.Errorf("drop kine's rows: %w", err)
+	}
+	text := "kine's rows are removed, and their space is free. The table stays blocked."
+	if c.dryRun {
+		text = "Keelson's store is intact. This would remove all of kine's rows permanently, and keelson kine release would no longer work."
+	}
+	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
+}
+
+func (p Program) accept(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "accept")
+	if err != nil {
+		return err
+	}
+	if err := takeover.Accept(ctx, table); err != nil {
+		return fmt.Errorf("accept kine's table: %w", err)
+	}
+	text := "Keelson continues with its current data. Nothing was restored."
+	if c.dryRun {
+		text = "Keelson would continue with its current data. A copy of kine's table that was put back would be ignored, and not restored."
+	}
+	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
+}
+
+func (p Program) release(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "release")
+	if err != nil {
+		return err
+	}
+	r, err := takeover.Release(ctx, table)
+	if err != nil {
+		return fmt.Errorf("release kine's table: %w", err)
+	}
+	fields := map[string]any{"changed": !c.dryRun && (r.WasBlocked || r.Store != ""), "was_blocked": r.WasBlocked, "revision": r.Revision, "store": r.Store}
+	if r.Store != "" && c.Shared() {
+		r.Store = "the schema " + r.Store
+	}
+	if c.dryRun {
+		return p.result(c, fields, previewRelease(r))
+	}
+	text := "kine's table was not blocked."
+	if r.WasBlocked {
+		text = fmt.Sprintf("kine can write its table again. It continues at revision %d.", r.Revision)
+	}
+	if r.Store != "" {
+		text += "\nThe table lacks all writes since the takeover. Keelson's data is kept in " + r.Store
+	}
+	return p.result(c, fields, text)
+}
+
+func previewRelease(r takeover.Released) string {
+	text := "kine's table is not blocked."
+	if r.WasBlocked {
+		text = fmt.Sprintf("This would let kine write its table again. It would continue at revision %d.", r.Revision)
+	}
+	if r.Store != "" {
+		text += fmt.Sprintf("\nThe table lacks all writes since the takeover. They are in %s, which would be renamed if no server runs on it.", r.Store)
+	}
+	return text
+}
+
+// newLogger returns a logger that uses kine's field names and level names.
+func (c *commandLine) newLogger(w io.Writer) *slog.Logger {
+	asJSON := c.LogFormat == "json"
+	o := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		switch {
+		case a.Key == slog.LevelKey:
+			a.Value = slog.StringValue(strings.Replace(strings.ToLower(a.Value.String()), "warn", "warning", 1))
+			if asJSON {
+				a.Key = "severity"
+			}
+		case a.Key == slog.MessageKey && asJSON:
+			a.Key = "message"
+		}
+		return a
+	}}
+	if c.debug {
+		o.Level = slog.LevelDebug
+	}
+	if asJSON {
+		return rpctext.Logger(slog.NewJSONHandler(w, o))
+	}
+	return rpctext.Logger(slog.NewTextHandler(w, o))
+}

@@ -1,0 +1,67 @@
+package kineserver
+
+import (
+	"os"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/testlog"
+)
+
+func TestRestoreIfEmpty(t *testing.T) {
+	slow.Test(t)
+	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
+		place := t.TempDir()
+		// start starts a server, and returns the values of kine's key and of Keelson's. It then writes Keelson's key.
+		start := func(d kinetest.Database, place string) (string, error) {
+			c := Config{Endpoint: d.Endpoint(), Listener: "unix://" + shortdir.New(t) + "/s", Flags: nt.RestoreIfEmptyFlags(place)}
+			s, err := Start(await.Context(t), c, Program{Host: process.Host{Logger: new(testlog.Log).Logger()}})
+			if err != nil {
+				return "", err
+			}
+			client := nt.ClientAs(t, "", s.ClientURLs()...)
+			values := etcdtest.Get(t, client, "/1") + " " + etcdtest.Get(t, client, "/new")
+			put, err := client.Put(await.Context(t), "/new", "w")
+			assert.OK(t, err)
+			nt.AwaitBackup(t, place, put.Header.Revision)
+			_ = s.Close() // it may time out on a slow machine
+			<-s.Done()
+			return values, s.Close()
+		}
+		finds := func(d kinetest.Database, want string) {
+			t.Helper()
+			got, err := start(d, place)
+			assert.OK(t, err)
+			assert.Equal(t, got, want)
+		}
+		loseStore := func() {
+			if d.File != "" {
+				assert.OK(t, os.RemoveAll(d.File+takeover.Suffix))
+			} else {
+				d.Query(t, "DROP SCHEMA keelson CASCADE")
+			}
+		}
+		d.Fill(t, 1)
+		finds(d, "v ")
+
+		// Rows that were taken over are old. They do not replace the backup, even if that is missing.
+		loseStore()
+		_, err := start(d, t.TempDir())
+		assert.Fails(t, err, "Restore the store from a backup")
+		finds(d, "v w")
+
+		finds(kinetest.File(t), "v w") // a new machine
+
+		own := kinetest.File(t)
+		own.Fill(t, 1)
+		finds(own, "v ") // kine's own data are data
+	})
+}

@@ -1,0 +1,168 @@
+// Package kineserver runs Keelson with kine's configuration and command line. It follows kine 0.17.
+//
+// The packages under embed/kine and the command "keelson kine" are thin layers over this package.
+package kineserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/embed/kine/drivers"
+	"github.com/keelson-io/keelson/embed/kine/drivers/generic"
+	"github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/instance"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// DefaultSocket is where the server listens if Config.Listener is empty.
+const DefaultSocket = "unix://kine.sock"
+
+// Config has the fields of kine's endpoint.Config. Do not remove a field: package endpoint exports this type to other programs.
+type Config struct {
+	// Endpoint names the database. Default: SQLite in ./db/state.db.
+	Endpoint string
+	// Listener is host:port or unix://path.
+	Listener string
+	// ServerTLSConfig is for the listener, and BackendTLSConfig for the database.
+	ServerTLSConfig, BackendTLSConfig tls.Config
+	ConnectionPoolConfig              generic.ConnectionPoolConfig
+	// PollInterval is how often the server looks for changes that Postgres did not announce.
+	PollInterval time.Duration
+	// NotifyInterval is the time between the progress notifications of a watch. Default: 5 seconds.
+	NotifyInterval time.Duration
+	// EmulatedETCDVersion is the version that Status reports.
+	EmulatedETCDVersion string
+	// CompactInterval is how long history is kept, plus or minus CompactIntervalJitter percent. 0 disables automatic compaction.
+	CompactInterval       time.Duration
+	CompactIntervalJitter int
+	// CompactMinRetain is the minimum number of revisions that an automatic compaction keeps.
+	CompactMinRetain int64
+	// WaitGroup lets the caller wait until the server has stopped. Optional.
+	WaitGroup *sync.WaitGroup
+	// MetricsRegisterer is where the server registers its etcd metrics. Optional.
+	MetricsRegisterer prometheus.Registerer
+	// LogFormat is plain or json. Only the command uses it.
+	LogFormat string
+	// GRPCServer must be nil: Keelson needs its own codec and interceptors.
+	GRPCServer *grpc.Server
+
+	// These fields exist for compatibility with kine. They have no effect.
+	CompactTimeout                  time.Duration
+	CompactBatchSize, PollBatchSize int64
+	PeerConfig                      drivers.PeerConfig
+	S3Config                        drivers.S3Config
+
+	// Logger gets the server's log. Default: slog.Default(). kine does not have this field.
+	Logger *slog.Logger
+	// Flags holds extra server flags, written as for the keelson command. kine does not have this field.
+	Flags []string
+	// OnFailure is called if the server stops although its context has not ended. It must not wait for WaitGroup.
+	// If OnFailure is nil, such a failure panics, so that the program does not run on without a store. kine does not have this field.
+	//
+	// OnFailure is also called if Postgres has lost writes that the server has served. The error then wraps ErrDiverged of Keelson's
+	// package drivers, and the server runs on and refuses all requests. A restarted server waits until an operator has decided.
+	OnFailure func(error)
+
+	parseErr error // set by ParseConfig, returned by Start
+}
+
+// maxRequestBytes is kine's limit on request size. Keelson uses the same limit, because kine's table may have objects that large.
+const maxRequestBytes = 2 << 20
+
+// Start takes over kine's data and starts a server. It returns once the server is ready for clients.
+func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error) {
+	table, err := c.table(p.Host.Logger)
+	if err != nil {
+		return nil, err
+	}
+	o, err := c.options(table, p)
+	if err != nil {
+		return nil, err
+	}
+	host := p.Host
+	host.Version = c.EmulatedETCDVersion
+	host.MinRevisions = max(c.CompactMinRetain, 0)
+	host.Database = table.Postgres
+	if table.Restore, err = process.Restorer(o, host); err != nil {
+		return nil, err
+	}
+	switch {
+	case table.File != "":
+		o.DataDir, err = takeover.Run(ctx, table)
+	case c.Shared():
+		table.Postgres.PasswordFile = o.DatastorePasswordFile
+		o.DatastoreName, err = takeover.Run(ctx, table)
+	}
+	if err != nil {
+		return nil, err
+	}
+	o.RestoreIfEmpty = false // the takeover has done it
+	s, err := instance.Start(ctx, o, host)
+	if err != nil && !o.InMemory() {
+		err = fmt.Errorf("%w (kine's table stays blocked: see keelson kine --help)", err)
+	}
+	if err == nil {
+		s.AtStop(takeover.Watch(ctx, table, s.Conditions()))
+	}
+	return s, err
+}
+
+// defaultNotifyInterval is the default of --watch-progress-notify-interval.
+const defaultNotifyInterval = 5 * time.Second
+
+// options converts c to server options. It also validates them, so that a bad option fails before the takeover changes kine's database.
+func (c Config) options(table takeover.Options, p Program) (config.Options, error) {
+	in, warnings := c.input(p.Environ)
+	o, more, err := config.Parse(in)
+	for _, w := range append(warnings, more...) {
+		cmp.Or(p.Host.Logger, slog.Default()).Warn(w.Text, "flag", w.Flag)
+	}
+	t := c.ServerTLSConfig
+	switch {
+	case err != nil || c.parseErr != nil:
+		return o, cmp.Or(c.parseErr, err)
+	case o.Datastore+o.DataDir != "" || o.DatastoreName != config.Default().DatastoreName:
+		return o, errors.New("only --endpoint names the store: unset KEELSON_DATASTORE and KEELSON_DATASTORE_NAME, and their flags")
+	case c.GRPCServer != nil:
+		return o, errors.New("GRPCServer is not supported: leave it nil")
+	case c.CompactIntervalJitter < 0 || c.CompactIntervalJitter > 100:
+		return o, errors.New("--compact-interval-jitter must be between 0 and 100")
+	case t.CertFile+t.KeyFile+t.TrustedCAFile != "" && (t.CertFile == "" || t.KeyFile == ""):
+		return o, errors.New("TLS needs both --server-cert-file and --server-key-file") // kine would serve without TLS
+	}
+	if err := c.checkOverridden(o, p.Environ); err != nil {
+		return o, err
+	}
+	if table.File == "" {
+		o.Datastore = cmp.Or(table.Postgres.URL, config.DatastoreMemory)
+	}
+	o.ClientTLS.CertFile = t.CertFile
+	o.ClientTLS.KeyFile = t.KeyFile
+	o.ClientTLS.TrustedCAFile = t.TrustedCAFile
+	o.ClientTLS.ClientCertAuth = t.TrustedCAFile != ""
+	o.WatchProgressNotifyInterval = cmp.Or(max(c.NotifyInterval, 0), defaultNotifyInterval)
+	if c.CompactInterval > 0 {
+		factor := 1 + (2*rand.Float64()-1)*float64(c.CompactIntervalJitter)/100
+		o.AutoCompactionMode = config.CompactionPeriodic
+		o.AutoCompactionRetention = time.Duration(factor * float64(c.CompactInterval)).String()
+	}
+	if t.CertFile != "" {
+		if _, err := listen.NewTLS(listen.TLSOptions{CertFile: t.CertFile, KeyFile: t.KeyFile, TrustedCAFile: t.TrustedCAFile, Log: p.Host.Logger}); err != nil {
+			return o, fmt.Errorf("read the files for --server-cert-file, --server-key-file and --trusted-ca-file: %w", err)
+		}
+	}
+	err = instance.Configure(&o, cmp.Or(c.Listener, DefaultSocket))
+	return o, err
+}

@@ -1,0 +1,88 @@
+package kinetable
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+)
+
+// A "seal" keeps kine from starting and from reading. It renames the column "name", which each of kine's reads of keys needs. It changes
+// no row. The servers of earlier releases read only the column "id", so they still start beside a sealed table.
+
+// sealedName is the column "name" of a sealed table. It has the version of this format.
+const sealedName = "name_sealed_by_keelson_v1"
+
+// renameSQL returns the statements that rename the column of the keys.
+func renameSQL(d Dialect, from, to string) []string {
+	rename := `ALTER TABLE kine RENAME COLUMN ` + from + ` TO ` + to
+	if d == Postgres {
+		return []string{rename}
+	}
+	// Rename the column's index too, so that kine fails when it creates its indexes. Otherwise it would go on to VACUUM the file, and to
+	// overwrite the table's definition under KINE_SCHEMA_MIGRATION. SQLite has no ALTER INDEX, but ALTER TABLE checks the edited schema.
+	index := fmt.Sprintf(`UPDATE sqlite_master SET name = 'kine_%[2]s_index', sql = replace(sql, name, 'kine_%[2]s_index')
+		WHERE name = 'kine_%[1]s_index'`, from, to)
+	return []string{`PRAGMA writable_schema = ON`, index, `PRAGMA writable_schema = RESET`, rename}
+}
+
+// Seal keeps kine from reading the table. It does nothing if the table is sealed or missing.
+func (d *DB) Seal(ctx context.Context) error {
+	if s, err := d.Status(ctx); err != nil || s.Sealed || !s.Exists {
+		return err
+	}
+	statements := renameSQL(d.dialect, "name", sealedName)
+	if d.dialect == Postgres {
+		// A dump can hold its lock for long, and the starts of other servers would queue behind this statement.
+		statements = append([]string{`SET LOCAL lock_timeout = '2s'`}, statements...)
+	}
+	return d.transactAndCheckpoint(ctx, statements...)
+}
+
+// Unseal undoes Seal. The table still refuses writes.
+func (d *DB) Unseal(ctx context.Context) error {
+	if s, err := d.Status(ctx); err != nil || !s.Sealed {
+		return err
+	}
+	return d.transactAndCheckpoint(ctx, renameSQL(d.dialect, sealedName, "name")...)
+}
+
+// UnsealSchema undoes Seal in one of the SealedSchemas.
+func (d *DB) UnsealSchema(ctx context.Context, schema string) error {
+	return d.transact(ctx, append([]string{`SET LOCAL search_path = ` + pgclient.Quote(schema)}, renameSQL(Postgres, sealedName, "name")...)...)
+}
+
+// SealedSchemas lists the Postgres schemas that have a sealed table, whatever the search path is.
+func (d *DB) SealedSchemas(ctx context.Context) (schemas []string, err error) {
+	rows, err := d.db.QueryContext(ctx, `SELECT nspname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+		JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = 'kine' AND attname = $1`, sealedName)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, rows.Close()) }()
+	for rows.Next() {
+		var schema string
+		if err := rows.Scan(&schema); err != nil {
+			return nil, err
+		}
+		schemas = append(schemas, schema)
+	}
+	return schemas, rows.Err()
+}
+
+// querier is a *sql.Tx or a *sql.DB.
+type querier interface {
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// hasColumn reports whether a table in SQLite or Postgres has the column.
+func (d Dialect) hasColumn(ctx context.Context, q querier, table, column string) (has bool, err error) {
+	query := `SELECT EXISTS (SELECT 1 FROM pragma_table_info(?) WHERE name = ?)`
+	if d == Postgres {
+		query = `SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2)`
+	}
+	err = q.QueryRowContext(ctx, query, table, column).Scan(&has)
+	return has, err
+}

@@ -1,0 +1,158 @@
+package takeover
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+)
+
+// databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.
+const databasePatience = 5 * time.Minute
+
+// withLockRetrying is like Options.withLock, but starts again while Postgres or its pooler answers that it is unavailable. That is safe,
+// because a takeover may be interrupted at any step.
+func (o Options) withLockRetrying(ctx context.Context, fn func(*tableAndStore) error) error {
+	if o.File != "" {
+		return o.withLock(ctx, fn)
+	}
+	var unreachable error
+	err := postgres.Await(ctx, o.Logger, func() error {
+		err := o.withLock(ctx, fn)
+		if kinetable.IsUnavailable(err) { // openDatabase has done the waiting for these errors
+			unreachable = err
+			err = nil
+		}
+		return err
+	})
+	return cmp.Or(err, unreachable)
+}
+
+func (s *tableAndStore) openDatabase(ctx context.Context) (done func(), err error) {
+	config, err := s.Postgres.ConnConfig()
+	if err != nil {
+		return nil, err
+	}
+	if s.refuseLookAlike {
+		config.AfterConnect = pgclient.RefuseLookAlike
+	}
+	start := time.Now()
+	err = s.await(ctx, "the database, which cannot be reached", func() (_ bool, err error) {
+		s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config)
+		switch {
+		case s.IfThere:
+		case kinetable.IsUnavailable(err) && time.Since(start) < databasePatience:
+			return false, nil
+		case kinetable.NoDatabase(err):
+			creating := kinetable.CreateDatabase(ctx, s.Postgres.URL, config) // may fail because another server has just created it
+			if s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config); err != nil {
+				err = errors.Join(err, creating)
+			}
+		}
+		return true, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var unlock func()
+	err = s.await(ctx, otherServer, func() (_ bool, err error) {
+		unlock, err = s.table.TryLock(ctx)
+		return unlock != nil, err
+	})
+	if err != nil {
+		return nil, errors.Join(err, s.table.Close())
+	}
+	return func() {
+		unlock()
+		s.table.Close()
+	}, nil
+}
+
+// schema is a store in Postgres.
+type schema struct{ opts postgres.Options }
+
+// newSchema returns the store that belongs to the kine table in the Postgres schema kineSchema. Each kine table gets its own store,
+// because several clusters may share a database, each with a different search_path.
+func newSchema(o Options, kineSchema string) schema {
+	s := schema{o.Postgres}
+	s.opts.Name = "keelson"
+	s.opts.Logger = slog.New(slog.DiscardHandler) // the server logs the same messages later
+	s.opts.SearchPath = postgres.CheckNothing
+	if kineSchema != "public" {
+		s.opts.Name += "_" + kineSchema
+	}
+	if !postgres.ValidName(s.opts.Name + releasedSuffix) {
+		sum := sha256.Sum256([]byte(kineSchema))
+		s.opts.Name = fmt.Sprintf("keelson-%x", sum[:7])
+	}
+	return s
+}
+
+// findSchema returns the store that belongs to kine's table.
+func (s *tableAndStore) findSchema(ctx context.Context) (store, error) {
+	if s.status.Shadowed && !s.status.Exists {
+		return nil, fmt.Errorf("the role's own schema %s hides kine's table: add search_path to the URL, with only the schema that has your data", s.status.Schema)
+	}
+	// Look for a store with a hashed name first. The added dot makes the plain name invalid, which forces newSchema to use a hash.
+	hashed := newSchema(s.Options, s.status.Schema+".")
+	if has, err := hashed.exists(ctx); has || err != nil {
+		return hashed, err
+	}
+	usual := newSchema(s.Options, "public")
+	hasUsual, err := usual.exists(ctx)
+	if err != nil || hasUsual && s.status.Schema == usual.name() {
+		return usual, err
+	}
+	own := newSchema(s.Options, s.status.Schema)
+	if slices.Contains(s.status.Searched, own.name()) {
+		// The store's schema name is already on the search path, for example because the role is named keelson. Creating that schema
+		// would hide kine's table. So a new store gets the hashed name instead. An existing store keeps its name.
+		if has, err := own.exists(ctx); has || err != nil {
+			return own, err
+		}
+		own = hashed
+	}
+	if !hasUsual || own.name() == usual.name() || s.status.Exists || s.status.PublicBlocked || s.IfThere {
+		return own, nil
+	}
+	if has, err := own.exists(ctx); has || err != nil {
+		return own, err
+	}
+	return nil, fmt.Errorf("the database has a store in the schema keelson, but this search path belongs to the store %[1]s. To use the data, rename the schema to %[1]s. To begin with an empty store, start kine once", own.name())
+}
+
+func (s schema) name() string { return s.opts.Name }
+
+func (s schema) exists(ctx context.Context) (bool, error) { return postgres.Exists(ctx, s.opts) }
+
+func (s schema) create(ctx context.Context, fill func(opener) error) (err error) {
+	d, err := postgres.NewDraft(ctx, s.opts)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Discard()) }()
+	if err := fill(func(readOnly bool) (draft, error) { return d.Open(ctx, readOnly) }); err != nil {
+		return err
+	}
+	return d.Publish(ctx)
+}
+
+func (s schema) setAside(ctx context.Context) (string, error) {
+	aside, err := datedName(s.opts.Name, releasedSuffix, func(name string) (bool, error) {
+		other := s
+		other.opts.Name = name
+		return other.exists(ctx)
+	})
+	if err != nil {
+		return "", err
+	}
+	return aside, postgres.Rename(ctx, s.opts, aside)
+}

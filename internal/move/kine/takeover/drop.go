@@ -1,0 +1,89 @@
+package takeover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+// Drop removes kine's rows for good, if the store is sound. The table stays blocked, and Release refuses from then on.
+func Drop(ctx context.Context, o Options) error {
+	o.IfThere = true
+	return o.withLock(ctx, func(s *tableAndStore) error {
+		switch {
+		case s.status.Phase != kinetable.Owned:
+			return errors.New("this database still belongs to kine: Keelson has not taken over its data")
+		case !s.hasStore:
+			return fmt.Errorf("the store %s is missing", s.store.name())
+		case s.status.Revision > s.status.BlockedAt:
+			return errors.New("the table was written or replaced since the takeover, so the store may lack its rows")
+		}
+		if err := s.refuseCopy(ctx); err != nil {
+			return err
+		}
+		if err := s.checkMount(); err != nil {
+			return fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
+		}
+		log, err := s.openStore(ctx)
+		if errors.Is(err, drivers.ErrLocked) {
+			return fmt.Errorf("stop Keelson first: %w", err)
+		}
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(s.checkSound(ctx, log), log.Close()); err != nil || s.DryRun {
+			return err
+		}
+		return s.dropRows(ctx)
+	})
+}
+
+func (s *tableAndStore) dropRows(ctx context.Context) error {
+	err := s.table.Drop(ctx)
+	s.warnUnnoted(s.adoptTable(ctx)) // a drop that fails may have written the table too
+	return err
+}
+
+// openStore opens the store for reading, with its Raft log.
+func (s *tableAndStore) openStore(ctx context.Context) (datastore.Log, error) {
+	if in, ok := s.store.(schema); ok {
+		in.opts.ReadOnly = true
+		return postgres.Open(ctx, in.opts)
+	}
+	return datastore.Open(ctx, config.Options{DataDir: s.store.name()}, slog.New(slog.DiscardHandler), true)
+}
+
+// checkSound examines the store as "keelson check" does. The store must also have reached the table's last revision.
+func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) error {
+	var first verify.Finding
+	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { first = cmp.Or(first, f) }})
+	switch {
+	case err != nil:
+		return fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
+	case sum.Findings > 0:
+		return fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
+	case log.LostRaftLog():
+		return fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
+	case sum.Revision < s.status.BlockedAt:
+		return fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), sum.Revision, s.status.BlockedAt)
+	}
+	return nil
+}
+
+// errDropped refuses Release after Drop.
+func (s *tableAndStore) errDropped() error {
+	from, to := "dir:"+s.store.name(), "kine+sqlite:NEW.db"
+	if s.File == "" {
+		from, to = "'postgres://…?datastore-name="+s.store.name()+"'", "kine+postgres://…/NEW"
+	}
+	return fmt.Errorf("its rows were dropped, so kine would begin with an empty store. To go back to kine, make a new table: keelson migrate --from %s --to %s --yes --renumber", from, to)
+}

@@ -1,0 +1,294 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"path/filepath"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+)
+
+// Options says where kine's table is. Either File or Postgres.URL is set.
+type Options struct {
+	// File is kine's SQLite file.
+	File string
+	// Postgres is kine's database. Its Name is ignored.
+	Postgres postgres.Options
+	// IfThere skips the takeover if kine's table is missing. Without IfThere, Run creates an empty table that refuses writes.
+	IfThere bool
+	// DryRun makes Release, Drop and Accept stop after their checks. It must not be set for Run or Watch.
+	DryRun bool
+	// Restore may make the store with this name from a backup. It is called if there is no store, and kine's table has no data of
+	// its own: it is empty, or its rows were taken over before. Optional.
+	Restore func(ctx context.Context, name string) error
+	Logger  *slog.Logger
+
+	refuseLookAlike bool // only Run does, so that the way back to kine stays open
+}
+
+// store is where Keelson keeps its data: a data directory or a Postgres schema.
+type store interface {
+	// name returns the path of the data directory, or the name of the Postgres schema.
+	name() string
+	exists(ctx context.Context) (bool, error)
+	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
+	create(ctx context.Context, fill func(opener) error) error
+	// setAside renames the store and returns the new name. It fails if a server is running on the store.
+	setAside(ctx context.Context) (string, error)
+}
+
+// opener opens a draft: a new store that still has a temporary name.
+type opener func(readOnly bool) (draft, error)
+
+type draft interface {
+	drivers.Log
+	io.Closer
+}
+
+// tableAndStore holds kine's table and Keelson's store. They are read and changed only while the takeover lock is held.
+type tableAndStore struct {
+	Options
+	table    *kinetable.DB
+	status   kinetable.Status
+	store    store
+	hasStore bool
+	compact  int64 // the least compact revision of the copy; see kineconv.Converter.Whole
+}
+
+// Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
+// --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
+func Run(ctx context.Context, o Options) (name string, err error) {
+	o.refuseLookAlike = true
+	err = o.withLockRetrying(ctx, func(s *tableAndStore) error {
+		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
+			return nil
+		}
+		name = s.store.name()
+		if o.IfThere && o.File == "" && !s.status.Exists && s.status.Phase == kinetable.Free {
+			return nil // the database has a store but no kine table, so there is nothing to take over
+		}
+		if err := s.takeOver(ctx); err != nil {
+			return err
+		}
+		s.warnUnnoted(s.seal(ctx)) // Watch tries again, and reports a failure as a condition
+		return nil
+	})
+	if damaged, ok := errors.AsType[*damagedFileError](err); ok {
+		o.Logger.Warn(damaged.Error())
+		return damaged.file + Suffix, nil
+	}
+	if err != nil {
+		return "", fmt.Errorf("take over kine's data: %w", err)
+	}
+	return name, nil
+}
+
+func (s *tableAndStore) takeOver(ctx context.Context) error {
+	misplaced := s.checkMount()
+	if misplaced != nil && s.hasStore {
+		s.Logger.Warn(misplaced.Error() + ". Before that, stop Keelson and copy " + s.store.name() + " out of the container")
+	}
+	if misplaced == nil {
+		if err := s.restore(ctx); err != nil {
+			return err
+		}
+	}
+	switch phase := s.status.Phase; {
+	case s.status.Dropped && !s.hasStore:
+		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
+	case phase == kinetable.Owned && !s.hasStore:
+		return errors.Join(fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision), misplaced)
+	case misplaced != nil && !s.hasStore:
+		return misplaced
+	case s.hasStore && s.status.Revision > s.status.BlockedAt:
+		return s.errReplaced()
+	case phase == kinetable.Owned && s.status.Exists:
+		return s.refuseCopy(ctx)
+	case s.status.Dropped:
+		return s.dropRows(ctx) // the table is missing; Block would create it too, but would forget the drop
+	}
+	if s.File != "" && !s.hasStore {
+		if s.inDataDir(ctx) {
+			return fmt.Errorf("%s is a data directory of Keelson: move %s or the directory member away", filepath.Dir(s.File), filepath.Base(s.File))
+		}
+		if err := s.checkPlace(); err != nil {
+			return err
+		}
+	}
+	if s.status.Exists && s.status.Phase == kinetable.Free {
+		if err := s.table.Unused(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.table.Block(ctx); err != nil {
+		return fmt.Errorf("block kine's table: %w", err)
+	}
+	if !s.hasStore {
+		if err := s.makeStore(ctx); err != nil {
+			return errors.Join(err, s.undoBlock(ctx, err))
+		}
+	}
+	s.warnUnnoted(s.adoptTable(ctx))
+	return s.table.Own(ctx)
+}
+
+func (s *tableAndStore) errReplaced() error {
+	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's data, drop the table kine", s.store.name())
+}
+
+// inDataDir reports whether kine's file lies in the data directory of another store.
+func (s *tableAndStore) inDataDir(ctx context.Context) bool {
+	has, _ := directory{path: filepath.Dir(s.File)}.exists(ctx)
+	return s.File != "" && has
+}
+
+// restore calls Options.Restore if the store is missing and kine has no data.
+func (s *tableAndStore) restore(ctx context.Context) (err error) {
+	takenOver := s.status.Phase == kinetable.Owned && s.status.Revision <= s.status.BlockedAt
+	if s.Restore == nil || s.hasStore || s.status.Revision > 0 && !takenOver || s.inDataDir(ctx) {
+		return nil
+	}
+	if err := s.Restore(ctx, s.store.name()); err != nil {
+		return err
+	}
+	s.hasStore, err = s.store.exists(ctx)
+	return err
+}
+
+// unblockTimeout limits undoBlock, which also runs after its context has ended.
+const unblockTimeout = 10 * time.Second
+
+// undoBlock makes kine's table writable again after a failed takeover. The table stays blocked if Keelson's store exists.
+// It also stays blocked if the store might appear later, for example after a commit whose outcome is unknown.
+func (s *tableAndStore) undoBlock(ctx context.Context, failure error) error {
+	if errors.Is(failure, drivers.ErrUncertain) || errors.Is(failure, postgres.ErrBusy) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unblockTimeout)
+	defer cancel()
+	exists, err := s.store.exists(ctx)
+	if err == nil && !exists {
+		err = s.table.Unblock(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("kine's table is still blocked (keelson kine release frees it): %w", err)
+	}
+	return nil
+}
+
+// Released describes what Release has done.
+type Released struct {
+	// WasBlocked reports whether kine's table was blocked or sealed.
+	WasBlocked bool
+	// Revision is the table's last revision. kine continues from it.
+	Revision int64
+	// Store is the new name of Keelson's store, or "" if there was none. After a dry run it is the present name.
+	Store string
+}
+
+// Release makes the table readable and writable for kine again. It renames Keelson's store, so that a later start does a new takeover.
+func Release(ctx context.Context, o Options) (r Released, err error) {
+	o.IfThere = true
+	err = o.withLock(ctx, func(s *tableAndStore) error {
+		r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
+		if !s.status.Exists && !r.WasBlocked {
+			return errors.New("the database has no table kine")
+		}
+		if s.status.Dropped {
+			return s.errDropped()
+		}
+		if s.DryRun {
+			r.Store, err = s.previewSetAside(ctx)
+			return err
+		}
+		if s.hasStore {
+			if r.Store, err = s.store.setAside(ctx); err != nil {
+				return err
+			}
+		}
+		return s.table.Unblock(ctx)
+	})
+	return r, err
+}
+
+// previewSetAside returns the store's name, or "" if there is none. It notices a running server only on a directory.
+func (s *tableAndStore) previewSetAside(ctx context.Context) (string, error) {
+	if !s.hasStore {
+		return "", nil
+	}
+	if d, ok := s.store.(directory); ok {
+		unlock, err := d.lock(ctx)
+		if err != nil {
+			return "", err
+		}
+		unlock()
+	}
+	return s.store.name(), nil
+}
+
+// withLock calls fn with the takeover lock held. The lock excludes Run and Release in other processes.
+func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) (err error) {
+	s := &tableAndStore{Options: o}
+	defer func() { err = s.classifyDamage(ctx, err) }()
+	open := s.openFile
+	if o.File == "" {
+		open = s.openDatabase
+	}
+	done, err := open(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if s.status, err = s.table.Status(ctx); err != nil {
+		return err
+	}
+	if o.File == "" {
+		if s.store, err = s.findSchema(ctx); err != nil {
+			return err
+		}
+	}
+	if s.hasStore, err = s.store.exists(ctx); err != nil {
+		return err
+	}
+	return fn(s)
+}
+
+// awaitRetry is the pause between two attempts of await.
+const awaitRetry = 200 * time.Millisecond
+
+// await calls try repeatedly until try returns true or an error. If the first attempt returns false, await logs one message.
+func (s *tableAndStore) await(ctx context.Context, what string, try func() (ok bool, err error)) error {
+	for first := true; ; first = false {
+		if ok, err := try(); ok || err != nil {
+			return err
+		}
+		if first {
+			s.Logger.Info("waiting for " + what)
+		}
+		if !wait.Sleep(ctx, awaitRetry) {
+			return ctx.Err()
+		}
+	}
+}
+
+const otherServer = "another server, which is taking over kine's data"
+
+// releasedSuffix is the time layout of the suffix that Release appends to a store's name.
+const releasedSuffix = "-released-20060102-150405"
+
+// datedName appends the current time to a name. If that name is taken, it tries later times, in steps of one second.
+func datedName(base, layout string, taken func(name string) (bool, error)) (string, error) {
+	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
+		name := base + at.Format(layout)
+		if is, err := taken(name); !is || err != nil {
+			return name, err
+		}
+	}
+}

@@ -1,0 +1,148 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/coreos/go-semver/semver"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+)
+
+// Description says what a source is, as one of its members tells it.
+type Description struct {
+	// Product is "etcd" or "Keelson". Version is the version of etcd that it reports.
+	Product, Version string
+	// Members is set only by Examine.
+	Members        int
+	Revision, Size int64
+
+	cluster, member, leader uint64
+	// noFence is set for an earlier release of Keelson, whose cluster ignores a fence.
+	noFence bool
+	// earlyProgress is set for a version of etcd that may report a watch's progress ahead of its events.
+	earlyProgress bool
+	// settings is nil unless the member is a Keelson that tells them.
+	settings *standbypb.Settings
+}
+
+const (
+	productEtcd    = "etcd"
+	productKeelson = "Keelson"
+)
+
+// refusal says why a server that answers cannot be the source.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+
+const (
+	useMigrate = "Stop its clients, and use keelson migrate"
+
+	errKine    refusal = "the source is kine, which cannot be fenced. " + useMigrate
+	errAuth    refusal = "the source has authentication on, and a standby cannot pass its users on. " + useMigrate
+	errRelaxed refusal = "the source runs with --sync=relaxed, so it may lose writes that the copy has. Restart it without that flag. Or: " + useMigrate
+	errChain   refusal = "the source is a standby itself. Name the store that it copies, or run keelson cutover there first"
+)
+
+// Examine checks that the first endpoint that answers can be the source of a standby.
+func Examine(ctx context.Context, o etcdclient.Options) (Description, error) {
+	s := newSource(o, nil)
+	defer s.close()
+	if s.unusable != nil {
+		return Description{}, s.unusable
+	}
+	l, err := s.find(ctx, s.endpoints, 0)
+	if err != nil {
+		return Description{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	list, err := pb.NewClusterClient(l.conn).MemberList(ctx, &pb.MemberListRequest{})
+	l.about.Members = len(list.GetMembers())
+	return l.about, plain(err)
+}
+
+// describe asks one member. The error is a refusal if the member answers, but is no possible source.
+func describe(ctx context.Context, conn *etcdclient.Conn) (Description, error) {
+	st, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return Description{}, authOr(err)
+	}
+	h := st.GetHeader()
+	d := Description{
+		Product: productEtcd, Version: st.Version, Revision: h.GetRevision(), Size: st.DbSize,
+		cluster: h.GetClusterId(), member: h.GetMemberId(), leader: st.Leader,
+	}
+	switch v, err := semver.NewVersion(st.Version); {
+	case d.cluster == 0:
+		return d, errKine
+	case err != nil, v.LessThan(semver.Version{Major: 3, Minor: 5}):
+		return d, refusal(fmt.Sprintf("the source is etcd %.40q, and a standby needs 3.5 or later. Upgrade it. Or: %s", st.Version, useMigrate))
+	default:
+		d.earlyProgress = v.LessThan(semver.Version{Major: 3, Minor: 5, Patch: 13})
+	}
+	if err := refuseAuth(ctx, conn); err != nil {
+		return d, err
+	}
+	switch state, err := standbypb.NewStandbyClient(conn).State(ctx, &standbypb.StateRequest{}); {
+	case status.Code(err) == codes.Unimplemented:
+		if d.noFence = hasService(ctx, conn, "keelson.v1.History"); d.noFence {
+			d.Product = productKeelson
+		}
+		return d, ctx.Err()
+	case err != nil:
+		return d, err
+	case state.Relaxed:
+		return d, errRelaxed
+	case isStandby(state):
+		return d, errChain
+	default:
+		d.Product, d.settings = productKeelson, state.Settings
+		return d, nil
+	}
+}
+
+func isStandby(state *standbypb.StateResponse) bool {
+	return state.Phase != standbypb.Phase_PHASE_NONE && state.Phase != standbypb.Phase_PHASE_OWNER
+}
+
+// hasService calls a method that does not exist. gRPC's answer says whether the service does.
+func hasService(ctx context.Context, conn *etcdclient.Conn, name string) bool {
+	err := conn.Invoke(ctx, "/"+name+"/None", &pb.StatusRequest{}, &pb.StatusResponse{})
+	return status.Code(err) == codes.Unimplemented && !rpctext.UnknownService(err)
+}
+
+func refuseAuth(ctx context.Context, conn *etcdclient.Conn) error {
+	auth, err := pb.NewAuthClient(conn).AuthStatus(ctx, &pb.AuthStatusRequest{})
+	if auth.GetEnabled() {
+		return errAuth
+	}
+	return authOr(err)
+}
+
+// authOr returns errAuth if err says that a login is needed, and otherwise err.
+func authOr(err error) error {
+	for _, known := range []error{rpctypes.ErrGRPCUserEmpty, rpctypes.ErrGRPCUserNotFound, rpctypes.ErrGRPCPermissionDenied} {
+		if errors.Is(err, known) {
+			return errAuth
+		}
+	}
+	return err
+}
+
+// plain returns an error without gRPC's wrapping and code, on one line. It keeps a refusal.
+func plain(err error) error {
+	if _, refused := errors.AsType[refusal](err); err == nil || refused {
+		return err
+	}
+	return errors.New(strings.ReplaceAll(rpctext.Plain(err.Error()), "\n", "; "))
+}

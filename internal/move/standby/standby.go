@@ -1,0 +1,274 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Options configures a Standby. All fields but Source, Relaxed and MayLoseCommits are required.
+type Options struct {
+	// Source says how the source is reached. It is nil without --standby-of. The Standby then starts no goroutine.
+	Source *etcdclient.Options
+	// InCharge reports whether this server makes the copy. For a moment two servers may say so.
+	InCharge func() bool
+	// Swap replaces the record, unless it differs from old. It works at every server, also if the one in charge lacks --standby-of.
+	Swap func(_ context.Context, old, next mvcc.Standby) error
+	// Answered is called with the header of the source's response to each poll, before any client is passed to that source. Optional.
+	Answered func(*pb.ResponseHeader)
+	// Room returns the size of the store, and its quota. A quota of 0 is none.
+	Room func(context.Context) (size, quota int64, err error)
+	// Dir returns the directory for the source's snapshot.
+	Dir func() string
+	// Timeout is how long a call waits for the source to become usable.
+	Timeout time.Duration
+	// Relaxed is set if this store may lose acknowledged writes. Another standby then refuses it as a source.
+	Relaxed bool
+	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence (ST11).
+	MayLoseCommits bool
+	// Settings are this server's. A cutover compares them with those of the source.
+	Settings *standbypb.Settings
+	Logger   *slog.Logger
+}
+
+// Standby is one server's part of a standby. Every store has one, because another server may make the store a standby.
+type Standby struct {
+	opts    Options
+	store   *sqllog.Store // set when the store opens
+	source  *source       // nil without Options.Source
+	started time.Time
+
+	// owned ends when this server's lessor has seen the cutover. The server answers all calls itself from then on.
+	owned     context.Context
+	noteOwned context.CancelFunc
+	// recorded is signalled when the record changes, and advanced after each commit.
+	recorded, advanced beacon
+
+	passed ledger
+	// failure is why this server, which is in charge, cannot keep the copy up to date.
+	failure atomic.Pointer[failure]
+	// copying is set while this server copies a snapshot.
+	copying atomic.Pointer[progress]
+	// nextDownload is the time that the next download may take, or 0 for the usual time. Only copyWhileInCharge uses it.
+	nextDownload time.Duration
+	// cutting is locked while this server makes an attempt.
+	cutting wait.Mutex
+	proved  atomic.Pointer[time.Time]
+}
+
+type failure struct {
+	err   error
+	since time.Time
+}
+
+// New returns a Standby without a store. Servers use Attach.
+func New(o Options) *Standby {
+	s := &Standby{opts: o, started: time.Now()}
+	s.owned, s.noteOwned = context.WithCancel(context.Background())
+	if o.Source != nil {
+		s.source = newSource(*o.Source, o.Logger)
+	}
+	return s
+}
+
+var errHasData = errors.New("--standby-of needs an empty store, but this one has data of its own, or was restored from a backup. " +
+	"To copy the source, start with an empty data directory or database. " +
+	"To serve this data instead, stop the source for good, and remove --standby-of")
+
+// refuseData implements ST1.
+func (s *Standby) refuseData(ix *mvcc.Index) error {
+	if s.source != nil && ix.Standby().Phase == 0 && !ix.Empty() {
+		return errHasData
+	}
+	return nil
+}
+
+// Observe is an sqllog.Observer. It must come after the lessor's.
+func (s *Standby) Observe(u sqllog.Update) {
+	if u.Standby {
+		if u.Index.Standby().Phase == mvcc.Owner {
+			s.noteOwned()
+		}
+		s.recorded.signal()
+	}
+	if u.Index != nil {
+		s.advanced.signal()
+	}
+}
+
+func (s *Standby) record() mvcc.Standby { return s.store.Index().Standby() }
+
+// Active reports whether the source may still own the store.
+func (s *Standby) Active() bool {
+	if s.source == nil {
+		return s.record().Active()
+	}
+	return s.owned.Err() == nil
+}
+
+// AwaitCopy returns true once the store has had a whole copy, or at once if it is no standby. It returns false if ctx ends first.
+func (s *Standby) AwaitCopy(ctx context.Context) bool {
+	for {
+		changed := s.recorded.next()
+		if !s.Active() || wholeRevision(s.store.Index()) > 0 {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// wholeRevision returns the revision of the last whole copy, or 0.
+func wholeRevision(ix *mvcc.Index) int64 {
+	if r := ix.Standby(); r.Phase == 0 || r.Phase == mvcc.Copying {
+		return r.Whole
+	}
+	return ix.Rev
+}
+
+// tick is how often a server looks whether it is in charge.
+const tick = 100 * time.Millisecond
+
+// Run works until ctx ends, or until the store is the owner and its source is fenced.
+func (s *Standby) Run(ctx context.Context) error {
+	if s.source == nil {
+		return nil
+	}
+	ix, err := s.store.Linearizable(ctx)
+	for ; err != nil; ix, err = s.store.Linearizable(ctx) {
+		if !wait.Sleep(ctx, tick) {
+			return nil
+		}
+	}
+	if err := s.refuseData(ix); err != nil {
+		return err
+	}
+	if ix.Standby().Phase != mvcc.Owner {
+		if err := s.standBy(ctx); err != nil {
+			return err
+		}
+	}
+	s.fenceLostSource(ctx)
+	return nil
+}
+
+// standBy runs the tasks of a standby until it is the owner.
+func (s *Standby) standBy(ctx context.Context) error {
+	if err := s.source.unusable; err != nil {
+		return fmt.Errorf("--standby-of: %w", err)
+	}
+	ctx, stop := s.untilOwned(ctx)
+	defer stop()
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(contain.Task(ctx, func() error { return s.claimStore(ctx) }))
+	for _, task := range []func(context.Context){s.watchSource, s.copyWhileInCharge, s.undoAttempts} {
+		g.Go(contain.Task(ctx, func() error { task(ctx); return nil }))
+	}
+	return g.Wait()
+}
+
+// claimStore writes the first record as soon as the source answers. Every server tries, because one without --standby-of would serve
+// the empty store as its own. It fails if that has happened (ST1).
+func (s *Standby) claimStore(ctx context.Context) error {
+	for ix := s.store.Index(); ix.Standby().Phase == 0; ix = s.store.Index() {
+		if err := s.refuseData(ix); err != nil {
+			return err
+		}
+		if l, _ := s.source.state(); l != nil {
+			s.trySwap(ctx, ix.Standby(), mvcc.Standby{Phase: mvcc.Copying, ID: rand.Uint32(), Source: l.about.cluster})
+		}
+		if !wait.Sleep(ctx, tick) {
+			break
+		}
+	}
+	return nil
+}
+
+// Close closes the connections to the source. Run must have returned.
+func (s *Standby) Close() {
+	if s.source != nil {
+		s.source.close()
+	}
+}
+
+func (s *Standby) untilOwned(ctx context.Context) (context.Context, func()) {
+	return until(ctx, s.owned)
+}
+
+// until returns a context that ends with either of the two.
+func until(ctx, other context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	forget := context.AfterFunc(other, cancel)
+	return ctx, func() {
+		forget()
+		cancel()
+	}
+}
+
+// commit sends a request to the log. It fails on a Raft follower.
+func (s *Standby) commit(ctx context.Context, m *mvcc.Mirror) error {
+	_, err := s.store.Do(ctx, m, sizeOf(m.Changes))
+	return err
+}
+
+func (s *Standby) swap(ctx context.Context, old, next mvcc.Standby) error {
+	return s.opts.Swap(ctx, old, next)
+}
+
+// trySwap is for a caller that tries again. It reports whether the record is known to be replaced.
+func (s *Standby) trySwap(ctx context.Context, old, next mvcc.Standby) bool {
+	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+	defer cancel()
+	return s.swap(ctx, old, next) == nil
+}
+
+// beacon wakes the goroutines that wait for an event. It costs next to nothing while none does. The zero value is ready.
+type beacon struct {
+	waiting atomic.Pointer[chan struct{}]
+}
+
+// next returns a channel that the next signal closes.
+func (b *beacon) next() <-chan struct{} {
+	for {
+		if c := b.waiting.Load(); c != nil {
+			return *c
+		}
+		b.waiting.CompareAndSwap(nil, new(make(chan struct{})))
+	}
+}
+
+func (b *beacon) signal() {
+	if c := b.waiting.Swap(nil); c != nil {
+		close(*c)
+	}
+}
+
+// pause waits until the channel is ready or d has passed. It returns false if ctx ends first.
+func pause(ctx context.Context, d time.Duration, early <-chan struct{}) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-early:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

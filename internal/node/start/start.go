@@ -1,0 +1,546 @@
+// Package start decides what a server does at its start. Read this file from Next downwards. facts.go explains the fields, and
+// founders.go and package selfmanage interpret the answers of other servers.
+//
+// Next is a pure function of Facts, and returns one step. One loop, in internal/node/process/starter.go, carries the step out, adds what
+// it has learned to the facts, and calls Next again. The scripts in testdata show such conversations. ../README.md has a diagram of
+// the states. The rules F, J, D and H are in internal/cluster/selfmanage/DESIGN.md.
+//
+// The package must not know a clock, a disk or the network.
+package start
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// State is where a server stands in its life. Without --peers it is always Member or Restoring.
+type State string
+
+const (
+	Empty      State = "empty"      // it has no data, and waits to found or join a cluster
+	Restoring  State = "restoring"  // it has no data, and looks for a backup
+	Member     State = "member"     // it has data, or may make them
+	Former     State = "former"     // it has the data of a removed member
+	Damaged    State = "damaged"    // it has data on which no member can run
+	Superseded State = "superseded" // it has given way to another history
+	Misplaced  State = "misplaced"  // it has the volume of another member
+	Recovering State = "recovering" // it has accepted "keelson member recover"
+)
+
+// Action is the kind of a Step.
+type Action string
+
+const (
+	// These steps find something out.
+	Inspect     Action = "inspect"      // look at the directories
+	Examine     Action = "examine"      // read the data of a Damaged or a Superseded server
+	AskPeers    Action = "ask peers"    // survey --peers
+	AskFounders Action = "ask founders" // ask the others in --initial-cluster for their members
+	ListBackup  Action = "list backup"  // list the backup's destination. With a backup and AsksFounders, say "vacant" on the peer port
+	NoteOther   Action = "note other"   // update Kept and the note Superseded with the history that serves now
+	Discover    Action = "discover"     // get --initial-cluster by discovery, or from the file of an earlier start
+
+	// These steps lead to another state.
+	AskToJoin   Action = "ask to join"  // ask the leader for an Admission. Then set old data aside. After a refusal, wait
+	BeFounder   Action = "be founder"   // set MayFound, and choose random IDs
+	Restore     Action = "restore"      // restore the newest moment of the backup. If the backup grows meanwhile, wait
+	SkipRestore Action = "skip restore" // keep the step's Admission. Without one, set MayBeEmpty
+	Supersede   Action = "supersede"    // write the note Superseded, and keep the step's reason as the doubt of Remains
+	GiveUp      Action = "give up"      // write the note Removed
+	DropOrder   Action = "drop order"   // remove the note Recovering
+
+	// Claim locks the --wal-dir, and makes the member directory. It exits on the data of etcd, kine or a host, and during a restore or
+	// a repair. Each of the next four steps then opens the log, and the store is loaded. If the files are in use, the start tries again
+	// for 30 seconds.
+	Claim   Action = "claim"
+	Found   Action = "found"   // make the Raft log of a new cluster first
+	Join    Action = "join"    // make an empty Raft log for the step's Admission first
+	Open    Action = "open"    // use the files as they are. With Force, exit if another member answers, and else remove all others
+	Recover Action = "recover" // like Open, but remove all other members without asking them, and raise the revision
+	// These two give a loaded database a Raft log.
+	Adopt Action = "adopt" // it never had one
+	Force Action = "force" // it has lost it. Exit if another member answers
+
+	// Wait reports the reason, answers the peers and the operator (see Judge), and forgets what was Heard.
+	Wait Action = "wait"
+	// Exit ends the start with the reason. The process exits, unless the reason is a Transition or damage: see After.
+	Exit Action = "exit"
+	// Serve ends the start, and Raft begins. The member still stops if its log shows its own removal, if a founder shows that an empty
+	// Raft log was rolled back (LostData), if the initial corruption check fails, or if its partner has another history (P7, H7).
+	// It then runs until it is stopped, or until one of the Transitions in ../README.md.
+	Serve Action = "serve"
+)
+
+// State returns the server's state. The first case that holds decides.
+func (f *Facts) State() State {
+	managed := len(f.Peers) > 0
+	needsData := !f.HasData && f.Admission == nil && !f.MayBeEmpty
+	switch {
+	case f.Evicted:
+		return Member // it opens no port, and asks nobody
+	case f.Ended.To == Misplaced:
+		return Misplaced
+	case managed && f.Dir.Has(datadir.Removed):
+		return Former
+	case f.Ended.To == Damaged:
+		return Damaged
+	case managed && needsData && !f.MayFound:
+		return Empty
+	case f.RestoreIfEmpty && needsData:
+		return Restoring
+	case managed && (f.Ended.To == Recovering || f.Dir.Has(datadir.Recovering) || f.Dir.Has(datadir.Forcing)):
+		return Recovering
+	case managed && f.Dir.Has(datadir.Superseded):
+		return Superseded
+	}
+	return Member
+}
+
+// Next returns the server's next step. It does not change the facts.
+func Next(f *Facts) Step {
+	switch {
+	case f.Dir == nil:
+		return do(Inspect)
+	case f.Store != nil: // the last phase: the log is open, and the store is loaded
+		return f.checkStore()
+	case f.Evicted:
+		return wait(evicted)
+	}
+	switch state := f.State(); {
+	case state == Empty, state == Former, state == Damaged:
+		return f.findCluster()
+	case state == Restoring:
+		return f.findBackup()
+	case f.NoMember: // the log is not in a data directory, or the caller opens it
+		return do(Serve)
+	case state == Misplaced:
+		return wait(f.parked())
+	case state == Superseded && f.Kept != nil: // Examine has read its data
+		return f.keepOrGiveUp()
+	case !f.Claimed:
+		return do(Claim)
+	case state == Superseded:
+		return do(Examine)
+	case state == Recovering:
+		return f.resumeRecovery()
+	}
+	return f.openLog()
+}
+
+var evicted = condition.Condition{
+	Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves no clients",
+	Remedy: "Stop the server. To use the machine again, run keelson join with a new invitation. That command says which files to move away first",
+}
+
+func do(a Action) Step    { return Step{Action: a} }
+func wait(why error) Step { return Step{Action: Wait, Why: why} }
+func exit(why error) Step { return Step{Action: Exit, Why: why} }
+
+// CallInterval is longer than the time between two calls of a running member, which dials every second.
+const CallInterval = 5 * time.Second
+
+var errListening = errors.New("the server listens for a few seconds, in case members of a running cluster call it")
+
+// findCluster is for a server with --peers that is no member. It joins a cluster that has a leader. Only an Empty one may found.
+func (f *Facts) findCluster() Step {
+	rank, damaged := f.Peers.Rank(f.Name), f.State() == Damaged
+	switch {
+	case f.Force:
+		return exit(errors.New("--force-new-cluster needs a member with intact data, but this server has no data, was removed from its cluster, or has damaged data: remove the flag"))
+	case damaged && f.Remains == nil:
+		return do(Examine)
+	case rank < 0:
+		return wait(selfmanage.NotListed(f.Name))
+	case len(f.Surveys) == 0:
+		return do(AskPeers)
+	case damaged:
+		return f.replaceDamaged(f.Surveys[0])
+	}
+	first := f.Surveys[0]
+	switch led, err := first.Led(); {
+	case err != nil:
+		return wait(err)
+	case led != nil:
+		return f.askToJoin(led)
+	case first.HasMember():
+		return wait(Transient{errors.New(first.Outage(0).Advice)})
+	}
+	// F1 and F2. All peers must answer, must be empty, and must have the same flags. That must hold in a second survey too.
+	switch err := first.Vacant(f.Terms); {
+	case err != nil && f.RestoreIfEmpty && slices.ContainsFunc(first, func(a selfmanage.Answer) bool { return a.State == nil }):
+		return wait(Transient{fmt.Errorf("%w. %s", err, selfmanage.RestoreAlone)})
+	case err != nil:
+		return wait(Transient{err})
+	case rank > 0:
+		return wait(Transient{fmt.Errorf("all peers are empty, and %s bootstraps the cluster: see its log", f.Peers[0].Name)})
+	case f.Caller != "":
+		return wait(Transient{fmt.Errorf("all peers are empty, but a member at %s connects to this server, so a cluster exists: add its members to --peers", f.Caller)})
+	case f.Listened < CallInterval:
+		return wait(Transient{errListening})
+	case len(f.Surveys) == 1:
+		return do(AskPeers)
+	}
+	if err := selfmanage.MayFound(first, f.Surveys[1], f.Terms); err != nil {
+		return wait(err)
+	}
+	return do(BeFounder)
+}
+
+// askToJoin turns to the leader that a member knows. A spare, which --peers lists after the cluster's wanted size, waits.
+func (f *Facts) askToJoin(led *peerspb.State) Step {
+	rank := f.Peers.Rank(f.Name)
+	switch err := selfmanage.CheckWanted(f.Name, rank, int(led.Wanted)); {
+	case err == nil || led.Wanted == 0:
+	case f.RollSize > 0:
+		return wait(Transient{f.Surveys[0].Spare(rank, f.RollSize)})
+	default:
+		return wait(err)
+	}
+	urls := led.PeerUrls
+	if led.Leader != led.Member {
+		i := slices.IndexFunc(led.Members, func(m *peerspb.Member) bool { return m.Id == led.Leader })
+		if i < 0 || len(led.Members[i].PeerUrls) == 0 {
+			return wait(Transient{fmt.Errorf("%s does not know the leader's URL yet", led.Name)})
+		}
+		urls = led.Members[i].PeerUrls
+	}
+	return Step{Action: AskToJoin, Cluster: led.Cluster, LeaderURLs: urls}
+}
+
+// replaceDamaged implements the rules D2 to D5: the server joins anew only if a leader has all its writes.
+func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
+	led, obstacle := leaderForDamaged(survey)
+	switch {
+	case obstacle != nil:
+	case f.Changed:
+		obstacle = errors.New("the files have changed since this server read them: restart it")
+	case f.Rejoined && f.Remains.Doubt == nil:
+		obstacle = errors.New("the damage has come back since this server rejoined: examine its disk")
+	default:
+		remains := *f.Remains
+		remains.Diverged = f.Ended.Diverged
+		obstacle = remains.CoveredBy(survey.Leader(led))
+	}
+	switch {
+	case obstacle == nil:
+		return f.askToJoin(led)
+	case errors.Is(obstacle, selfmanage.ErrAhead) && f.Remains.Doubt == nil:
+		return Step{Action: Supersede, Why: obstacle, Leader: survey.Leader(led)}
+	}
+	remedy := "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
+		"To discard the data and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server"
+	if led == nil && f.Ended.Unsaved {
+		remedy = "Its database is empty, so only its Raft log can have writes. Bring that log back, for example by mounting --wal-dir, " +
+			"or start the other servers. If the cluster has never had data, stop this server, empty its data directory, and start it again"
+	}
+	return wait(condition.Condition{
+		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps it: " + obstacle.Error(), Remedy: remedy,
+	})
+}
+
+func leaderForDamaged(survey selfmanage.Survey) (*peerspb.State, error) {
+	led, err := survey.Led()
+	if led == nil && err == nil {
+		err = errors.New("no peer has a leader, so this data may be the only copy of some writes")
+	}
+	return led, err
+}
+
+// silenceGrace is how long a vacant majority waits for silent members.
+const silenceGrace = 30 * time.Second
+
+// findBackup implements --restore-if-empty. The server starts empty only if the destination was read, and holds no trace of a backup.
+// With --peers all peers have said that they are empty. Otherwise the rules V1 to V4 apply.
+//
+// A member that has no data and sees a backup is "vacant". It says so on its peer port, until its restore is complete.
+//
+// V1. A member restores only if a majority of --initial-cluster says that it is vacant, with the same members and token. Then the old
+// cluster has lost its quorum. Silence proves nothing, and never counts.
+//
+// V2. A member does not restore while another member answers with data, or while any member calls its peer port. The calls reveal a
+// cluster that --initial-cluster does not describe, such as one that has grown from this server.
+//
+// V3. A majority waits for the silent members for a while, because their data would be newer than the backup.
+//
+// V4. A member joins a running cluster that lists it as a member that has never run, and gets a copy from the leader. So a late member
+// needs no backup, and cannot choose another moment.
+//
+// Several members may restore at once. Each lists the backup before it asks the others. A new timeline needs a majority with data,
+// and a member with data never becomes vacant by itself. So a listing that V1 confirms is older than the new timeline, and all those members
+// restore the same log. If their logs differ all the same, the peer port keeps them apart (R8 in package raft).
+func (f *Facts) findBackup() Step {
+	static := !f.NoFiles && len(f.Peers) == 0
+	switch {
+	case static && f.Others == 0 && f.Existing:
+		return exit(errors.New("--initial-cluster-state=existing needs the other members in --initial-cluster"))
+	case static && f.Others > 0 && f.Force:
+		return exit(errors.New("--force-new-cluster needs a member that has data: remove the flag"))
+	case f.Backup == nil:
+		return do(ListBackup)
+	case f.AsksFounders && f.Founders == nil:
+		return do(AskFounders)
+	}
+	v := f.Founders.vacancy()
+	switch silent := strings.Join(v.silent, ", "); {
+	case v.joinable != nil: // V4
+		return f.Founders.join(SkipRestore, []Answer{*v.joinable})
+	case f.Backup.Unusable != nil:
+		return wait(f.Backup.Unusable)
+	case !f.Backup.Found && len(v.vacant) > 0:
+		return wait(fmt.Errorf("%s holds no backup, but %s can see one: give all members the same destination", f.Backup.Place, strings.Join(v.vacant, ", ")))
+	case !f.Backup.Found:
+		return do(SkipRestore)
+	case !f.AsksFounders: // nobody else must agree
+	case v.obstacle != nil: // V2: a member answers with data, and does not expect this server
+		return wait(v.obstacle)
+	case f.Caller != "":
+		return wait(fmt.Errorf("a member at %s calls this server, so its cluster still runs. Replace this member (etcdctl member remove, etcdctl member add), "+
+			"and start it with the flags that etcdctl prints", f.Caller))
+	case !f.Founders.VacantMajority():
+		all := f.Others + 1
+		return wait(fmt.Errorf("the cluster may still run: %d of its %d members must say that they have no data, and these do not: %s. Start them with --restore-if-empty", all/2+1, all, silent))
+	case silent != "" && f.Founders.MajorityFor < silenceGrace:
+		return wait(fmt.Errorf("a quorum of the members has no data, and waits %v for members that may have newer data than the backup: %s", silenceGrace, silent))
+	case f.Listened < CallInterval:
+		return wait(errListening)
+	}
+	if f.Backup.Growing != nil {
+		return wait(f.Backup.Growing)
+	}
+	return do(Restore)
+}
+
+// keepOrGiveUp implements rule H6.
+func (f *Facts) keepOrGiveUp() Step {
+	switch {
+	case f.Force: // the flag revives nobody, and holds only for the first run
+		return exit(&Transition{To: Superseded, Why: f.Kept.Why})
+	case !f.Kept.Wrote:
+		return do(GiveUp)
+	case len(f.Surveys) == 0:
+		return do(AskPeers)
+	case f.Surveys[0].IsAheadOf(f.Kept.Whole):
+		return do(GiveUp)
+	}
+	if led, _ := f.Surveys[0].Led(); led != nil && f.Kept.isOutdatedBy(led) { // of several clusters none counts
+		return Step{Action: NoteOther, Leader: led}
+	}
+	return wait(f.parked())
+}
+
+// isOutdatedBy ignores most writes of the other history, because each note costs a sync. A recovery's raise leaves room for them.
+func (k *Kept) isOutdatedBy(led *peerspb.State) bool {
+	const revisions = headroom.Revisions / 1000
+	return led.Revision > k.OtherRevision+revisions || lineage.Decode(led.Lineage).Current().ID != k.Other.Current().ID
+}
+
+// parked returns the condition of a Superseded or Misplaced server.
+func (f *Facts) parked() condition.Condition {
+	if f.State() == Misplaced {
+		return f.wrongVolume(f.Ended.Own.VolumeOf)
+	}
+	text := f.Kept.Why + "; this member may have writes that the other history lacks"
+	loss, lacked := f.Kept.Other.LossTo(f.Kept.Applied), f.Kept.Applied.LossTo(f.Kept.Other)
+	if loss != (lineage.Loss{}) {
+		text = fmt.Sprintf("%s; this member has %s, which the other history lacks", f.Kept.Why, loss)
+	}
+	if text += ", so it keeps its data and does not serve"; lacked != (lineage.Loss{}) {
+		text += ". " + lacked.In("The other history")
+	}
+	return condition.Condition{
+		Name: condition.Superseded,
+		Text: text,
+		Remedy: fmt.Sprintf("To discard this member's data and rejoin, start the servers of the other history until they have a leader, and run keelson member accept %s "+
+			"on this server. To keep this member's data instead, stop the servers of the other history, move their data away, "+
+			"and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
+	}
+}
+
+// resumeRecovery goes on with a recovery. Unless this process has just accepted the order as a member, any time may have passed, so the
+// others may have a leader again. Going on would then make a second cluster.
+func (f *Facts) resumeRecovery() Step {
+	switch {
+	case f.Ended.To == Recovering:
+		return do(Recover)
+	case len(f.Surveys) == 0:
+		return do(AskPeers)
+	}
+	switch i := slices.IndexFunc(f.Surveys[0], func(a selfmanage.Answer) bool { return a.State.GetLeader() != 0 }); {
+	case i < 0:
+		return do(Recover)
+	case f.Dir.Has(datadir.Forcing): // the Raft log may have been changed
+		return exit(fmt.Errorf("this member was stopped while it became a cluster of its own, and now %v, which has a leader. "+
+			"To join that cluster, move this server's data away. To continue with this data instead, stop the other servers and move their data away", f.Surveys[0][i]))
+	default:
+		return Step{Action: DropOrder, Leader: f.Surveys[0][i].State}
+	}
+}
+
+// openLog is for a Member. With data it asks nobody. With --peers, --initial-cluster has only this server.
+func (f *Facts) openLog() Step {
+	switch why := f.Dir.WhyWithheld(); {
+	case why != "" && !f.Force:
+		return exit(fmt.Errorf("%s. Start it with --peers again, or replace it as docs/advanced/members-by-hand.md says. "+
+			"To make a cluster of its own from this data, stop the other members, and start it once with --force-new-cluster", why))
+	case f.Discovers:
+		return do(Discover)
+	case f.Dir.Has(datadir.RaftLog): // a founder may have stopped before the log listed the initial members
+		return Step{Action: Open, AsFounder: f.Others > 0 && !f.Existing}
+	case f.Dir.Has(datadir.Database):
+		return do(Open)
+	case f.Admission != nil:
+		return Step{Action: Join, Admission: f.Admission}
+	case f.Others == 0 && !f.Existing:
+		return do(Found)
+	case f.Founders == nil:
+		return do(AskFounders)
+	case f.Existing:
+		// It exits unless a member lists this server as one that has never run. It waits while the members have different IDs for it.
+		return f.Founders.join(Join, f.Founders.Answers)
+	}
+	// It founds, unless a running cluster shows that this server has run before, was removed, or was added later.
+	self := f.Founders.Self
+	if err := LostData(raft.Identity{Cluster: f.Founders.Cluster, Member: self.ID}, self.PeerURLs, f.Founders.Answers); err != nil {
+		return exit(err)
+	}
+	return Step{Action: Found, AsFounder: true}
+}
+
+// checkStore has the decisions that need the members in the database.
+func (f *Facts) checkStore() Step {
+	s, forced := f.Store, f.Force || f.State() == Recovering
+	named := slices.DeleteFunc(slices.Clone(s.Index.Members()), func(m *mvcc.Member) bool { return m.Name != f.Name })
+	owner, members := s.Index.MemberByID(s.Member), s.Index.Members()
+	neverSaved := len(members) == 0 && s.Index.End.Position == 0
+	hasOthers := len(f.Peers) > 1 || f.Others > 0 || f.Existing
+	switch misplaced := s.HasRaftLog && owner != nil && !forced && f.isAnother(owner, named); {
+	case misplaced && len(f.Peers) == 0:
+		return exit(f.wrongVolume(owner.Name))
+	case misplaced: // it begins again and waits, so that the others can say why
+		own := &peerspb.State{Phase: peerspb.State_MISPLACED, Name: f.Name, PeerUrls: f.PeerURLs, Cluster: s.Cluster, VolumeOf: owner.Name}
+		return exit(&Transition{To: Misplaced, Why: f.wrongVolume(owner.Name).Text, Own: own})
+	case s.HasRaftLog:
+		return do(Serve)
+	case neverSaved && hasOthers && !forced:
+		// A new member has lost its Raft log before its first save. Adopt would make it a second cluster.
+		return exit(fmt.Errorf("%w (looked for in %s)", errUnsaved, f.Dir.RaftDir()))
+	case len(members) <= 1 && !s.HadRaftLog: // a restore, or a single server of an older version
+		return do(Adopt)
+	case forced && len(named) == 1: // even an only member needs the name: it may be another server, which has removed this one
+		return Step{Action: Force, Cluster: named[0].ClusterID, Member: named[0].ID}
+	default: // the Raft log is lost, or --wal-dir is missing
+		return exit(fmt.Errorf("%w (looked for in %s)", f.lacksRaftLog(members), f.Dir.RaftDir()))
+	}
+}
+
+// isAnother reports whether the flags describe another server than the owner of the data. A member may get a new name, or new URLs, or
+// both. So it is not enough that they differ: the flags must be those of a server that exists beside the owner.
+func (f *Facts) isAnother(owner *mvcc.Member, named []*mvcc.Member) bool {
+	isHere := func(m *mvcc.Member) bool { return overlap(m.PeerURLs, f.AdvertisedURLs) }
+	if owner.Name == "" || owner.Name == f.Name || isHere(owner) {
+		return false
+	}
+	return f.Peers.Rank(owner.Name) >= 0 || slices.ContainsFunc(named, isHere)
+}
+
+func (f *Facts) wrongVolume(owner string) condition.Condition {
+	return condition.Condition{
+		Name: condition.WrongVolume,
+		Text: fmt.Sprintf("this volume belongs to %s: %s has the data of the member %[1]s, and this server is %[3]s", owner, f.DataDir, f.Name),
+		Remedy: fmt.Sprintf("Stop this server, give the volume back to %s, and start this server with its own volume. "+
+			"If %[1]s has its volume and this is a copy, empty the data directory instead", owner),
+	}
+}
+
+// TakesOrders reports whether a waiting server answers "keelson member accept" and "keelson member recover".
+func (f *Facts) TakesOrders() bool {
+	state := f.State()
+	return state == Superseded || state == Misplaced || state == Damaged && f.Peers.Rank(f.Name) >= 0
+}
+
+// Judge returns a waiting server's refusal of an order, or else a description of the data at stake. The survey must be new, and must
+// have the server's own state. An accepted order makes the server Former or Recovering.
+func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake string, refusal error) {
+	switch state := f.State(); {
+	case state == Misplaced:
+		return "", f.parked()
+	case state == Damaged && order != datadir.Accept:
+		return "", errors.New("this server's data is damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
+	case state == Damaged:
+		if _, err := leaderForDamaged(survey); err != nil {
+			return "", fmt.Errorf("this server keeps its data: %w", err)
+		}
+		return "this server's data is damaged, and may have writes that the cluster lacks", nil
+	case order == datadir.Accept:
+		if led, err := survey.Led(); led == nil {
+			return "", cmp.Or(err, fmt.Errorf("no peer has a leader, so this server keeps its data: %v. "+
+				"If a server has just started or recovered, try again in a few seconds. "+
+				"Otherwise start the servers of the history that you keep, or run keelson member recover --accept-loss on one of them", survey))
+		}
+	default:
+		if refusal = survey.MayRevive(f.Kept.Own); refusal == nil && order != datadir.RecoverWithLoss {
+			refusal = errors.New("the cluster has continued without this member. A recovery from this member would lose every write that the cluster " +
+				"has accepted since. To accept that, give --accept-loss")
+		}
+	}
+	return fmt.Sprintf("this server has revision %d: %s", f.Kept.Own.GetRevision(), f.parked().Text), refusal
+}
+
+// Introduce returns what a waiting server with --peers says on its peer port: its state in a survey, and its refusal of other calls.
+func (f *Facts) Introduce() (own *peerspb.State, refusal string) {
+	phases := map[State]peerspb.State_Phase{Empty: peerspb.State_EMPTY, Former: peerspb.State_FORMER, Damaged: peerspb.State_DAMAGED}
+	switch state := f.State(); state {
+	case Superseded:
+		return f.Kept.Own, f.Name + " does not serve: " + f.parked().Text
+	case Misplaced:
+		return f.Ended.Own, f.Name + " does not serve: " + f.parked().Text
+	default:
+		return &peerspb.State{Phase: phases[state], Name: f.Name, PeerUrls: f.PeerURLs, Terms: f.Terms},
+			f.Name + " is not a member, and waits to bootstrap or join a cluster"
+	}
+}
+
+// A Transition ends the run of a server with --peers, which then begins again in the same process. It is no failure.
+// Empty, Former and Superseded also show in the directory, and only that counts at the next start.
+type Transition struct {
+	To  State
+	Why string
+	// Own is what a Misplaced server tells its peers.
+	Own *peerspb.State
+	// Diverged is set if a Damaged server has met another history than its own.
+	Diverged bool
+	// Unsaved is set if a Damaged server has an empty database, and no Raft log.
+	Unsaved bool
+}
+
+func (t *Transition) Error() string { return t.Why }
+
+// damages are the errors that a restart on the same files would meet again.
+var damages = []error{
+	drivers.ErrCorrupt, drivers.ErrForeign, drivers.ErrDiverged, ErrOutvoted,
+	ErrNoRaft, ErrLostRaft, ErrOtherRaft, // the Raft log is missing
+	ErrBootstrapped, ErrRemovedFounder, ErrAdded, // the Raft log is as a restore left it, but the cluster has gone on
+}
+
+// After takes the error that has ended a run or its start. It returns nil if the process must exit. It implements rule D1.
+func (f *Facts) After(ended error) *Transition {
+	if f.Claimed && len(f.Peers) > 1 && !f.Force && slices.ContainsFunc(damages, func(d error) bool { return errors.Is(ended, d) }) {
+		return &Transition{To: Damaged, Why: ended.Error(), Diverged: errors.Is(ended, drivers.ErrDiverged), Unsaved: errors.Is(ended, errUnsaved)}
+	}
+	t, _ := errors.AsType[*Transition](ended)
+	return t
+}

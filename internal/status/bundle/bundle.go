@@ -1,0 +1,176 @@
+package bundle
+
+import (
+	"archive/tar"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/bugreport"
+	"github.com/keelson-io/keelson/internal/status/top"
+)
+
+const (
+	formatVersion = 1
+	// filesTime is added to the timeout of a cheap answer. A server may wait for the profile of another report.
+	filesTime = 10 * bugreport.CPUTime
+)
+
+// ErrNotRoot is returned for a user without the role root.
+var ErrNotRoot = errors.New("only a user with the role root may write a report")
+
+var errOlder = errors.New("it is etcd or an older Keelson: save its pages /metrics and /debug/vars instead")
+
+// Gap is something that a report lacks.
+type Gap struct {
+	Server string `json:"server"`
+	What   string `json:"what"`
+	Why    string `json:"why"`
+}
+
+type file struct {
+	name    string
+	content []byte
+}
+
+// part is what one server, or the client, adds to a report.
+type part struct {
+	server, dir string
+	files       []file
+	gaps        []Gap
+}
+
+// unsafeInName matches what a server could use to name a file outside of its directory.
+var unsafeInName = regexp.MustCompile(`^\.|[^\w.-]`)
+
+func (p *part) add(name string, content []byte) {
+	if path.Ext(name) != ".pprof" {
+		content = []byte(bugreport.Mask(string(content)))
+	}
+	name = path.Join("keelson-report", unsafeInName.ReplaceAllString(p.dir, "_"), unsafeInName.ReplaceAllString(name, "_"))
+	p.files = append(p.files, file{name, content})
+}
+
+func (p *part) addJSON(name string, v any) {
+	content, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		p.lacks(name, err.Error())
+		return
+	}
+	p.add(name, append(content, '\n'))
+}
+
+func (p *part) lacks(what, why string) {
+	why = bugreport.Mask(rpctext.Plain(why))
+	if last := len(p.gaps) - 1; last >= 0 && p.gaps[last].Why == why {
+		p.gaps[last].What += ", " + what
+		return
+	}
+	p.gaps = append(p.gaps, Gap{p.server, what, why})
+}
+
+// Write writes a report, and returns what it lacks. storeStatus becomes status.json.
+func Write(ctx context.Context, w io.Writer, o top.Options, storeStatus any) ([]Gap, error) {
+	all := &part{server: "all servers", gaps: []Gap{}}
+	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
+	if err != nil {
+		all.lacks("everything", err.Error())
+	} else if overviews[0].Responder.GetRestricted() {
+		return nil, ErrNotRoot
+	}
+	parts := make([]part, len(servers))
+	var wg sync.WaitGroup
+	for i, server := range servers {
+		p := &parts[i]
+		p.server, p.dir = string(server.Name), fmt.Sprintf("%.64s-%x", string(server.Name), server.ID)
+		own := slices.IndexFunc(overviews, func(o *usagepb.OverviewResponse) bool { return o.Responder.GetMemberId() == server.ID })
+		if own < 0 {
+			p.lacks("everything", string(server.Error))
+			continue
+		}
+		for _, c := range overviews[own].Conditions {
+			c.Command = nil // Mask cannot read base64, and the status has the commands
+		}
+		p.addJSON("overview.json", overviews[own])
+		wg.Go(func() { p.ask(ctx, o, string(server.Endpoint)) })
+	}
+	wg.Wait()
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	for _, p := range parts {
+		all.files = append(all.files, p.files...)
+		all.gaps = append(all.gaps, p.gaps...)
+	}
+	all.add("version.txt", []byte(bugreport.Version()))
+	all.addJSON("status.json", storeStatus)
+	all.addJSON("report.json", map[string]any{"format": formatVersion, "time": time.Now().UTC(), "missing": all.gaps})
+	return all.gaps, pack(w, all.files)
+}
+
+func (p *part) ask(ctx context.Context, o top.Options, endpoint string) {
+	what := "version, flags, metrics, profiles"
+	conn, err := o.Dial(ctx, endpoint)
+	if err != nil {
+		p.lacks(what, err.Error())
+		return
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, o.Timeout+filesTime)
+	defer cancel()
+	stream, err := bugreportpb.NewBugReportClient(conn).Files(ctx, &bugreportpb.BugReportRequest{})
+	for err == nil {
+		var f *bugreportpb.BugReportFile
+		if f, err = stream.Recv(); err != nil {
+			break
+		}
+		if len(f.Content) > 0 {
+			p.add(f.Name, f.Content)
+		}
+		if f.Missing != "" {
+			p.lacks(f.Name, f.Missing)
+		}
+		what = "the files after " + f.Name
+	}
+	if status.Code(err) == codes.Unimplemented {
+		err = errOlder
+	}
+	if !errors.Is(err, io.EOF) {
+		p.lacks(what, err.Error())
+	}
+	if s, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); err != nil {
+		p.lacks("endpoint.json", err.Error())
+	} else {
+		p.addJSON("endpoint.json", s)
+	}
+}
+
+func pack(w io.Writer, files []file) error {
+	zipped := gzip.NewWriter(w)
+	archive := tar.NewWriter(zipped)
+	now := time.Now().Truncate(time.Second)
+	for _, f := range files {
+		if err := archive.WriteHeader(&tar.Header{Name: f.name, Mode: 0o600, Size: int64(len(f.content)), ModTime: now}); err != nil {
+			return err
+		}
+		if _, err := archive.Write(f.content); err != nil {
+			return err
+		}
+	}
+	return errors.Join(archive.Close(), zipped.Close())
+}

@@ -1,0 +1,117 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// Messages converts conditions for an overview.
+func Messages(conditions []condition.Condition) (all []*usagepb.Condition) {
+	for _, c := range conditions {
+		all = append(all, &usagepb.Condition{
+			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), SinceUnixMs: max(c.Since.UnixMilli(), 0),
+			Text: strings.ToValidUTF8(c.Text, "\ufffd"), Remedy: strings.ToValidUTF8(c.Remedy, "\ufffd"),
+			Command: condition.Words[[]byte](c.Command), Reason: string(c.Reason),
+		})
+	}
+	return all
+}
+
+// Withhold returns a condition without its keys, paths and numbers. The remedy says whom to ask.
+func Withhold(c condition.Condition, remedy string) condition.Condition {
+	return condition.Condition{Name: c.Name, Since: c.Since, Text: strings.ReplaceAll(c.Name.Kind().Meaning, "`", ""), Remedy: remedy}
+}
+
+// Entry is a condition of a store, with the servers that report it. Scripts read its JSON.
+type Entry struct {
+	Name     condition.Name     `json:"name"`
+	Severity condition.Severity `json:"severity"`
+	// Since is zero if it is unknown.
+	Since   time.Time `json:"since,omitzero"`
+	Servers []string  `json:"servers"`
+	Text    string    `json:"text"`
+	Remedy  string    `json:"remedy"`
+	// Command lacks the flags of the connection.
+	Command []string `json:"-"`
+}
+
+// ServerName returns the name of a server, or its ID if it has not started yet.
+func ServerName(name string, id uint64) string { return cmp.Or(name, fmt.Sprintf("%x", id)) }
+
+// FromEtcdAPI reports whether a client has put an overview together, for a server without the Usage service.
+// Such an overview says nothing about keys and backups.
+func FromEtcdAPI(o *usagepb.OverviewResponse) bool {
+	return !o.HasConditions && o.GetResponder().GetStartedUnixMs() == 0
+}
+
+// Join returns the conditions of all these servers, the most urgent first. What several of them report stands once.
+func Join(overviews ...*usagepb.OverviewResponse) []Entry {
+	all := []Entry{}
+	for _, o := range overviews {
+		listed := o.Conditions
+		if !o.HasConditions {
+			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup && FromEtcdAPI(o) })
+			listed = append(Messages(judged), listed...)
+		}
+		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
+			e := entryOf(m)
+			if leaders := selfNamedLeaders(overviews); e.Name == condition.NoLeader && len(leaders) > 0 { // a member that is cut off would advise a recovery
+				e.Remedy = "Do not recover: " + leaders[0] + " leads the cluster. Fix the network between the members, or the cause that another condition names"
+			}
+			i := slices.IndexFunc(all, e.same)
+			if i < 0 {
+				i = len(all)
+				all = append(all, e)
+			}
+			if !e.Since.IsZero() && (all[i].Since.IsZero() || e.Since.Before(all[i].Since)) {
+				all[i].Since = e.Since
+			}
+			all[i].Servers = append(all[i].Servers, ServerName(o.GetResponder().GetName(), o.GetResponder().GetMemberId()))
+			slices.Sort(all[i].Servers)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Entry) int {
+		return cmp.Or(slices.Index(condition.Severities, a.Severity)-slices.Index(condition.Severities, b.Severity), a.rank()-b.rank())
+	})
+	return all
+}
+
+func entryOf(m *usagepb.Condition) Entry {
+	e := Entry{Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text, Remedy: m.Remedy, Command: condition.Words[string](m.Command)}
+	if m.SinceUnixMs > 0 {
+		e.Since = time.UnixMilli(m.SinceUnixMs).UTC()
+	}
+	return e
+}
+
+func (e Entry) same(other Entry) bool {
+	return e.Name == other.Name && (e.Name.Kind().OfStore || e.Text == other.Text && e.Remedy == other.Remedy && slices.Equal(e.Command, other.Command))
+}
+
+// rank puts causes before their effects, as condition.Kinds does.
+func (e Entry) rank() int { return slices.Index(condition.Kinds, e.Name.Kind()) }
+
+// Well reports whether there is nothing but advice.
+func Well(entries []Entry) bool {
+	return !slices.ContainsFunc(entries, func(e Entry) bool { return e.Severity != condition.Advice })
+}
+
+// Sentence returns the text or the remedy of a condition with a capital letter and a full stop. A program's name stays as it is.
+func Sentence(text string) string {
+	switch {
+	case text == "":
+		return ""
+	case strings.HasPrefix(text, "keelson "), strings.HasPrefix(text, "kine"):
+		return text + "."
+	}
+	first, size := utf8.DecodeRuneInString(text)
+	return string(unicode.ToUpper(first)) + text[size:] + "."
+}

@@ -1,0 +1,76 @@
+package top
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+)
+
+// This file shows the servers' conditions as findings.
+
+// releasedKinds has the kinds that scripts know under another name than the condition's.
+var releasedKinds = map[condition.Name]string{condition.BackupLate: "old_backup", condition.BackupFailing: "old_backup"}
+
+func (e *evidence) conditions() []health.Entry {
+	var overviews []*usagepb.OverviewResponse
+	for _, a := range e.answers {
+		o := a.overview
+		if !o.HasConditions && e.Prefix == "" { // an older server has these sizes only in its space
+			o = proto.CloneOf(o)
+			o.LiveBytes, o.OldBytes = e.Space.Bytes, e.Space.OldBytes
+		}
+		overviews = append(overviews, o)
+	}
+	return health.Join(overviews...)
+}
+
+func (e *evidence) addConditions(entries []health.Entry) {
+	for _, c := range entries {
+		switch {
+		case c.Name == condition.NoBackup: // the head of the report says so
+		case c.Name == condition.AtQuota && slices.ContainsFunc(e.found, func(f Finding) bool { return f.Condition == c.Name }):
+		default:
+			e.found = append(e.found, e.findingOf(c))
+		}
+	}
+}
+
+func (e *evidence) findingOf(c health.Entry) Finding {
+	f := Finding{Kind: cmp.Or(releasedKinds[c.Name], string(c.Name)), Condition: c.Name, Severity: c.Severity}
+	remedy := health.Sentence(c.Remedy)
+	switch inside := reason.LastCommand.FindStringSubmatch(c.Remedy); {
+	case c.Name == condition.FullSoon: // its command is this one
+	case len(c.Command) > 0:
+		f.Command = e.command(c.Command...)
+	case inside != nil && Name(inside[2]).plain():
+		remedy, f.Command = inside[1], inside[2]
+	}
+	if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
+		c.Text += ", says " + printable.List(c.Servers, ", ")
+	}
+	f.Text = printable.Escape(strings.ReplaceAll(health.Sentence(c.Text)+e.culprit(c.Name)+" "+remedy, "\n", " "))
+	return f
+}
+
+// culprit returns a space and a sentence about the prefix behind a condition, or "".
+func (e *evidence) culprit(name condition.Name) string {
+	switch {
+	case e.Restricted || e.Prefix != "": // the report covers only a part of the store
+	case name == condition.FullSoon && len(e.Writes) > 0:
+		most := slices.MaxFunc(e.Writes, func(a, b Writes) int { return cmp.Compare(a.Bytes, b.Bytes) })
+		return fmt.Sprintf(" The most bytes go to %s.", prefixText(most.Prefix))
+	case (name == condition.NoSpace || name == condition.NearlyFull) && len(e.Space.Children) > 0:
+		largest := e.Space.Children[0]
+		return fmt.Sprintf(" Of the live keys, %s has %s.", prefixText(largest.Prefix), formatBytes(largest.Bytes))
+	}
+	return ""
+}

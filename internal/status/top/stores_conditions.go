@@ -1,0 +1,86 @@
+package top
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+)
+
+// HostCondition is a condition of a host, or of one of its stores. Scripts read its JSON.
+type HostCondition struct {
+	// Store is "" for the host itself.
+	Store    string             `json:"store,omitempty"`
+	Name     condition.Name     `json:"name"`
+	Severity condition.Severity `json:"severity"`
+	Since    time.Time          `json:"since,omitzero"`
+	Text     string             `json:"text"`
+	Remedy   string             `json:"remedy"`
+	// Command is a line for a shell.
+	Command string `json:"command,omitempty"`
+}
+
+// HostConditions returns all conditions in a host's answer, the most urgent first. The flags lead a command to that host.
+func HostConditions(list *adminpb.StoreListResponse, flags []string) []HostCondition {
+	all := []HostCondition{}
+	for _, m := range list.Host.GetConditions() {
+		all = append(all, NewHostCondition(m.Store, m, flags))
+	}
+	for _, s := range list.Stores {
+		for _, m := range slices.Concat(s.Conditions, s.Advice) {
+			all = append(all, NewHostCondition(s.Name, m, flags))
+		}
+	}
+	slices.SortStableFunc(all, func(a, b HostCondition) int {
+		return slices.Index(condition.Severities, a.Severity) - slices.Index(condition.Severities, b.Severity)
+	})
+	return all
+}
+
+// NewHostCondition converts a message. That of an earlier release has only a name, a text and a remedy.
+func NewHostCondition(store string, m *adminpb.StoreCondition, flags []string) HostCondition {
+	c := HostCondition{Store: store, Name: condition.Name(m.Name), Text: m.Text, Remedy: cmp.Or(m.Action, m.Remedy)}
+	c.Severity = cmp.Or(condition.Severity(m.Severity), c.Name.Kind().Severity)
+	if m.Since > 0 {
+		c.Since = time.Unix(m.Since, 0).UTC()
+	}
+	if len(m.Command) > 0 {
+		c.Command = ShellLine(slices.Concat(m.Command, flags))
+	}
+	return c
+}
+
+// String returns the condition without its store, for a terminal.
+func (c HostCondition) String() string {
+	state := string(c.Severity)
+	if !c.Since.IsZero() && c.Severity != condition.Advice {
+		state += " since " + c.Since.Format(time.RFC3339)
+	}
+	text := fmt.Sprintf("%s: %s. (%s) %s", c.Name, c.Text, state, c.Remedy)
+	if c.Command != "" {
+		text += ". Run: " + c.Command
+	}
+	return printable.Escape(strings.ReplaceAll(text, "\n", " "))
+}
+
+// conditionLines leaves advice to keelson status.
+func (r *StoresReport) conditionLines() (lines []line) {
+	for _, c := range r.Conditions {
+		if c.Severity != condition.Advice {
+			lines = append(lines, line{fmt.Sprintf("%s has %s", cmp.Or(printable.Escape(c.Store), "The host"), c), roleProblem})
+		}
+	}
+	return lines
+}
+
+// explains reports whether a store has a critical condition. A host of an earlier release has none for a failure or an alarm.
+func (r *StoresReport) explains(store Name) bool {
+	return slices.ContainsFunc(r.Conditions, func(c HostCondition) bool {
+		return c.Store == string(store) && c.Severity == condition.Critical && !c.Since.IsZero()
+	})
+}

@@ -1,0 +1,91 @@
+package usage
+
+import (
+	"cmp"
+	"sync"
+	"sync/atomic"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+)
+
+// takeoverMS is the time that a server which comes into charge has to find the backups that another has made.
+const takeoverMS = 120_000
+
+// verdicts reports the conditions that follow from overviews. Checks overlap, and each may fail to measure something. So for each
+// measure, the latest check that has it decides.
+type verdicts struct {
+	part        *condition.Part
+	whyNoLeader func() string // may be nil
+	begun       atomic.Int64  // numbers the checks
+
+	mu sync.Mutex
+	// by has the deciding check of each measure.
+	by [bases]struct {
+		number int64
+		found  []condition.Condition
+	}
+	standbyAt int64 // the last time at which this server was not in charge of the backups
+	ended     bool
+}
+
+// basis is the measure that a condition needs.
+type basis int
+
+const (
+	byState basis = iota
+	bySize
+	byOldVersions
+	bases
+)
+
+var basisOf = map[condition.Name]basis{
+	condition.NearlyFull: bySize, condition.FullSoon: bySize, condition.FreeSpace: bySize,
+	condition.NoCompaction: byOldVersions, condition.OldBytes: byOldVersions,
+}
+
+// unmeasured says what an overview lacks.
+type unmeasured struct{ size, old bool }
+
+func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmeasured) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.ended {
+		return
+	}
+	var found [bases][]condition.Condition
+	takingOver := v.takingOver(o)
+	for _, c := range health.Judge(o) {
+		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
+			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
+		}
+		if c.Name != condition.BackupLate || !takingOver {
+			found[basisOf[c.Name]] = append(found[basisOf[c.Name]], c)
+		}
+	}
+	var all []condition.Condition
+	for b, lacking := range [bases]bool{bySize: lacks.size, byOldVersions: lacks.old} {
+		if !lacking && number > v.by[b].number {
+			v.by[b].number, v.by[b].found = number, found[b]
+		}
+		all = append(all, v.by[b].found...)
+	}
+	v.part.Report(all...)
+}
+
+// takingOver reports whether the age of a backup may only be out of date, because another server was in charge until lately.
+func (v *verdicts) takingOver(o *usagepb.OverviewResponse) bool {
+	now := o.GetResponder().GetNowUnixMs()
+	if !o.ScheduledBackup.GetInCharge() && !o.ContinuousBackup.GetInCharge() {
+		v.standbyAt = now
+	}
+	return now-v.standbyAt < takeoverMS && !o.ScheduledBackup.GetFailing() && !o.ContinuousBackup.GetFailing()
+}
+
+func (v *verdicts) end() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.ended = true
+	v.part.Report()
+}
