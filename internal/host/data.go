@@ -98,7 +98,7 @@ func (r *replacement) note(format string, args ...any) {
 }
 
 // replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (HD1).
-func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Destination) error) error {
+func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Target) error) error {
 	select {
 	case r.replacing <- struct{}{}:
 		defer func() { <-r.replacing }()
@@ -109,7 +109,7 @@ func (r *replacement) replace(ctx context.Context, fill func(context.Context, re
 		r.resp.Notes = nil
 		err := r.find(ctx, next.Name)
 		if err == nil {
-			err = contain.Call(ctx, func() error { return fill(ctx, r.hosting.Destination(tenantOf(next))) })
+			err = contain.Call(ctx, func() error { return fill(ctx, r.hosting.RestoreTarget(tenantOf(next))) })
 		}
 		if err != nil {
 			return status.Errorf(codes.FailedPrecondition, "%v. The store is as it was", err)

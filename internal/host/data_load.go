@@ -105,12 +105,12 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 	if err := restore.Check(ctx, request); err != nil {
 		return err
 	}
-	return r.replace(ctx, func(ctx context.Context, destination restore.Destination) error {
+	return r.replace(ctx, func(ctx context.Context, into restore.Target) error {
 		if err := r.checkOld(ctx, header.Replace); err != nil {
 			return err
 		}
 		request := r.loadRequest(ctx, header, f)
-		result, err := destination.Restore(ctx, request)
+		result, err := into.Restore(ctx, request)
 		r.record(request, result)
 		return err
 	})

@@ -150,7 +150,7 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	}
 	b.entry = &catalog.Store{Name: saved.Name, ID: saved.ID}
 	fill := func(ctx context.Context, next *catalog.Store) error {
-		if err := b.fill(ctx, r.hosting.Destination(tenantOf(next))); err != nil {
+		if err := b.fill(ctx, r.hosting.RestoreTarget(tenantOf(next))); err != nil {
 			return recoveryRemedy(err)
 		}
 		return r.confirm(ctx, saved.Name, saved.ID)

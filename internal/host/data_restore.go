@@ -34,8 +34,8 @@ func (d dataService) Restore(ctx context.Context, request *adminpb.StoreRestoreR
 		if err := r.check(ctx); err != nil || request.DryRun {
 			return withRemedy(err)
 		}
-		return r.replace(ctx, func(ctx context.Context, destination restore.Destination) error {
-			return withRemedy(r.fill(ctx, destination))
+		return r.replace(ctx, func(ctx context.Context, into restore.Target) error {
+			return withRemedy(r.fill(ctx, into))
 		})
 	})
 }
@@ -99,8 +99,8 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 }
 
 // fill lists the backup again, because the store has uploaded its last changes while it stopped.
-func (r *backupRestore) fill(ctx context.Context, destination restore.Destination) error {
-	return r.carryOut(ctx, destination.Restore)
+func (r *backupRestore) fill(ctx context.Context, into restore.Target) error {
+	return r.carryOut(ctx, into.Restore)
 }
 
 // carryOut lists the backup, and makes the restore or its preview.

@@ -11,7 +11,7 @@ import (
 // ErrOvertaken means that a server created an empty log while the restore was running.
 var ErrOvertaken = errors.New("a server began an empty store during the restore: stop all servers, drop the schema, and restore again")
 
-func (s Destination) toDatabase(ctx context.Context, fill filler) (err error) {
+func (s Target) toDatabase(ctx context.Context, fill filler) (err error) {
 	if s.Flags.InMemory() {
 		return datastore.ErrInMemory
 	}
@@ -33,6 +33,6 @@ func (s Destination) toDatabase(ctx context.Context, fill filler) (err error) {
 }
 
 // Schema returns the destination in a database. Flags.Datastore must be set.
-func (s Destination) Schema() datastore.Schema {
+func (s Target) Schema() datastore.Schema {
 	return datastore.SchemaOf(s.Flags, s.Database, s.Logger)
 }

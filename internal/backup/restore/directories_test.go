@@ -22,7 +22,7 @@ func TestRollBackOutlastsPowerCut(t *testing.T) {
 	}
 	device := simdisk.New(o.WALDir, 1)
 	defer device.Close()
-	if err := errors.Join(datadir.WriteFile(filepath.Join(work, placedWAL), []byte(identify(info))), Destination{Flags: o}.Clear(t.Context())); err != nil {
+	if err := errors.Join(datadir.WriteFile(filepath.Join(work, placedWAL), []byte(identify(info))), Target{Flags: o}.Clear(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 { // each cut loses other changes

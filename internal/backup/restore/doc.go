@@ -1,4 +1,4 @@
-// Package restore makes a store from a past state. Destination.Restore is the one flow for the commands, for --restore-if-empty and
+// Package restore makes a store from a past state. Target.Restore is the one flow for the commands, for --restore-if-empty and
 // for the host. Adopt converts the data directory of an etcd in its place. Replace also sets an existing store aside.
 //
 // A restore writes the store to a temporary place, reads it back, and moves it into place atomically. So a failed or killed restore

@@ -33,11 +33,11 @@ func (r *restoration) copyFile(ctx context.Context, state *source.State, open op
 	return end, err
 }
 
-// Dir is Destination.Restore for a caller that has an open file and a member's data directory. It restores the file as it is.
+// Dir is Target.Restore for a caller that has an open file and a member's data directory. It restores the file as it is.
 func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
 	inDir := *opts
 	inDir.Datastore = ""
-	result, err := Destination{Flags: &inDir, Logger: logger}.Restore(ctx, o.request(f))
+	result, err := Target{Flags: &inDir, Logger: logger}.Restore(ctx, o.request(f))
 	return result.Summary, err
 }
 
@@ -46,7 +46,7 @@ func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Opt
 	if opts.Datastore == "" {
 		return Summary{}, errors.New("--datastore is missing")
 	}
-	result, err := Destination{Flags: opts, Logger: logger}.Restore(ctx, o.request(f))
+	result, err := Target{Flags: opts, Logger: logger}.Restore(ctx, o.request(f))
 	return result.Summary, err
 }
 

@@ -37,7 +37,7 @@ type renaming struct{ from, to string }
 // Replace is like Restore, for directories that may hold a store. That store stays in place until the new one is verified, and is then
 // set aside. After an error it is in place again, unless the error is ErrDisplaced or ErrUnsynced. After a kill between the renames, the
 // directory "restoring" keeps a server from beginning empty.
-func (s Destination) Replace(ctx context.Context, request Request, old *Aside) (Result, error) {
+func (s Target) Replace(ctx context.Context, request Request, old *Aside) (Result, error) {
 	s.old = old
 	result, err := s.Restore(ctx, request)
 	if err != nil && !errors.Is(err, ErrUnsynced) {
@@ -47,7 +47,7 @@ func (s Destination) Replace(ctx context.Context, request Request, old *Aside) (
 }
 
 // Vacate sets the store aside, so that the server starts empty. After an error the store is in place, unless the error is ErrDisplaced.
-func (s Destination) Vacate(old *Aside) error {
+func (s Target) Vacate(old *Aside) error {
 	s.old = old
 	d, err := s.lock(s.Flags)
 	if err != nil {
@@ -61,7 +61,7 @@ func (s Destination) Vacate(old *Aside) error {
 }
 
 // setAside moves the member directory first. A server does not start on the Raft log that a kill then leaves.
-func (s Destination) setAside() error {
+func (s Target) setAside() error {
 	t, err := newTarget(s.Flags)
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ type Present struct {
 }
 
 // Look reads the store in a data directory. The result is zero if there is no database.
-func (s Destination) Look(ctx context.Context) (Present, error) {
+func (s Target) Look(ctx context.Context) (Present, error) {
 	if there, err := datadir.Exists(datadir.Database.In(s.Flags.DataDir)); s.Flags.Datastore != "" || !there {
 		return Present{}, err
 	}

@@ -98,7 +98,7 @@ const attempts = 4
 //
 // A directory must be empty. It may be a mount point or a symlink. The work is done in a subdirectory "restoring", or in a schema with
 // the suffix ".restoring". A kill may leave that behind, and the next restore removes it.
-func (s Destination) Restore(ctx context.Context, request Request) (Result, error) {
+func (s Target) Restore(ctx context.Context, request Request) (Result, error) {
 	r, err := plan(ctx, request)
 	if err != nil {
 		return Result{}, err
@@ -251,7 +251,7 @@ func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Ind
 }
 
 // write is one attempt.
-func (s Destination) write(ctx context.Context, r *restoration) error {
+func (s Target) write(ctx context.Context, r *restoration) error {
 	fill := func(open opener) (drivers.End, error) { return r.fill(ctx, open) }
 	if s.Flags.Datastore != "" {
 		return s.toDatabase(ctx, fill)

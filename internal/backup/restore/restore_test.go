@@ -20,15 +20,15 @@ import (
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
-func newDestination(t *testing.T, flags ...string) restore.Destination {
+func newTarget(t *testing.T, flags ...string) restore.Target {
 	t.Helper()
 	o, _, err := config.Load(config.Input{Args: append(flags,
 		"--data-dir="+t.TempDir(), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1")})
 	assert.OK(t, err)
-	return restore.Destination{Flags: &o, Logger: slog.New(slog.DiscardHandler), AtStart: true}
+	return restore.Target{Flags: &o, Logger: slog.New(slog.DiscardHandler), AtStart: true}
 }
 
-func wantData(t *testing.T, s restore.Destination, want bool) {
+func wantData(t *testing.T, s restore.Target, want bool) {
 	t.Helper()
 	has, err := s.HasData(t.Context())
 	assert.OK(t, err)
@@ -42,7 +42,7 @@ const largeValue = 1 << 19
 func newBackup(t *testing.T) (b restore.Request, object string) {
 	t.Helper()
 	place := t.TempDir()
-	s := nt.Begin(t, *newDestination(t, nt.RestoreIfEmptyFlags(place)...).Flags)
+	s := nt.Begin(t, *newTarget(t, nt.RestoreIfEmptyFlags(place)...).Flags)
 	c := nt.ClientAs(t, "", s.Ready(t).Address())
 	nt.AwaitBackup(t, place, 1)
 	value := make([]byte, largeValue)
@@ -62,7 +62,7 @@ func newBackup(t *testing.T) (b restore.Request, object string) {
 // A store appears only after the caller has confirmed it. Its database counts as data, and so does its Raft log alone.
 func TestConfirmAndHasData(t *testing.T) {
 	b, _ := newBackup(t)
-	s, refusal := newDestination(t, "--wal-dir="+t.TempDir()), errors.New("no")
+	s, refusal := newTarget(t, "--wal-dir="+t.TempDir()), errors.New("no")
 	b.Confirm = func() error {
 		wantData(t, s, false)
 		assert.Equal(t, errors.Is(s.Clear(t.Context()), restore.ErrBusy), true)
@@ -91,7 +91,7 @@ func TestObjectVanishesDuringRestore(t *testing.T) {
 			assert.OK(t, os.Rename(object, object+".away"))
 		}
 	}
-	r, err := newDestination(t).Restore(t.Context(), b)
+	r, err := newTarget(t).Restore(t.Context(), b)
 	assert.OK(t, err)
 	assert.Equal(t, r.Keys, 1)
 	assert.Equal(t, opened, 2)

@@ -218,7 +218,7 @@ func (c *restoreCommand) preview(ctx context.Context, p *command.Program) error 
 	}
 	var obstacle error
 	if isCopy(p.Flags) {
-		obstacle = destinationOf(&c.opts).CheckVacant(ctx)
+		obstacle = targetOf(&c.opts).CheckVacant(ctx)
 	}
 	return c.showPreview(p, r, obstacle)
 }

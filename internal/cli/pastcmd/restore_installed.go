@@ -163,7 +163,7 @@ func (in *installation) giveUp(ctx context.Context, cause error) error {
 	if errors.Is(cause, restore.ErrUnsynced) || errors.Is(cause, restore.ErrDisplaced) {
 		return fmt.Errorf("%w\nThe server is stopped. Do not start it as it is. You can run the command again", cause)
 	}
-	has, err := destinationOf(&in.opts).HasData(ctx)
+	has, err := targetOf(&in.opts).HasData(ctx)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w\nThe server is stopped, and its data was not changed. You can run the command again", cause)

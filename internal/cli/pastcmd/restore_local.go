@@ -231,7 +231,7 @@ func (r *replacement) obstacle(ctx context.Context) error {
 			"Choose one from 'keelson backup list --local', and give it as --backup-store", r.shown.Store)
 	}
 	if o.Datastore != "" {
-		err := destinationOf(o).CheckVacant(ctx)
+		err := targetOf(o).CheckVacant(ctx)
 		if errors.Is(err, datastore.ErrExists) {
 			err = fmt.Errorf("the database has the schema %s, which is never overwritten.\n"+
 				"  1. Save what it has: keelson snapshot save --local --lost-quorum FILE\n  2. Stop every server that uses it.\n"+
@@ -327,7 +327,7 @@ func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result r
 	}
 	opts := in.opts
 	opts.Peers = r.own.String() // any peer may get the data
-	to := destinationOf(&opts)
+	to := targetOf(&opts)
 	if in.running != nil || in.active {
 		last, _ := to.Look(ctx) // damaged data leave the revision that the server has told
 		r.request.Seen = max(r.request.Seen, last.Revision, in.newestRescued().revision)

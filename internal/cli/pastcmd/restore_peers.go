@@ -195,7 +195,7 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 		err = in.makeDirs()
 	}
 	if err == nil {
-		err = destinationOf(&in.opts).Vacate(&old)
+		err = targetOf(&in.opts).Vacate(&old)
 	}
 	if err != nil {
 		return in.giveUp(ctx, err)

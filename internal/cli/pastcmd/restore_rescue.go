@@ -62,7 +62,7 @@ func (in *installation) serves() bool { return in.running != nil && !in.running.
 // look describes the store that the server has now: it asks the server, or reads the data of a stopped one.
 func (in *installation) look(ctx context.Context) (restore.Present, error) {
 	if !in.serves() {
-		return destinationOf(&in.opts).Look(ctx)
+		return targetOf(&in.opts).Look(ctx)
 	}
 	conn, status, err := flaggroup.ConnectTo(ctx, in.p, in.running)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 
 // This file has what "keelson restore" and "keelson snapshot restore" share.
 
-func destinationOf(o *config.Options) restore.Destination {
-	return restore.Destination{Flags: o, Logger: slog.New(slog.DiscardHandler)}
+func targetOf(o *config.Options) restore.Target {
+	return restore.Target{Flags: o, Logger: slog.New(slog.DiscardHandler)}
 }
 
 // restoreTo restores, and shows the progress on a terminal.
@@ -28,7 +28,7 @@ func restoreTo(ctx context.Context, p *command.Program, o *config.Options, reque
 		request.Progress = bar.Meter(display.Rows)
 		defer bar.Clear()
 	}
-	result, err := destinationOf(o).Restore(ctx, request)
+	result, err := targetOf(o).Restore(ctx, request)
 	if err != nil && ctx.Err() != nil && !errors.Is(err, restore.ErrUnsynced) {
 		err = errors.New("interrupted: nothing was restored")
 	}

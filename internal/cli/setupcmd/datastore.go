@@ -147,7 +147,7 @@ func (s *setup) inspectDatastore(ctx context.Context) (exists bool, record *trus
 	err = s.service.act(func() (err error) {
 		brief, cancel := context.WithTimeout(ctx, placeTime)
 		defer cancel()
-		if exists, err = (restore.Destination{Flags: &s.opts, Logger: logger}).HasData(brief); err != nil || !exists {
+		if exists, err = (restore.Target{Flags: &s.opts, Logger: logger}).HasData(brief); err != nil || !exists {
 			return err
 		}
 		log, err := datastore.Open(ctx, s.opts, logger, true)

@@ -287,7 +287,7 @@ func (c *initCommand) hasCopy(ctx context.Context) (bool, error) {
 	if !c.earlier.exists {
 		return false, nil
 	}
-	return restore.Destination{Flags: &c.opts, Logger: slog.New(slog.DiscardHandler)}.HasData(ctx)
+	return restore.Target{Flags: &c.opts, Logger: slog.New(slog.DiscardHandler)}.HasData(ctx)
 }
 
 // copyData writes the new server's data.

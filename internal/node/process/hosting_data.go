@@ -27,10 +27,10 @@ func (t Tenant) BackupStore() archive.StoreID {
 	return archive.StoreID(binary.BigEndian.Uint64(sum[:]) | 1)
 }
 
-// Destination returns the place of a store's data, for a restore.
-func (h *Hosting) Destination(t Tenant) restore.Destination {
+// RestoreTarget returns the place of a store's data, for a restore.
+func (h *Hosting) RestoreTarget(t Tenant) restore.Target {
 	o := h.Flags(t)
-	return restore.Destination{Flags: &o, Database: h.host.Database, Logger: h.host.Logger.With("store", t.Name)}
+	return restore.Target{Flags: &o, Database: h.host.Database, Logger: h.host.Logger.With("store", t.Name)}
 }
 
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
@@ -59,7 +59,7 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) cond
 
 // Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.
 func (h *Hosting) Index(ctx context.Context, t Tenant) (_ *mvcc.Index, err error) {
-	data := h.Destination(t)
+	data := h.RestoreTarget(t)
 	var log datastore.Log
 	if data.Flags.Datastore == "" {
 		log, err = datastore.Open(ctx, *data.Flags, data.Logger, true)

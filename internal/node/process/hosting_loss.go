@@ -32,7 +32,7 @@ func (h *Hosting) Accept(ctx context.Context, t Tenant, seen int64) (a loss.Acce
 }
 
 func (h *Hosting) withLog(ctx context.Context, t Tenant, fn func(drivers.Shared) error) error {
-	log, err := h.Destination(t).Schema().Existing().Open(ctx)
+	log, err := h.RestoreTarget(t).Schema().Existing().Open(ctx)
 	if err != nil {
 		return err
 	}

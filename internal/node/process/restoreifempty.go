@@ -54,8 +54,8 @@ type restoreIfEmpty struct {
 	recipients   []string
 	interval     time.Duration // --backup-continuous
 
-	// destination is where the data go. Its flags are only passed on to package restore.
-	destination restore.Destination
+	// into is where the data go. Its flags are only passed on to package restore.
+	into restore.Target
 
 	backups    destination.Storage // the open place
 	identities []age.Identity
@@ -126,17 +126,17 @@ func (r *restoreIfEmpty) remedyFor(err error) string {
 
 // RestoreSnapshot implements source.Commands.
 func (r *restoreIfEmpty) RestoreSnapshot(b backup.Backup) string {
-	return restore.SnapshotCommand(r.destination.Flags, b)
+	return restore.SnapshotCommand(r.into.Flags, b)
 }
 
 // AcceptSnapshot implements source.Commands.
 func (r *restoreIfEmpty) AcceptSnapshot(b backup.Backup) string {
-	return restore.AcceptCommand(r.destination.Flags, "--snapshot="+b.Name())
+	return restore.AcceptCommand(r.into.Flags, "--snapshot="+b.Name())
 }
 
 // RestoreTimeline returns the command that restores a timeline of the last listing.
 func (r *restoreIfEmpty) RestoreTimeline(t *archive.Timeline) string {
-	return restore.TimelineCommand(r.destination.Flags, r.seen.Store, t.ID)
+	return restore.TimelineCommand(r.into.Flags, r.seen.Store, t.ID)
 }
 
 // AcceptTimeline returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
@@ -145,7 +145,7 @@ func (r *restoreIfEmpty) AcceptTimeline(t *archive.Timeline) string {
 	if t.Trunk != nil && r.identityFile != "" {
 		flags = append(flags, "--backup-identity-file="+restore.Absolute(r.identityFile))
 	}
-	return restore.AcceptCommand(r.destination.Flags, flags...)
+	return restore.AcceptCommand(r.into.Flags, flags...)
 }
 
 // look carries out the listing of start.ListBackup.
@@ -257,13 +257,13 @@ func (r *restoreIfEmpty) restore(ctx context.Context, waiting *waitReporter) err
 			return nil
 		},
 	}
-	restored, err := r.destination.Restore(ctx, request)
+	restored, err := r.into.Restore(ctx, request)
 	if err != nil && ctx.Err() != nil {
 		r.logger.Warn("the restore was stopped, and begins again at the next start. If a startup probe stopped it, give that probe more time",
 			"took", time.Since(began).String())
 	}
 	if err == nil {
-		age := r.destination.Flags.Machine.Now().Sub(restored.At.Time).Round(time.Second)
+		age := r.into.Flags.Machine.Now().Sub(restored.At.Time).Round(time.Second)
 		r.logger.Warn("the backup is restored; later writes are lost", "moment", restored.At.String(), "age", age.String(),
 			"keys", restored.Keys, "leases", restored.Leases, "alarms_left_out", restored.Alarms, "revision", restored.Revision, "took", time.Since(began).String())
 	}

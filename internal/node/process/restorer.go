@@ -49,7 +49,7 @@ func (s *starter) useRestoreFlags() error {
 	default:
 		s.restorer = &restoreIfEmpty{
 			place: backupPlaceOf(o, s.host), storeID: o.BackupStore, identityFile: o.BackupIdentityFile, recipients: o.BackupRecipients,
-			interval: o.BackupContinuous, destination: s.destination(), logger: s.logger,
+			interval: o.BackupContinuous, into: s.restoreTarget(), logger: s.logger,
 		}
 		return s.restorer.check()
 	}

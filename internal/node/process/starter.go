@@ -184,8 +184,8 @@ func (s *starter) loadOptions() error {
 	return err
 }
 
-func (s *starter) destination() restore.Destination {
-	return restore.Destination{Flags: &s.opts, Database: s.host.Database, Logger: s.logger, AtStart: true}
+func (s *starter) restoreTarget() restore.Target {
+	return restore.Target{Flags: &s.opts, Database: s.host.Database, Logger: s.logger, AtStart: true}
 }
 
 func (s *starter) inspect(ctx context.Context) (err error) {
@@ -197,7 +197,7 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	look := func() (err error) {
-		f.HasData, err = s.destination().HasData(ctx)
+		f.HasData, err = s.restoreTarget().HasData(ctx)
 		return err
 	}
 	if f.NoFiles {
@@ -347,7 +347,7 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 	f.Ended = start.Transition{}
 	s.forget()
 	s.waiting.report("the server is joining its cluster")
-	return s.destination().Clear(ctx)
+	return s.restoreTarget().Clear(ctx)
 }
 
 func (s *starter) loadFounders(ctx context.Context) (err error) {
@@ -409,10 +409,10 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 		err = s.restorer.restore(ctx, s.waiting)
 	case step.Admission != nil:
 		s.logger.Info("the cluster runs, and expects this member: it gets its data from the leader, not from the backup")
-		err = s.destination().Clear(ctx)
+		err = s.restoreTarget().Clear(ctx)
 	case f.NoFiles:
 		// Another server on this database may see a backup, and be restoring it. In a directory, the traces of a restore refuse the start.
-		err = s.destination().Clear(ctx)
+		err = s.restoreTarget().Clear(ctx)
 	}
 	if err != nil {
 		return s.pause(ctx, err)

@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Destination is where a server keeps its store: a data directory with its --wal-dir, or a schema in Postgres.
-type Destination struct {
+// Target is where a server keeps its store: a data directory with its --wal-dir, or a schema in Postgres.
+type Target struct {
 	Flags *config.Options
 	// Database configures the connections to the database.
 	Database datastore.Tuning
@@ -25,12 +25,12 @@ type Destination struct {
 	old *Aside // set by Replace and Vacate
 }
 
-// ErrHasData means that a store has appeared since Destination.HasData said no.
+// ErrHasData means that a store has appeared since Target.HasData said no.
 var ErrHasData = errors.New("the server has data")
 
 // HasData reports whether a server that starts here finds a store, or a part of one. If it returns false, a server would begin an empty
 // store. It creates nothing, and does not count the files of a killed restore.
-func (s Destination) HasData(ctx context.Context) (bool, error) {
+func (s Target) HasData(ctx context.Context) (bool, error) {
 	if s.Flags.Datastore != "" {
 		return s.Schema().Exists(ctx)
 	}
@@ -60,7 +60,7 @@ func (t *target) noStore() error {
 	return err
 }
 
-func (s Destination) lock(opts *config.Options) (*lockedDirs, error) {
+func (s Target) lock(opts *config.Options) (*lockedDirs, error) {
 	if s.old != nil {
 		return lockChecked(opts, func(*target) error { return nil })
 	}
@@ -80,7 +80,7 @@ func (s Destination) lock(opts *config.Options) (*lockedDirs, error) {
 }
 
 // makeRoom frees the names that the new store needs. A directory "member" without a store is removed if it is empty, and else renamed.
-func (s Destination) makeRoom(d *lockedDirs) error {
+func (s Target) makeRoom(d *lockedDirs) error {
 	if d.wal != nil {
 		_ = syscall.Rmdir(d.wal.path(datadir.Raft))
 	}
@@ -100,7 +100,7 @@ func (s Destination) makeRoom(d *lockedDirs) error {
 }
 
 // Clear removes what a killed restore has left. It returns ErrBusy or datastore.ErrBusy if a restore is running.
-func (s Destination) Clear(ctx context.Context) error {
+func (s Target) Clear(ctx context.Context) error {
 	if s.Flags.Datastore != "" {
 		draft, err := s.Schema().NewDraft(ctx)
 		if err != nil {
@@ -118,7 +118,7 @@ func (s Destination) Clear(ctx context.Context) error {
 }
 
 // CheckVacant returns an error if a restore would find data in its way. It changes nothing.
-func (s Destination) CheckVacant(ctx context.Context) error {
+func (s Target) CheckVacant(ctx context.Context) error {
 	switch {
 	case s.Flags.Datastore == "":
 		return Vacant(s.Flags)
