@@ -31,7 +31,7 @@ type pair struct {
 	place witness.Backend
 	proof *witness.Fitness
 	began time.Time
-	age   startCheck
+	age   ageCheck
 
 	// stopping is set once this member has begun a planned stop.
 	stopping   atomic.Bool

@@ -157,7 +157,20 @@ func TestPactThatOthersHaveReplaced(t *testing.T) {
 		s.Start(0)
 		awaitSuperseded(t, s, 0)
 		s.NeverLogged("ready to serve", 0)
+
+		// It must also stop if it has begun to serve without the witness, and can then read its own pact, but not all others.
+		s.Stop(0)
+		copyDir(t, s.Dir[0]+".image", s.Dir[0])
+		assert.OK(t, errors.Join(os.RemoveAll(filepath.Dir(link)), addUnreadablePact(place)))
+		s.StartWith(0, "--witness="+link)
+		s.WantKeys("alone first", 0)
+		assert.OK(t, errors.Join(os.Mkdir(filepath.Dir(link), 0o700), os.Symlink(place, link)))
+		awaitSuperseded(t, s, 0)
 	})
+}
+
+func addUnreadablePact(place string) error {
+	return os.MkdirAll(filepath.Join(filepath.Dir(pactsInForce(place)[0]), strings.Repeat("A", 26), "1", "record"), 0o700)
 }
 
 // The members of release 0.5 never listed the witness while their pact was in force. A failure of that must not cost them their failover.
@@ -165,8 +178,7 @@ func TestPairWhoseWitnessCannotBeListed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s, place := newPair(t)
 		s.Stop(0, 1)
-		unreadable := filepath.Join(filepath.Dir(pactsInForce(place)[0]), strings.Repeat("A", 26), "1", "record")
-		assert.OK(t, os.MkdirAll(unreadable, 0o700))
+		assert.OK(t, addUnreadablePact(place))
 		s.Start(0, 1)
 		s.AwaitLog(0, "the witness cannot say yet")
 		s.Stop(1)

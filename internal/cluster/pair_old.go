@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -49,6 +50,7 @@ func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
 // decide judges the facts for the member as it is now, and stops the member if it is old.
 func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
 	f.Member = p.describe()
+	p.age.with(func() { f.Excused = p.age.excused })
 	v := oldcopy.Judge(*f)
 	f.Partner = nil // the next step takes time
 	if f.StartedWith != "" {
@@ -81,6 +83,9 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 		case oldcopy.Stop:
 			err = errors.New(v.Why)
 		case oldcopy.Serve:
+			if f.Complete {
+				p.age.with(func() { p.age.excused = f.Own.ID })
+			}
 			return v, p.overrule(ctx, v.End)
 		case oldcopy.ReadOwn:
 			f.Own, f.Current = oldcopy.Pact{}, false
@@ -88,8 +93,13 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 				f.Own, err = p.witness().Look(ctx, f.Member.Pact.ID)
 			}
 		case oldcopy.List:
-			f.Pacts, err = p.witness().Pacts(ctx)
+			f.Pacts, err = p.witness().Sample(ctx)
 			f.Listed, f.Current = err == nil, false
+		case oldcopy.ListAll:
+			p.age.with(func() { f.Pacts = p.age.allPacts })
+			f.Pacts, err = p.witness().All(ctx, f.Pacts)
+			f.Listed, f.Complete, f.Current = err == nil, err == nil, false
+			p.age.with(func() { p.age.allPacts = f.Pacts })
 		case oldcopy.CatchUp:
 			_, err = p.store.Linearizable(ctx)
 			f.Current = err == nil
@@ -98,6 +108,25 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 		}
 	}
 	return v, err
+}
+
+// examineWhileServing is examine for a member that cannot wait for the answer. If that member is presumed old, it has witnessTimeout to
+// prove the opposite, and then stops.
+func (p *pair) examineWhileServing(ctx context.Context, f *oldcopy.Facts) (oldcopy.Answer, error) {
+	errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	for failures := 1; ; failures++ {
+		v, err := p.examine(errand, f)
+		if v.Presumed != oldcopy.Stop {
+			return v, err
+		}
+		if !wait.Sleep(errand, claimBackoff.Pause(failures)) {
+			if ctx.Err() == nil {
+				p.supersede(ctx, v)
+			}
+			return v, err
+		}
+	}
 }
 
 func (p *pair) overrule(ctx context.Context, pacts []string) error {
@@ -124,8 +153,8 @@ func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) boo
 	return p.decide(ctx, &oldcopy.Facts{Partner: p.sideOf(id, other)}).Next == oldcopy.Stop
 }
 
-// startCheck is the state of P9 and P10 in one run of a member. It is safe for concurrent use.
-type startCheck struct {
+// ageCheck is the state of P7, P9 and P10 in one run of a member. It is safe for concurrent use.
+type ageCheck struct {
 	mu sync.Mutex
 	// facts has the questions that are open, and what the witness has answered so far. Buckets charge for each request.
 	facts oldcopy.Facts
@@ -133,16 +162,19 @@ type startCheck struct {
 	doubted bool
 	// presumed is the Presumed of the last attempt that failed.
 	presumed oldcopy.Step
+	// excused is Facts.Excused, and allPacts is the last result of Witness.All. Both last for the whole run.
+	excused  string
+	allPacts []oldcopy.Pact
 }
 
-func (c *startCheck) with(change func()) {
+func (c *ageCheck) with(change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change()
 }
 
 // noteVerdict ends P9 with the first verdict that has got past it.
-func (c *startCheck) noteVerdict(v oldcopy.Answer) {
+func (c *ageCheck) noteVerdict(v oldcopy.Answer) {
 	c.with(func() {
 		switch v.Next {
 		case oldcopy.ReadOwn, oldcopy.Stop:
@@ -154,7 +186,7 @@ func (c *startCheck) noteVerdict(v oldcopy.Answer) {
 	})
 }
 
-func (c *startCheck) mayVote() (may bool) {
+func (c *ageCheck) mayVote() (may bool) {
 	c.with(func() { may = !c.doubted })
 	return may
 }
@@ -198,8 +230,11 @@ func (p *pair) watchAge(ctx context.Context) error {
 	return nil
 }
 
+// relistBackoff is the pause after a failed listing that only adds to what the member's own pact says.
+var relistBackoff = wait.Backoff{First: 2 * time.Second, Max: 5 * time.Minute}
+
 func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(last oldcopy.Answer) bool) {
-	for warned := false; while(v) && p.member.ended() == nil; {
+	for warned, failures := false, 1; while(v) && p.member.ended() == nil; failures++ {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error
 		v, err = p.checkAge(errand)
@@ -209,10 +244,13 @@ func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(
 		}
 		p.age.with(func() { p.age.presumed = v.Presumed })
 		pause := claimBackoff.Max
+		if v.Presumed == oldcopy.Serve { // nothing waits for the answer
+			pause = relistBackoff.Pause(failures)
+		}
 		switch v.Next {
 		case oldcopy.AskPartner:
 			pause = busyInterval // an election waits for the answer
-		case oldcopy.ReadOwn, oldcopy.List:
+		case oldcopy.ReadOwn, oldcopy.List, oldcopy.ListAll:
 			if !warned {
 				p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
 				warned = true
@@ -237,7 +275,7 @@ func (p *pair) checkAge(ctx context.Context) (oldcopy.Answer, error) {
 		case err == nil:
 			*known = oldcopy.Facts{}
 		case f.Listed:
-			known.Own, known.Pacts, known.Listed = f.Own, f.Pacts, true
+			known.Own, known.Pacts, known.Listed, known.Complete = f.Own, f.Pacts, true, f.Complete
 		case f.Own.ID != "":
 			known.Own = f.Own
 		}

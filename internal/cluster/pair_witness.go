@@ -82,7 +82,7 @@ func (p *pair) started(ctx context.Context) error {
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
-		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
+		asking.Go(func() { _ = p.checkPact(brief, s, p.examine) }) // watchWitness tries again
 		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {
 			p.yieldsTo(brief, s.Pact.Partner, other)
 		}
@@ -207,6 +207,9 @@ func (p *pair) endLater(pacts ...oldPact) {
 
 // watchWitness makes sure that the witness would work if it were needed.
 func (p *pair) watchWitness(ctx context.Context) error {
+	examine := func(_ context.Context, f *oldcopy.Facts) (oldcopy.Answer, error) {
+		return p.examineWhileServing(ctx, f)
+	} // it has its own limit
 	var proved time.Time
 	missed := time.Now() // the last time at which the witness may have been away
 	for ctx.Err() == nil && p.member.ended() == nil {
@@ -214,7 +217,7 @@ func (p *pair) watchWitness(ctx context.Context) error {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error
 		if p.isPair() {
-			err = cmp.Or(p.endPacts(errand), p.checkPact(errand, s))
+			err = cmp.Or(p.endPacts(errand), p.checkPact(errand, s, examine))
 			if err == nil && (s.Pact.ID == "" || p.proof.Unfit() != nil || time.Since(proved) > proofInterval) {
 				err = p.proof.Renew(errand)
 				proved = time.Now()
@@ -262,7 +265,7 @@ func (p *pair) endPacts(ctx context.Context) error {
 }
 
 // checkPact reads the records of this member's pact. It has the witness's half of P7, and the claim of P5.
-func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
+func (p *pair) checkPact(ctx context.Context, s raft.PairState, examine func(context.Context, *oldcopy.Facts) (oldcopy.Answer, error)) error {
 	pact := s.Pact.ID
 	if pact == "" {
 		return nil
@@ -276,7 +279,7 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
 			f.spent = ""
 		}
 	})
-	if _, err := p.examine(ctx, &oldcopy.Facts{Own: standing}); err != nil {
+	if _, err := examine(ctx, &oldcopy.Facts{Own: standing}); err != nil {
 		return err
 	}
 	switch s = p.side(); {

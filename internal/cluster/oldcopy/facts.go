@@ -18,9 +18,11 @@ type Facts struct {
 	Own Pact
 	// Partner is an answer that has just arrived, or nil.
 	Partner *Side
-	// Pacts has the pacts in the witness, if Listed is set.
-	Pacts  []Pact
-	Listed bool
+	// Pacts has a sample of the pacts in the witness if Listed is set, and all of them if Complete is set too.
+	Pacts            []Pact
+	Listed, Complete bool
+	// Excused is the pact for which the exception of OC5 has held earlier in this run.
+	Excused string
 	// Current is set if Member was read after a linearizable read, and that read began after Own and Pacts were read.
 	// The member then has all that a record of its own history can name.
 	Current bool

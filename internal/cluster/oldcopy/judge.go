@@ -15,9 +15,10 @@ const (
 	// Serve says that nothing shows the member to be old. Stop says that it is.
 	Serve Step = "serve"
 	Stop  Step = "stop"
-	// ReadOwn asks for Facts.Own, and List for Facts.Pacts. Both end Facts.Current.
+	// ReadOwn asks for Facts.Own, List for Facts.Listed, and ListAll for Facts.Complete. Each ends Facts.Current.
 	ReadOwn Step = "read-own"
 	List    Step = "list"
+	ListAll Step = "list-all"
 	// CatchUp asks for a linearizable read, and then for Facts.Current.
 	CatchUp Step = "catch-up"
 	// AskPartner asks for Facts.Partner. The member must not vote until OC6 has passed.
@@ -37,7 +38,8 @@ type Answer struct {
 	// With Serve, End has the pacts that the member must end, whoever has won them (OC9).
 	End []string
 
-	// With List and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
+	// With List, ListAll and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
+	// If it is Stop, Why is set too.
 	Presumed Step
 }
 
@@ -84,16 +86,20 @@ func (f *Facts) byEnd() Answer {
 	m, own := &f.Member, &f.Own
 	old := Answer{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
 		"a copy of its disk was put back, or its partner was recovered" + describeClaim(own)}
+	presumed := Stop
+	if f.Excused == own.ID {
+		presumed = Serve
+	}
 	membersChanged := own.Begin.At.Known && own.End.Changes > own.Begin.Changes
 	switch {
 	case m.Pact.Held || !membersChanged:
 		return old
 	case !f.Current:
-		return Answer{Next: CatchUp, Presumed: Stop}
+		return Answer{Next: CatchUp, Presumed: presumed, Why: old.Why}
 	case m.place(&own.End) != past:
 		return old
-	case !f.Listed:
-		return Answer{Next: List, Presumed: Stop}
+	case !f.Complete: // a recovery ends the pact that would show it, so a sample proves nothing
+		return Answer{Next: ListAll, Presumed: presumed, Why: old.Why}
 	}
 	for p, s := range f.records {
 		// A record without a stage would stand in the way for ever. Once its pact has ended, the pact's successor speaks for it.
@@ -175,7 +181,8 @@ func (f *Facts) judgeRecords() Answer {
 	return v
 }
 
-// overruled implements OC9. A recovered history has done so before it made a pact of its own.
+// overruled implements OC9. A member ends those pacts before it makes one of its own. So nothing is left to end if the member's pact
+// is in force, unless that pact is itself from before the recovery, and its partner is gone.
 func (f *Facts) overruled() (ids []string) {
 	m := &f.Member
 	for p, s := range f.records {

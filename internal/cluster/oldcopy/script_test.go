@@ -44,7 +44,7 @@ func TestScripts(t *testing.T) {
 			}
 		}
 	}
-	for _, step := range []Step{Serve, Stop, ReadOwn, List, CatchUp, AskPartner} {
+	for _, step := range []Step{Serve, Stop, ReadOwn, List, ListAll, CatchUp, AskPartner} {
 		if !seen[step] {
 			t.Errorf("no script reaches the step %q", step)
 		}
@@ -83,7 +83,7 @@ func (s *script) learn(words []string) {
 		rest := s.change(&other, words[1:], "with-third")
 		s.Partner = &Side{ID: 'b', Name: "b", Pact: other.Pact, WithThird: len(rest) > 0, Solo: other.solo(), Lineage: other.Lineage}
 	default:
-		for _, word := range s.change(&s.Member, words, "starts", "starts-paired", "read-own", "list", "catch-up") {
+		for _, word := range s.change(&s.Member, words, "starts", "starts-paired", "read-own", "list", "list-all", "excused", "catch-up") {
 			s.carryOut(word)
 		}
 	}
@@ -97,8 +97,10 @@ func (s *script) carryOut(word string) {
 		s.StartedWith = s.Member.Pact.ID
 	case "read-own":
 		s.Own = *s.pact(s.Member.Pact.ID)
-	case "list":
-		s.Pacts, s.Listed = nil, true
+	case "excused":
+		s.Excused = s.Member.Pact.ID
+	case "list", "list-all":
+		s.Pacts, s.Listed, s.Complete = nil, true, word == "list-all"
 		for _, p := range s.witness {
 			s.Pacts = append(s.Pacts, *p)
 		}

@@ -20,8 +20,8 @@ func (f *Facts) sheltered(p *Pact, s *Stage) bool {
 	return f.hasPairInForce() && !m.mayLeadTo(s)
 }
 
-// reliesOnPact reports whether a successor would have ended the member's pact, and has not. It would also have done so for a member that
-// went alone if the witness was emptied.
+// reliesOnPact reports whether the member's pact is in force. For a member that went alone, that also holds if the witness was emptied:
+// a successor would still have written record 3.
 func (f *Facts) reliesOnPact() bool {
 	return f.Own.ID != "" && !f.Own.Ended && (f.Own.Known || f.Member.wentAlone())
 }

@@ -211,7 +211,7 @@ func (w *world) as(h *history, m *member) witness.Witness {
 
 func (w *world) listed() []oldcopy.Pact {
 	if w.pacts == nil {
-		w.pacts = append([]oldcopy.Pact{}, must(witness.Witness{Place: &w.place}.Pacts(context.Background()))...)
+		w.pacts = append([]oldcopy.Pact{}, must(witness.Witness{Place: &w.place}.All(context.Background(), nil))...)
 	}
 	return w.pacts
 }
@@ -228,7 +228,7 @@ func (w *world) look(id string) oldcopy.Pact {
 
 // atStart returns the complete facts of a member that starts with the rest of its history.
 func (w *world) atStart(h *history, m *member) oldcopy.Facts {
-	f := oldcopy.Facts{Member: h.describe(m), Starting: m.voter, Own: w.look(m.pact.ID), Pacts: w.listed(), Listed: true, Current: true}
+	f := oldcopy.Facts{Member: h.describe(m), Starting: m.voter, Own: w.look(m.pact.ID), Pacts: w.listed(), Listed: true, Complete: true, Current: true}
 	if partner := h.find(m.pact.Partner); partner != nil {
 		f.Partner = w.answer(h, partner, m.id)
 	}

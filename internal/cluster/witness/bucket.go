@@ -22,7 +22,7 @@ type Bucket struct {
 
 // NewBucket returns the place that a client reaches. It sends no request.
 func NewBucket(client BucketClient) *Bucket {
-	return &Bucket{client: client, running: make(calls, maxCalls)}
+	return &Bucket{client: client, running: newCalls()}
 }
 
 // String implements Backend.

@@ -40,7 +40,7 @@ const (
 
 // NewDir returns the place at path. It does not access it.
 func NewDir(path string) *Dir {
-	return &Dir{root: filepath.Clean(path), running: make(calls, maxCalls)}
+	return &Dir{root: filepath.Clean(path), running: newCalls()}
 }
 
 // String implements Backend.

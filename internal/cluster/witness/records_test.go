@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -137,14 +139,25 @@ func TestPactsOfOneCluster(t *testing.T) {
 		if err := errors.Join(w.create(t.Context(), last, begun, record{Says: "x"}), place.Create(t.Context(), w.folder()+".DS_Store", nil)); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := w.Pacts(t.Context()); err != nil || len(got) != sampledPacts || !slices.ContainsFunc(got, isNewest) {
+		if got, err := w.Sample(t.Context()); err != nil || len(got) != sampledPacts || !slices.ContainsFunc(got, isNewest) {
 			t.Errorf("%T: got %v, %v, want a sample with the newest pact", place, got, err)
 		}
-		if got, err := (Witness{Place: place, Cluster: 8}).Pacts(t.Context()); err != nil || got != nil {
+		all, err := w.All(t.Context(), nil)
+		if err != nil || len(all) != 2*sampledPacts+1 {
+			t.Fatalf("%T: got %d of all pacts, %v", place, len(all), err)
+		}
+		for i := range all {
+			all[i].Claimant = "remembered"
+		}
+		again, err := w.All(t.Context(), all)
+		if again = slices.DeleteFunc(again, func(p oldcopy.Pact) bool { return p.Claimant != "" }); err != nil || len(again) != 1 || !isNewest(again[0]) {
+			t.Errorf("%T: the second call has read %v, %v; want only the pact that has not ended", place, again, err)
+		}
+		if got, err := (Witness{Place: place, Cluster: 8}).Sample(t.Context()); err != nil || got != nil {
 			t.Errorf("%T: another cluster gets %v, %v", place, got, err)
 		}
 	}
-	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Pacts(t.Context()); err == nil {
+	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Sample(t.Context()); err == nil {
 		t.Error("a missing directory counts as an empty one")
 	}
 }
@@ -194,4 +207,42 @@ func TestRecordsOfOtherReleases(t *testing.T) {
 			t.Errorf("%s: got %+v, %v, want an open pact with %+v", name, got, err, c.want)
 		}
 	}
+}
+
+// hangingBucket never answers a read of one pact.
+type hangingBucket struct {
+	dirBucket
+	pact    string
+	release <-chan struct{}
+}
+
+func (b hangingBucket) ReadSmallObject(ctx context.Context, name string, limit int64) ([]byte, error) {
+	if strings.Contains(name, b.pact) {
+		<-b.release
+	}
+	return b.dirBucket.ReadSmallObject(ctx, name, limit)
+}
+
+func TestListingThatHangsHoldsUpNoClaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := NewDir(t.TempDir())
+		old, err := Witness{Place: dir}.Begin(t.Context())
+		w := Witness{Place: NewBucket(hangingBucket{dirBucket{dir}, old, t.Context().Done()})}
+		pact, failed := w.Begin(t.Context())
+		if err = errors.Join(err, failed); err != nil {
+			t.Fatal(err)
+		}
+		for range maxCalls {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			if _, err := w.Sample(ctx); err == nil {
+				t.Error("the listing does not hang")
+			}
+			cancel()
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if p, err := w.Claim(ctx, pact, "T"); err != nil || !p.WonBy("T") {
+			t.Errorf("got %+v, %v; want that the claim wins", p, err)
+		}
+	})
 }
