@@ -4,6 +4,9 @@
 // conditions, a restore and a recovery only switch on that. They disagree only as far as SG2 and SG6 say.
 // The package has no clock and no I/O, and it knows no format of a backup.
 //
+// A timeline is one unbroken history in a continuous backup. Its claims say when and why it began, and its notes have what servers and
+// operators have said of it since: see package archive. A drill is a restore for practice, beside a store that goes on.
+//
 // # Rules
 //
 //	SG1  The lineage decides if it can. Otherwise a copy is suspect if a server has seen that the store lacks it, or if its revision is

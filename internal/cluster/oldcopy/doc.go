@@ -12,7 +12,12 @@
 //		}
 //	}
 //
-// drivers/raft/PAIR.md explains pacts and their three records. Its rules P7, P9 and P10 say when a member asks.
+// A pact is the agreement of a pair's two members that both have all writes. The witness has up to three records of it: 1 begins it,
+// 2 claims it for the member that takes over, and 3 ends it. drivers/raft/PAIR.md explains them, and its rules P7, P9 and P10 say when
+// a member asks.
+//
+// A copy can also show itself without the witness. It then meets a later history on the peer port (H8 in package selfmanage), or gets
+// a Raft entry that only it can have committed (checkTakeoverKnown in drivers/raft).
 //
 // # The order
 //
@@ -40,9 +45,11 @@
 //	OC8  A clone of the cluster may use the same witness, and its records must not stop the original. A real successor ends the pact
 //	     that it replaces. So a member is sheltered while its pact is in force, which means that it has record 1 and no record 3. One of
 //	     several voters that has no pact is sheltered while any pact in its past is in force. But a successor can fail to end a pact.
-//	     So a record breaks the shelter if it is not from release 0.5, has no fork or restore that the member lacks, and has at least the
-//	     member's changes of members. If the member has a pact, the record must also follow from that pact. Or it must begin a pact between two
-//	     members that remember none, after further changes of members.
+//	     So a record breaks the shelter if all of these hold:
+//	       - It is not from release 0.5, and has no fork or restore that the member lacks.
+//	       - It has at least the member's changes of members.
+//	       - If the member has a pact, the record follows from that pact. Or it begins a pact between two members that remember none,
+//	         after further changes of members.
 //	OC9  A recovered member ends the pacts of each history that would give way to it by rule H2. That ends their shelter.
 //
 // # Tests
