@@ -50,7 +50,7 @@ func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
 // decide judges the facts for the member as it is now, and stops the member if it is old.
 func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
 	f.Member = p.describe()
-	p.age.with(func() { f.Excused = p.age.excused })
+	f.Excused = p.age.excuse()
 	v := oldcopy.Judge(*f)
 	f.Partner = nil // the next step takes time
 	if f.StartedWith != "" {
@@ -83,8 +83,8 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 		case oldcopy.Stop:
 			err = errors.New(v.Why)
 		case oldcopy.Serve:
-			if f.Complete {
-				p.age.with(func() { p.age.excused = f.Own.ID })
+			if v.Excused != "" {
+				p.age.with(func() { p.age.excused, p.age.excusedAt = v.Excused, time.Now() })
 			}
 			return v, p.overrule(ctx, v.End)
 		case oldcopy.ReadOwn:
@@ -121,7 +121,7 @@ func (p *pair) examineWhileServing(ctx context.Context, f *oldcopy.Facts) (oldco
 			return v, err
 		}
 		if !wait.Sleep(errand, claimBackoff.Pause(failures)) {
-			if ctx.Err() == nil {
+			if v = p.decide(ctx, f); v.Presumed == oldcopy.Stop && ctx.Err() == nil { // the partner may have returned meanwhile
 				p.supersede(ctx, v)
 			}
 			return v, err
@@ -162,9 +162,10 @@ type ageCheck struct {
 	doubted bool
 	// presumed is the Presumed of the last attempt that failed.
 	presumed oldcopy.Step
-	// excused is Facts.Excused, and allPacts is the last result of Witness.All. Both last for the whole run.
-	excused  string
-	allPacts []oldcopy.Pact
+	// excused is the last Answer.Excused, and allPacts is the last result of Witness.All.
+	excused   string
+	excusedAt time.Time
+	allPacts  []oldcopy.Pact
 }
 
 func (c *ageCheck) with(change func()) {
@@ -184,6 +185,17 @@ func (c *ageCheck) noteVerdict(v oldcopy.Answer) {
 			c.facts.StartedWith, c.doubted = "", false
 		}
 	})
+}
+
+// excuse returns Facts.Excused. The minute covers a witness that fails between two reads. It must end, or a member that can no longer list
+// would miss a recovery of its partner.
+func (c *ageCheck) excuse() (pact string) {
+	c.with(func() {
+		if time.Since(c.excusedAt) < time.Minute {
+			pact = c.excused
+		}
+	})
+	return pact
 }
 
 func (c *ageCheck) mayVote() (may bool) {

@@ -38,7 +38,7 @@
 //	OC5  An only voter whose partner is still a member is old if its pact has ended. The exception is a pact that two other members
 //	     have replaced in this member's own past. The witness must prove that: the member has given the pact up, the members changed
 //	     between records 1 and 3, record 3 is in the member's past, and no record is later or unordered. That takes all records, and not a
-//	     sample. While they cannot be read, the member is presumed old.
+//	     sample. While they cannot be read, the member is presumed old, unless the exception has held within the last minute.
 //	OC6  A member that starts with a pact, and is not alone, is old if the records show a use of that pact which neither it nor its
 //	     partner knows of. If only one of the two still holds the pact, that one is old.
 //	OC7  A starting voter is old if a record is later, unless OC8 shelters it from that record.

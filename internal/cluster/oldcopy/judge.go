@@ -37,6 +37,8 @@ type Answer struct {
 
 	// With Serve, End has the pacts that the member must end, whoever has won them (OC9).
 	End []string
+	// With Serve, Excused is set if the exception of OC5 holds. It is the member's pact.
+	Excused string
 
 	// With List, ListAll and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
 	// If it is Stop, Why is set too.
@@ -107,7 +109,11 @@ func (f *Facts) byEnd() Answer {
 			return old
 		}
 	}
-	return f.judgeRecords()
+	v := f.judgeRecords()
+	if v.Next == Serve {
+		v.Excused = own.ID
+	}
+	return v
 }
 
 // byUse implements OC6.

@@ -52,7 +52,7 @@ func TestScripts(t *testing.T) {
 }
 
 func describe(v Answer) string {
-	return v.Why + " presumed=" + string(v.Presumed) + "; ends=" + strings.Join(v.End, ",") + ";"
+	return v.Why + " presumed=" + string(v.Presumed) + "; ends=" + strings.Join(v.End, ",") + "; excused=" + v.Excused + ";"
 }
 
 type script struct {

@@ -29,8 +29,8 @@ func (w Witness) Sample(ctx context.Context) ([]oldcopy.Pact, error) {
 	return w.lookAt(ctx, ids[:min(len(ids), sampledPacts)])
 }
 
-// All returns all pacts of the cluster. It does not read those again that had ended in an earlier result. After an error it returns
-// the pacts that it has, so that the next call gets further.
+// All returns all pacts of the cluster, and fails if a first or a last record is damaged. It does not read those pacts again that had ended
+// in an earlier result. After an error it returns the pacts that it has, so that the next call gets further.
 func (w Witness) All(ctx context.Context, earlier []oldcopy.Pact) ([]oldcopy.Pact, error) {
 	unread, replaced, err := w.list(ctx)
 	if err != nil {
@@ -49,6 +49,11 @@ func (w Witness) All(ctx context.Context, earlier []oldcopy.Pact) ([]oldcopy.Pac
 		}
 	}
 	read, err := w.lookAt(ctx, unread)
+	for _, p := range read {
+		if _, listedAsEnded := slices.BinarySearch(replaced, p.ID); !p.Known || listedAsEnded && !p.Ended {
+			return pacts, fmt.Errorf("a record of the pact %s in %s is damaged", p.ID, w.Place)
+		}
+	}
 	return append(pacts, read...), err
 }
 
@@ -70,6 +75,7 @@ func (w Witness) list(ctx context.Context) (current, replaced []string, _ error)
 			current = append(current, pact)
 		}
 	}
+	slices.Sort(replaced)
 	return current, replaced, nil
 }
 

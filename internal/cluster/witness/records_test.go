@@ -153,6 +153,15 @@ func TestPactsOfOneCluster(t *testing.T) {
 		if again = slices.DeleteFunc(again, func(p oldcopy.Pact) bool { return p.Claimant != "" }); err != nil || len(again) != 1 || !isNewest(again[0]) {
 			t.Errorf("%T: the second call has read %v, %v; want only the pact that has not ended", place, again, err)
 		}
+		for _, number := range []int{ended, begun} {
+			pact := map[int]string{ended: last, begun: strings.Repeat("Y", 26)}[number]
+			if err := place.Create(t.Context(), w.path(pact, number), []byte("<html>")); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := w.All(t.Context(), nil); err == nil || !strings.Contains(err.Error(), pact) {
+				t.Errorf("%T: a damaged record %d gives the error %v", place, number, err)
+			}
+		}
 		if got, err := (Witness{Place: place, Cluster: 8}).Sample(t.Context()); err != nil || got != nil {
 			t.Errorf("%T: another cluster gets %v, %v", place, got, err)
 		}
