@@ -12,11 +12,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 func begin(t *testing.T) (w Witness, pact string) {
@@ -233,7 +233,7 @@ func (b hangingBucket) ReadSmallObject(ctx context.Context, name string, limit i
 }
 
 func TestListingThatHangsHoldsUpNoClaim(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		dir := NewDir(t.TempDir())
 		old, err := Witness{Place: dir}.Begin(t.Context())
 		w := Witness{Place: NewBucket(hangingBucket{dirBucket{dir}, old, t.Context().Done()})}
