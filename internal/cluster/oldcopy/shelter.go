@@ -51,8 +51,9 @@ func (f *Facts) followsOwn(s *Stage) bool {
 	m := &f.Member
 	line := slices.Clone(s.Remembers)
 	for i := 0; i < len(line); i++ {
-		// With another token, the two may be of histories that have parted at the claim. Neither stops the other then (P1, P5).
-		if line[i] == (Memory{m.Pact.ID, m.Pact.Token}) {
+		// That history is about to end the pact, unless it has lost the claim. Then it must not stop the winner (P1, P5).
+		wouldEnd := !f.Own.Claimed || f.Own.Spent() || f.Own.WonBy(line[i].Token)
+		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || wouldEnd) {
 			return true
 		}
 		for _, earlier := range f.replacedBy(line[i].ID) {
