@@ -104,6 +104,9 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		if err := u.takeCharge(ctx, store, t, ix); err != nil {
 			return nil, err
 		}
+	} else if !last { // the charge may return before the next step, which must then take it
+		u.update(func(st *state) { st.cursor = nil })
+		return c, nil
 	}
 	u.update(func(st *state) { st.cursor, st.kept, st.unchained = c, c.end, false })
 	return c, nil

@@ -300,3 +300,29 @@ func TestGarbledMergeReplacesNothing(t *testing.T) {
 		w.has(archive.Moment{}, w.rev)
 	})
 }
+
+// A raise of the term takes the charge from a starting server for a moment. It must still make its timeline the newest one, or its keeper
+// would take the timeline of an old copy without writes for a rival.
+func TestChargeThatReturnsIsTaken(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.Interval = 10 * time.Second
+		s := w.start(true)
+		s.churn(3, time.Minute)
+		old := w.clone()
+		s.churn(3, time.Minute)
+		s.stop()
+		old.start(true).stop()
+		w.reasons(archive.First, archive.Diverged)
+
+		w.place.listTime = 100 * time.Millisecond
+		s = w.start(true)
+		s.inCharge.Store(false)
+		sleep(150 * time.Millisecond)
+		s.inCharge.Store(true)
+		for range 10 {
+			s.churn(1, time.Minute)
+			s.reports()
+		}
+		w.has(archive.Moment{}, w.rev)
+	})
+}
