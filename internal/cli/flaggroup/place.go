@@ -144,10 +144,12 @@ func (s *DestinationFlags) require() error {
 	}
 	o := &s.Server
 	overridden := flag != "backup-s3-bucket" && (o.BackupS3Bucket != "" || s.flags.InEnviron("backup-to"))
-	switch flag {
-	case "backup-dir":
+	switch {
+	case s.borrowed.bucket.IsSet():
+		o.SetBackupDestination(s.borrowed.bucket)
+	case flag == "backup-dir":
 		o.BackupS3Bucket = ""
-	case "backup-s3-bucket":
+	case flag == "backup-s3-bucket":
 		o.BackupDir = ""
 	default:
 		o.SetBackupDestination(destination.Destination{})

@@ -122,3 +122,17 @@ func TestBucketOfPod(t *testing.T) {
 		})
 	}
 }
+
+// --backup-s3-prefix takes names that --backup-to refuses.
+func TestPrefixOfPodIsNoURL(t *testing.T) {
+	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusForbidden)
+		fmt.Fprintf(w, "<Error><Code>AccessDenied</Code><Message>asked for %s</Message></Error>", r.URL.Query().Get("prefix"))
+	}))
+	defer bucket.Close()
+	m := newPod(t)
+	m.environ = []string{"HOME=.", "AWS_EC2_METADATA_DISABLED=true"}
+	m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00AWS_ACCESS_KEY_ID=id\x00AWS_SECRET_ACCESS_KEY=s")
+	m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "bucket", Prefix: "a?b", Endpoint: bucket.URL, Region: "r"}})
+	m.once("backup list --local", 1, "asked for a?b/")
+}
