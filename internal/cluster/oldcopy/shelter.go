@@ -11,7 +11,7 @@ func (f *Facts) sheltered(p *Pact, s *Stage) bool {
 	case f.reliesOnPact():
 		// A pact whose members remember none cannot end this one. It has lost the two members that knew it.
 		lostBoth := s == &p.Begin && len(s.Remembers) == 0 && s.Changes > m.Changes
-		isSuccessor := m.mayLeadTo(s) && (lostBoth || f.followsOwn(s))
+		isSuccessor := m.mayLeadTo(s) && (lostBoth || f.followsOwn(p, s))
 		return !isSuccessor
 	case m.Pact.ID != "", m.solo():
 		return false
@@ -47,13 +47,13 @@ func (m *Member) mayLeadTo(s *Stage) bool {
 }
 
 // followsOwn reports whether a record is of a history that has had the member's pact. A clone from before that pact remembers others.
-func (f *Facts) followsOwn(s *Stage) bool {
+func (f *Facts) followsOwn(p *Pact, s *Stage) bool {
 	m := &f.Member
 	line := slices.Clone(s.Remembers)
 	for i := 0; i < len(line); i++ {
-		// That history is about to end the pact, unless it has lost the claim. Then it must not stop the winner (P1, P5).
-		wouldEnd := !f.Own.Claimed || f.Own.Spent() || f.Own.WonBy(line[i].Token)
-		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || wouldEnd) {
+		// A history with a new pact is about to end this one, unless it has lost the claim. It must not stop the winner then (P1, P5).
+		aboutToEnd := p.ID != m.Pact.ID && f.mayWin(line[i].Token)
+		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || aboutToEnd) {
 			return true
 		}
 		for _, earlier := range f.replacedBy(line[i].ID) {
@@ -63,6 +63,12 @@ func (f *Facts) followsOwn(s *Stage) bool {
 		}
 	}
 	return false
+}
+
+// mayWin reports whether another token has not lost the claim of the member's pact. Own may be older than the member's own claim.
+func (f *Facts) mayWin(token string) bool {
+	unclaimed := !f.Own.Claimed && f.Member.Pact.Token == ""
+	return unclaimed || f.Own.Spent() || f.Own.WonBy(token)
 }
 
 // replacedBy returns the pacts that a listed pact has replaced.
