@@ -100,15 +100,15 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	}
 	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
 	c.noted = archive.Noted{Lineage: t.Lineage, Revision: c.rev}
+	next := c
 	if inCharge {
 		if err := u.takeCharge(ctx, store, t, ix); err != nil {
 			return nil, err
 		}
 	} else if !last { // the charge may return before the next step, which must then take it
-		u.update(func(st *state) { st.cursor = nil })
-		return c, nil
+		next = nil
 	}
-	u.update(func(st *state) { st.cursor, st.kept, st.unchained = c, c.end, false })
+	u.update(func(st *state) { st.cursor, st.kept, st.unchained = next, c.end, false })
 	return c, nil
 }
 

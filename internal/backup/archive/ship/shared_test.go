@@ -301,6 +301,19 @@ func TestGarbledMergeReplacesNothing(t *testing.T) {
 	})
 }
 
+// startWithLateCharge starts a server that is out of charge when its first listing ends. The changes apply before that.
+func (w *world) startWithLateCharge(changes ...func(*state)) *server {
+	w.place.listTime = 100 * time.Millisecond
+	s := w.start(true)
+	for _, change := range changes {
+		s.update(change)
+	}
+	s.inCharge.Store(false)
+	sleep(150 * time.Millisecond)
+	s.inCharge.Store(true)
+	return s
+}
+
 // A raise of the term takes the charge from a starting server for a moment. It must still make its timeline the newest one, or its keeper
 // would take the timeline of an old copy without writes for a rival.
 func TestChargeThatReturnsIsTaken(t *testing.T) {
@@ -314,15 +327,48 @@ func TestChargeThatReturnsIsTaken(t *testing.T) {
 		old.start(true).stop()
 		w.reasons(archive.First, archive.Diverged)
 
-		w.place.listTime = 100 * time.Millisecond
-		s = w.start(true)
-		s.inCharge.Store(false)
-		sleep(150 * time.Millisecond)
-		s.inCharge.Store(true)
+		s = w.startWithLateCharge()
 		for range 10 {
 			s.churn(1, time.Minute)
 			s.reports()
 		}
 		w.has(archive.Moment{}, w.rev)
+	})
+}
+
+// The server takes the charge again at once, and not after an interval. Otherwise a restore would refuse to choose a timeline.
+func TestChargeThatReturnsIsTakenSoon(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.Interval = 30 * time.Minute
+		s := w.start(true)
+		s.churn(3, time.Minute)
+		s.stop()
+		old := w.clone()
+		s = w.start(true)
+		s.churn(3, time.Minute)
+		s.stop()
+		old.start(true).stop()
+
+		s = w.startWithLateCharge()
+		s.churn(3, time.Minute)
+		s.inCharge.Store(false) // a leader resigns before it stops
+		s.stop()
+		w.has(archive.Moment{}, w.rev)
+	})
+}
+
+// A chain that was found keeps the log from being scrubbed, even if the charge was away.
+func TestChainFoundWithoutChargeKeepsTheLog(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.Interval = 10 * time.Second
+		s := w.start(true)
+		s.churn(3, time.Minute)
+		s.stop()
+
+		s = w.startWithLateCharge(func(st *state) { st.unchained = true })
+		s.churn(20, 10*time.Millisecond)
+		s.compact()
+		sleep(time.Minute)
+		w.reasons(archive.First)
 	})
 }

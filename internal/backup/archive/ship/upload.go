@@ -85,7 +85,9 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 		if u.source.InCharge() {
 			u.Led()
 			m = u.try(ctx, reply != nil)
-			pause = max(u.opts.Interval, backoff.Pause(u.failures))
+			if u.failures > 0 || u.current().cursor != nil { // otherwise the charge is still to be taken
+				pause = max(u.opts.Interval, backoff.Pause(u.failures))
+			}
 		} else {
 			u.readable = drivers.End{}
 			u.update(func(st *state) { st.cursor, st.failure = nil, nil })
