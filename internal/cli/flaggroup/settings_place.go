@@ -76,7 +76,7 @@ func (s *DestinationFlags) borrowPlace(snapshot string) error {
 		return refuse(flag, "a host has a folder for each store, which keelson backup list --local shows")
 	case its.InBucket():
 		// The server chose the bucket, so the files in the caller's home count only if they are the server's too.
-		if err := s.borrowAccess(s.named(name), its, its.HasCredentials() || !server.LikeCaller()); err != nil {
+		if err := s.borrowAccess(its.With(s.opening()), its, its.HasCredentials() || !server.LikeCaller()); err != nil {
 			return err
 		}
 		s.borrowed.bucket = its

@@ -123,16 +123,22 @@ func TestBucketOfPod(t *testing.T) {
 	}
 }
 
-// --backup-s3-prefix takes names that --backup-to refuses.
-func TestPrefixOfPodIsNoURL(t *testing.T) {
+// --backup-s3-bucket and --backup-s3-prefix take names that a URL cannot hold.
+func TestBucketOfPodIsNoURL(t *testing.T) {
 	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		region := strings.Split(r.Header.Get("Authorization"), "/")[2]
 		w.WriteHeader(http.StatusForbidden)
-		fmt.Fprintf(w, "<Error><Code>AccessDenied</Code><Message>asked for %s</Message></Error>", r.URL.Query().Get("prefix"))
+		fmt.Fprintf(w, "<Error><Code>AccessDenied</Code><Message>asked for %s in %s</Message></Error>", r.URL.Query().Get("prefix"), region)
 	}))
 	defer bucket.Close()
-	m := newPod(t)
-	m.environ = []string{"HOME=.", "AWS_EC2_METADATA_DISABLED=true"}
-	m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00AWS_ACCESS_KEY_ID=id\x00AWS_SECRET_ACCESS_KEY=s")
-	m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "bucket", Prefix: "a?b", Endpoint: bucket.URL, Region: "r"}})
-	m.once("backup list --local", 1, "asked for a?b/")
+	for _, prefix := range []string{"a?b", "a@b"} {
+		t.Run(prefix, func(t *testing.T) {
+			m := newPod(t)
+			m.environ = []string{"HOME=.", "AWS_EC2_METADATA_DISABLED=true"}
+			m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00AWS_ACCESS_KEY_ID=id\x00AWS_SECRET_ACCESS_KEY=s")
+			m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "tenant:b", Prefix: prefix, Endpoint: bucket.URL, Region: "north"}})
+			// The flag keeps the test on this machine if the server's settings are lost.
+			m.once("backup list --local --backup-s3-endpoint "+bucket.URL, 1, "asked for "+prefix+"/continuous/ in north")
+		})
+	}
 }
