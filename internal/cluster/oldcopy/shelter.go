@@ -50,10 +50,11 @@ func (m *Member) mayLeadTo(s *Stage) bool {
 func (f *Facts) followsOwn(p *Pact, s *Stage) bool {
 	m := &f.Member
 	line := slices.Clone(s.Remembers)
+	onlyClaim := p.ID == m.Pact.ID && m.solo() // an only voter goes on whoever wins its pact (P5)
 	for i := 0; i < len(line); i++ {
-		// A history with a new pact is about to end this one, unless it has lost the claim. It must not stop the winner then (P1, P5).
-		aboutToEnd := p.ID != m.Pact.ID && f.mayWin(line[i].Token)
-		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || aboutToEnd) {
+		// A history that has lost the claim must not stop the winner (P1).
+		prevails := !onlyClaim && f.mayWin(line[i].Token)
+		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || prevails) {
 			return true
 		}
 		for _, earlier := range f.replacedBy(line[i].ID) {
@@ -65,16 +66,34 @@ func (f *Facts) followsOwn(p *Pact, s *Stage) bool {
 	return false
 }
 
-// mayWin reports whether another token has not lost the claim of the member's pact. Own may be older than the member's own claim.
+// mayWin reports whether another token has not lost the claim of the member's pact. The member may have won since Own was read. The
+// listing shows that, if it has the pact.
 func (f *Facts) mayWin(token string) bool {
-	unclaimed := !f.Own.Claimed && f.Member.Pact.Token == ""
-	return unclaimed || f.Own.Spent() || f.Own.WonBy(token)
+	own, listed := &f.Own, f.listed(f.Own.ID)
+	switch {
+	case own.Claimed:
+	case listed == nil:
+		return f.Member.Pact.Token == ""
+	case !listed.Claimed:
+		return true
+	default:
+		own = listed
+	}
+	return own.Spent() || own.WonBy(token)
 }
 
 // replacedBy returns the pacts that a listed pact has replaced.
 func (f *Facts) replacedBy(id string) []Memory {
+	if p := f.listed(id); p != nil {
+		return p.Begin.Remembers
+	}
+	return nil
+}
+
+// listed returns a pact of the listing, or nil.
+func (f *Facts) listed(id string) *Pact {
 	if i := slices.IndexFunc(f.Pacts, func(p Pact) bool { return p.ID == id }); i >= 0 {
-		return f.Pacts[i].Begin.Remembers
+		return &f.Pacts[i]
 	}
 	return nil
 }
