@@ -18,6 +18,11 @@ type command struct {
 	batch *drivers.Batch
 }
 
+// end returns where the log ends if the command is applied.
+func (c command) end() drivers.End {
+	return drivers.End{Position: c.after.Position + int64(len(c.batch.Entries)), Batch: c.batch.ID}
+}
+
 // commandVersion is the first byte of an encoded command.
 const commandVersion = 1
 

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -39,14 +41,30 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	out.Cluster, out.Member, out.Origin = found.Identity.Cluster, found.Identity.Member, found.Identity.Origin
 	out.Stopped = found.Stopped
 	out.Reserved = out.Exists && !out.Shared && hasReservedFile(dir)
+	saved := out.End.End
 	s.replay(db)
-	out.Newest = out.End.End
-	for end := range s.vouched {
-		if end.Position > out.Newest.Position {
-			out.Newest = end
+	out.Newest = s.newestCommitted(saved)
+	return out, nil
+}
+
+// newestCommitted returns the highest end that is known to be committed. The database was saved up to the given one.
+//
+// A command that follows a batch does not prove that, because both may have been in flight. The commit index is written with each
+// entry, so it covers all that was committed before that command.
+func (s *salvaging) newestCommitted(saved drivers.End) drivers.End {
+	inFlight := map[drivers.End]bool{}
+	for i, c := range s.commands {
+		if c.batch != nil && s.out.Shared && s.found.Entries[i].GetIndex() > s.found.Commit {
+			inFlight[c.end()] = true
 		}
 	}
-	return out, nil
+	newest := saved
+	for _, end := range slices.AppendSeq([]drivers.End{s.out.End.End}, maps.Keys(s.vouched)) {
+		if end.Position > newest.Position && !inFlight[end] {
+			newest = end
+		}
+	}
+	return newest
 }
 
 type salvaging struct {
@@ -120,7 +138,7 @@ func (s *salvaging) replay(db *salvage.Database) {
 			continue
 		}
 		b := salvage.Batch{After: c.after.Position, Batch: c.batch}
-		end := drivers.End{Position: b.After + int64(len(c.batch.Entries)), Batch: c.batch.ID}
+		end := c.end()
 		if before, ok := s.chains[c.after]; ok {
 			s.chains[end] = chain(before, e.Data)
 		}

@@ -87,7 +87,7 @@ func (l *Log) Unapplied() (ends []drivers.End) {
 	}
 	last, _ := w.LastIndex() // reads memory and cannot fail
 	_ = eachCommand(w.WAL, max(w.index, l.Applied())+1, last, func(c command) bool {
-		ends = append(ends, drivers.End{Position: c.after.Position + int64(len(c.batch.Entries)), Batch: c.batch.ID})
+		ends = append(ends, c.end())
 		return true
 	})
 	return ends

@@ -103,7 +103,7 @@ func salvagedLineage(db *salvage.Database, log *salvage.RaftLog) *lineage.Lineag
 // They may have come from the leader. That the leader has the newest batch then proves nothing.
 func hasDiverged(log *salvage.RaftLog) bool {
 	complete := log.Exists && (log.Fault == nil || log.Certain)
-	return log.Foreign || complete && log.Newest != log.End.End
+	return log.Foreign || complete && log.Newest.Position > log.End.Position
 }
 
 // clusterOf returns the cluster ID in the newest readable row of a member, or 0.

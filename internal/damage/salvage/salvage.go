@@ -79,7 +79,7 @@ type RaftLog struct {
 	Cluster, Member, Origin uint64
 	// Shared is set if Raft's configuration has another member, or lacks this one.
 	Shared bool
-	// Batches are committed, and ascend up to End. They may have gaps.
+	// Batches ascend up to End, and may have gaps. Those after Newest were in flight, and may have been committed.
 	Batches []Batch
 	// End is where the database ends once it is continued with the contiguous batches.
 	End End

@@ -1,0 +1,55 @@
+package raft
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
+	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+// A leader sends a batch before the previous one is committed. The next leader may drop both, and has lost no write then.
+func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
+	endAt := func(position int64) drivers.End {
+		return drivers.End{Position: position, Batch: drivers.BatchID{byte(position)}}
+	}
+	for name, c := range map[string]struct {
+		voters                  []uint64
+		committed, saved        int64
+		newest, salvageableUpTo int64
+	}{
+		"all are committed":          {[]uint64{1, 2, 3}, 4, 0, 4, 4},
+		"three are in flight":        {[]uint64{1, 2, 3}, 1, 0, 1, 3},
+		"the database has gone on":   {[]uint64{1, 2, 3}, 1, 2, 2, 3},
+		"an only voter commits them": {[]uint64{1}, 1, 0, 4, 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := Options{Dir: filepath.Join(t.TempDir(), "raft"), Logger: slog.New(slog.DiscardHandler)}
+			assert.OK(t, Bootstrap(o, Identity{Cluster: 1, Member: 1}, c.voters, drivers.End{}))
+			w, err := wal.Open(o.wal())
+			assert.OK(t, err)
+			var entries []*raftpb.Entry
+			for position := int64(1); position <= 4; position++ {
+				batch := &drivers.Batch{ID: endAt(position).Batch, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
+				entries = append(entries, &raftpb.Entry{
+					Term: new(firstEntry.term), Index: new(firstEntry.index + uint64(position)), Data: appendCommand(nil, endAt(position-1), batch),
+				})
+			}
+			hard := &raftpb.HardState{Term: new(firstEntry.term), Commit: new(firstEntry.index + uint64(c.committed))}
+			assert.OK(t, w.Save(hard, entries, true))
+			assert.OK(t, w.Close())
+
+			last := salvage.End{End: endAt(c.saved)}
+			log, err := Salvage(o.Dir, &salvage.Database{Last: last, Ends: map[int64]salvage.End{c.saved: last}})
+			assert.OK(t, err)
+			if log.Newest != endAt(c.newest) || log.End.End != endAt(c.salvageableUpTo) {
+				t.Errorf("committed up to %d and salvageable up to %d, want %d and %d", log.Newest.Position, log.End.Position, c.newest, c.salvageableUpTo)
+			}
+		})
+	}
+}
