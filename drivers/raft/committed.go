@@ -43,12 +43,26 @@ func encodeCommitNote(e entryID) (b [commitNoteBytes]byte) {
 
 func openCommitNote(dir string) (c commitNote) {
 	c.file, c.failure = owner.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
-	var b [commitNoteBytes]byte
-	_, _ = c.file.ReadAt(b[:], 0)
-	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {
-		c.entry, c.written = e, e
-	}
+	c.entry = readCommitNote(c.file)
+	c.written = c.entry
 	return c
+}
+
+// readCommitNote returns the zero value if the file is nil, or has no valid note.
+func readCommitNote(file *os.File) entryID {
+	var b [commitNoteBytes]byte
+	_, _ = file.ReadAt(b[:], 0)
+	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {
+		return e
+	}
+	return entryID{}
+}
+
+// notedCommit returns the entry that the note of a Raft log names, or the zero value. It changes nothing.
+func notedCommit(dir string) entryID {
+	file, _ := os.OpenFile(datadir.Committed.Beside(dir), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	defer file.Close()
+	return readCommitNote(file)
 }
 
 func (c *commitNote) write() error {

@@ -43,18 +43,21 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	out.Reserved = out.Exists && !out.Shared && hasReservedFile(dir)
 	saved := out.End.End
 	s.replay(db)
-	out.Newest = s.newestCommitted(saved)
+	out.Newest = s.newestCommitted(saved, notedCommit(dir))
 	return out, nil
 }
 
 // newestCommitted returns the highest end that is known to be committed. The database was saved up to the given one.
 //
-// A command that follows a batch does not prove that, because both may have been in flight. The commit index is written with each
-// entry, so it covers all that was committed before that command.
-func (s *salvaging) newestCommitted(saved drivers.End) drivers.End {
+// A command that follows a batch does not prove that, because both may have been in flight. The commit index and the commit note do.
+// An only voter commits all that it writes.
+func (s *salvaging) newestCommitted(saved drivers.End, noted entryID) drivers.End {
 	inFlight := map[drivers.End]bool{}
-	for i, c := range s.commands {
-		if c.batch != nil && s.out.Shared && s.found.Entries[i].GetIndex() > s.found.Commit {
+	for i, e := range slices.Backward(s.found.Entries) {
+		if !s.needsOthers || e.GetIndex() <= s.found.Commit || (entryID{e.GetIndex(), e.GetTerm()}) == noted {
+			break
+		}
+		if c := s.commands[i]; c.batch != nil {
 			inFlight[c.end()] = true
 		}
 	}
@@ -73,6 +76,8 @@ type salvaging struct {
 	commands []command // one for each entry; the batch is nil if the entry is no command
 	vouched  map[drivers.End]bool
 	chains   map[drivers.End]uint64 // the hash of the log at each end where it is known
+	// needsOthers is set unless this member is the only voter.
+	needsOthers bool
 }
 
 // read decodes the markers and entries. It moves out.End to the newest marker if that is further: the database was saved up to there.
@@ -116,7 +121,8 @@ func (s *salvaging) read(db *salvage.Database) error {
 			return err
 		}
 	}
-	s.out.Shared = conf != nil && (!onlyVoter(conf, s.found.Identity.Member) || len(conf.GetLearners()) > 0)
+	s.needsOthers = conf != nil && !onlyVoter(conf, s.found.Identity.Member)
+	s.out.Shared = s.needsOthers || len(conf.GetLearners()) > 0
 	return nil
 }
 

@@ -2,6 +2,7 @@ package raft
 
 import (
 	"log/slog"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -18,19 +20,25 @@ func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
 	endAt := func(position int64) drivers.End {
 		return drivers.End{Position: position, Batch: drivers.BatchID{byte(position)}}
 	}
+	three, alone := &raftpb.ConfState{Voters: []uint64{1, 2, 3}}, &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{2}}
 	for name, c := range map[string]struct {
-		voters                  []uint64
+		conf                    *raftpb.ConfState
 		committed, saved        int64
+		noted                   entryID // the batch at position 1 has the index 2
 		newest, salvageableUpTo int64
 	}{
-		"all are committed":          {[]uint64{1, 2, 3}, 4, 0, 4, 4},
-		"three are in flight":        {[]uint64{1, 2, 3}, 1, 0, 1, 3},
-		"the database has gone on":   {[]uint64{1, 2, 3}, 1, 2, 2, 3},
-		"an only voter commits them": {[]uint64{1}, 1, 0, 4, 4},
+		"all are committed":           {three, 4, 0, entryID{}, 4, 4},
+		"three are in flight":         {three, 1, 0, entryID{}, 1, 3},
+		"the database has gone on":    {three, 1, 2, entryID{}, 2, 3},
+		"the note has gone on":        {three, 1, 0, entryID{4, 1}, 3, 3},
+		"the note is of another term": {three, 1, 0, entryID{4, 2}, 1, 3},
+		"an only voter has a learner": {alone, 1, 0, entryID{}, 3, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := Options{Dir: filepath.Join(t.TempDir(), "raft"), Logger: slog.New(slog.DiscardHandler)}
-			assert.OK(t, Bootstrap(o, Identity{Cluster: 1, Member: 1}, c.voters, drivers.End{}))
+			o := Options{Dir: filepath.Join(t.TempDir(), "raft"), Logger: slog.New(slog.DiscardHandler)}.withDefaults()
+			assert.OK(t, create(o, Identity{Cluster: 1, Member: 1}, marker(firstEntry, c.conf, drivers.End{}, 0)))
+			note := encodeCommitNote(c.noted)
+			assert.OK(t, os.WriteFile(datadir.Committed.Beside(o.Dir), note[:], 0o600))
 			w, err := wal.Open(o.wal())
 			assert.OK(t, err)
 			var entries []*raftpb.Entry
