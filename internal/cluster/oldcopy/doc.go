@@ -49,8 +49,8 @@
 //	       - It is not from release 0.5, and has no fork or restore that the member lacks.
 //	       - It has at least the member's changes of members.
 //	       - If the member has a pact, the record follows from that pact. It then remembers the pact with the member's token, or with
-//	         one that has not lost the claim. Another's claim alone does not stop an only voter. Or the record begins a pact between two
-//	         members that remember none, after further changes of members.
+//	         one that had not lost the claim at the listing. Another's claim alone does not stop an only voter. Or the record begins
+//	         a pact between two members that remember none, after further changes of members.
 //	OC9  A recovered member ends the pacts of each history that would give way to it by rule H2. That ends their shelter.
 //
 // # Tests

@@ -148,6 +148,11 @@ func (p Pact) WonBy(token string) bool { return p.inForce() && token != "" && p.
 
 func (p *Pact) inForce() bool { return p.Known && !p.Ended }
 
+// isNewerThan reports whether p has a later record than another reading of the same pact.
+func (p *Pact) isNewerThan(other *Pact) bool {
+	return !other.Ended && (p.Ended || p.Claimed && !other.Claimed)
+}
+
 // stages yields the stage of each record that exists.
 func (p *Pact) stages(yield func(*Stage) bool) {
 	if p.Known && !yield(&p.Begin) || p.Claimed && !yield(&p.Claim) {

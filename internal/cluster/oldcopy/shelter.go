@@ -66,20 +66,11 @@ func (f *Facts) followsOwn(p *Pact, s *Stage) bool {
 	return false
 }
 
-// mayWin reports whether another token has not lost the claim of the member's pact. The member may have won since Own was read. The
-// listing shows that, if it has the pact.
+// mayWin reports whether another token had not lost the claim of the member's pact when the witness was listed. If the listing lacks that
+// pact, the member may have won it since Own was read.
 func (f *Facts) mayWin(token string) bool {
-	own, listed := &f.Own, f.listed(f.Own.ID)
-	switch {
-	case own.Claimed:
-	case listed == nil:
-		return f.Member.Pact.Token == ""
-	case !listed.Claimed:
-		return true
-	default:
-		own = listed
-	}
-	return own.Spent() || own.WonBy(token)
+	unclaimed := !f.Own.Claimed && (f.listed(f.Own.ID) != nil || f.Member.Pact.Token == "")
+	return unclaimed || f.Own.Spent() || f.Own.WonBy(token)
 }
 
 // replacedBy returns the pacts that a listed pact has replaced.
