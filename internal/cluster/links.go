@@ -31,11 +31,13 @@ type links struct {
 	// dropTimers holds the timers that dropPeerLater has started, by member ID. The map is empty once the cluster is closed.
 	dropTimers map[uint64]*time.Timer
 	closed     bool
+	// calledAt holds the time at which each member last reported its URLs. A member does that on each new connection.
+	calledAt map[uint64]time.Time
 }
 
 func newLinks(r *replica) *links {
 	return &links{
-		replica: r, changed: make(chan struct{}, 1), dropTimers: map[uint64]*time.Timer{},
+		replica: r, changed: make(chan struct{}, 1), dropTimers: map[uint64]*time.Timer{}, calledAt: map[uint64]time.Time{},
 		routes:    func(known map[uint64][]string) map[uint64][]string { return known },
 		addresses: addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}},
 	}
@@ -75,6 +77,9 @@ func (l *links) recordPeerURLs(id uint64, w peerLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ix := l.store.Index()
+	if ix.MemberByID(id) != nil {
+		l.calledAt[id] = time.Now()
+	}
 	if !l.addresses.recordClaim(ix, id, w) {
 		return
 	}
@@ -176,6 +181,13 @@ func (l *links) awaitConn(ctx context.Context, id uint64) *grpc.ClientConn {
 		conn.WaitForStateChange(ctx, state)
 	}
 	return nil
+}
+
+// justCalled reports whether a member has connected so recently that this member's own connection to it may still be dead or pending.
+func (l *links) justCalled(id uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Since(l.calledAt[id]) < l.leaderTimeout()
 }
 
 // ActiveSince implements etcdv3.Members.

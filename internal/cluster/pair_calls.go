@@ -57,7 +57,7 @@ func (p *pair) unfitWith(err error) string {
 	return ""
 }
 
-// handOver implements P5 on the member that stops. It first waits for a partner that is still catching up.
+// handOver implements P5 on the member that stops. It first waits for a partner that has just returned, or is still catching up.
 func (p *pair) handOver(ctx context.Context) {
 	p.stopping.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, store.StopTime+p.leaderTimeout()) // after a cut the two need an election first
@@ -68,19 +68,21 @@ func (p *pair) handOver(ctx context.Context) {
 		if absent := p.absent(p.store.Index()); s.Solo() && len(absent) > 0 {
 			partner = absent[0]
 		}
-		if p.links.Conn(partner) == nil { // a lost partner is asked too: it may be back, and a claim of this member would keep it waiting
+		back := p.links.justCalled(partner)
+		if !back && p.links.Conn(partner) == nil { // a lost partner is asked too: it may be back, and a claim of this member would keep it waiting
 			return
 		}
 		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
 		other, err := p.look(asking, partner)
 		cancel()
-		if err != nil {
+		switch {
+		case err != nil && back && !errors.Is(err, errNoWitness): // the next connection may work
+		case err != nil:
 			p.logger.Warn("the partner cannot take over before this member's stop", "error", err)
-		}
-		if err != nil || other.Unfit != "" || other.Solo {
 			return
-		}
-		if !s.Solo() {
+		case other.Unfit != "" || other.Solo:
+			return
+		case !s.Solo():
 			p.member.resign(ctx)
 			_, err = callPartner(p, partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Leave(ctx, new(peerspb.LookRequest)) })
 		}

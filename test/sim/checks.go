@@ -132,7 +132,8 @@ func (w *world) checkService() {
 			pick(w.dice, w.checkFlights, w.checkFlights, w.checkFlights, w.resizeInFlight)()
 			return
 		}
-		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, w.checkPlannedStop, w.checkShrinking, w.checkStopAfterCut)()
+		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, w.checkPlannedStop, w.checkShrinking,
+			w.checkStopAfterCut, w.checkStopAfterReturn)()
 	default:
 	}
 }

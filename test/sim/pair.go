@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -34,6 +35,16 @@ func (n *node) side() (s raft.PairState) {
 		s, _ = store.Group.(*cluster.Cluster).Log().Pair().State()
 	}
 	return s
+}
+
+// hasCalled returns nil if the partner has accepted a connection of this member. Until then the partner cannot know that this one runs.
+func (n *node) hasCalled(partner *node) error {
+	if from, to := n.store(), partner.store(); from != nil && to != nil {
+		if !from.Group.(*cluster.Cluster).ActiveSince(to.Group.(*cluster.Cluster).Self().Member).IsZero() {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s has not called %s", n, partner)
 }
 
 func (w *world) isPair() bool { return w.plan.witness && w.size.Load() == 2 }
@@ -147,6 +158,7 @@ func (w *world) checkPlannedStop() {
 		return
 	}
 	n, partner := w.pairUp()
+	w.await("a pact, and a call of the partner", func() error { return cmp.Or(w.hasPact(), partner.hasCalled(n)) })
 	pact := n.side().Pact.ID
 	w.tell("%s is stopped", n)
 	defer n.shutDown()()
@@ -174,6 +186,25 @@ func (w *world) checkStopAfterCut() {
 	meet := w.isolate(n)
 	within(2*time.Second, func() bool { return n.side().Lost })
 	meet()
+	defer n.shutDown()()
+	w.awaitWrite(partner)
+}
+
+// checkStopAfterReturn stops a lone member whose partner has just called it. It must hand over, although its own dial may still be pending.
+func (w *world) checkStopAfterReturn() {
+	if !w.isPair() {
+		return
+	}
+	time.Sleep(20 * time.Second) // the connections of earlier faults work again
+	partner, n := w.pairUp()
+	release := w.takeOut(partner, func() {})
+	w.dice.sleep(5 * time.Second)
+	release()
+	if !within(writeBound, func() bool { return partner.hasCalled(n) == nil }) {
+		w.failAndAudit(promiseProgress, "%s does not return", partner)
+	}
+	time.Sleep(50 * time.Millisecond) // its first message arrives
+	w.tell("%s is stopped just after the return of %s", n, partner)
 	defer n.shutDown()()
 	w.awaitWrite(partner)
 }
