@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -42,22 +43,40 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	out.Stopped = found.Stopped
 	out.Reserved = out.Exists && !out.Shared && hasReservedFile(dir)
 	saved := out.End.End
+	s.committed = s.commitIndex(notedCommit(dir))
 	s.replay(db)
-	out.Newest = s.newestCommitted(saved, notedCommit(dir))
+	out.Newest = s.newestCommitted(saved)
 	return out, nil
 }
 
-// newestCommitted returns the highest end that is known to be committed. The database was saved up to the given one.
-//
-// A command that follows a batch does not prove that, because both may have been in flight. The commit index and the commit note do.
-// An only voter commits all that it writes.
-func (s *salvaging) newestCommitted(saved drivers.End, noted entryID) drivers.End {
-	inFlight := map[drivers.End]bool{}
-	for i, e := range slices.Backward(s.found.Entries) {
-		if !s.needsOthers || e.GetIndex() <= s.found.Commit || (entryID{e.GetIndex(), e.GetTerm()}) == noted {
-			break
+// commitIndex returns the index up to which the entries are known to be committed. A command that follows a batch does not prove that,
+// because both may have been in flight. The commit index and the commit note do, and an only voter commits all that it writes.
+func (s *salvaging) commitIndex(noted entryID) uint64 {
+	if !s.out.Shared {
+		return math.MaxUint64
+	}
+	committed, conf := max(s.found.Commit, s.marker.GetIndex()), s.marker.GetConfState()
+	for _, e := range s.found.Entries {
+		if e.GetTerm() == noted.term && e.GetIndex() <= noted.index {
+			committed = max(committed, e.GetIndex())
 		}
-		if c := s.commands[i]; c.batch != nil {
+	}
+	for _, e := range s.found.Entries {
+		if e.GetIndex() == committed+1 && onlyVoter(conf, s.found.Identity.Member) {
+			committed++
+		}
+		if cc, _ := confChangeOf(e); cc != nil && e.GetIndex() > s.marker.GetIndex() && e.GetIndex() <= committed {
+			conf = changed(conf, cc)
+		}
+	}
+	return committed
+}
+
+// newestCommitted returns the highest end that is known to be committed. The database was saved up to the given one.
+func (s *salvaging) newestCommitted(saved drivers.End) drivers.End {
+	inFlight := map[drivers.End]bool{}
+	for i, c := range s.commands {
+		if c.batch != nil && s.found.Entries[i].GetIndex() > s.committed {
 			inFlight[c.end()] = true
 		}
 	}
@@ -76,8 +95,9 @@ type salvaging struct {
 	commands []command // one for each entry; the batch is nil if the entry is no command
 	vouched  map[drivers.End]bool
 	chains   map[drivers.End]uint64 // the hash of the log at each end where it is known
-	// needsOthers is set unless this member is the only voter.
-	needsOthers bool
+	// marker is the newest one, or nil. committed is the result of commitIndex.
+	marker    *raftpb.SnapshotMetadata
+	committed uint64
 }
 
 // read decodes the markers and entries. It moves out.End to the newest marker if that is further: the database was saved up to there.
@@ -121,8 +141,8 @@ func (s *salvaging) read(db *salvage.Database) error {
 			return err
 		}
 	}
-	s.needsOthers = conf != nil && !onlyVoter(conf, s.found.Identity.Member)
-	s.out.Shared = s.needsOthers || len(conf.GetLearners()) > 0
+	s.marker = newest
+	s.out.Shared = conf != nil && (!onlyVoter(conf, s.found.Identity.Member) || len(conf.GetLearners()) > 0)
 	return nil
 }
 
@@ -152,7 +172,7 @@ func (s *salvaging) replay(db *salvage.Database) {
 			b.Mark = encodeMark(id, hash)
 		}
 		switch n := len(out.Batches); {
-		case c.after == out.End.End && (s.vouched[end] || !gap && (!out.Shared || id.index <= s.found.Commit)):
+		case c.after == out.End.End && (s.vouched[end] || !gap && id.index <= s.committed):
 			out.Batches, out.End, gap = append(out.Batches, b), salvage.End{End: end, Mark: b.Mark}, false
 		case b.After >= out.End.Position && !out.Shared:
 			out.Later = append(out.Later, b)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
@@ -20,19 +21,25 @@ func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
 	endAt := func(position int64) drivers.End {
 		return drivers.End{Position: position, Batch: drivers.BatchID{byte(position)}}
 	}
-	three, alone := &raftpb.ConfState{Voters: []uint64{1, 2, 3}}, &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{2}}
+	three, two := &raftpb.ConfState{Voters: []uint64{1, 2, 3}}, &raftpb.ConfState{Voters: []uint64{1, 2}}
+	alone, single := &raftpb.ConfState{Voters: []uint64{1}, Learners: []uint64{2}}, &raftpb.ConfState{Voters: []uint64{1}}
 	for name, c := range map[string]struct {
 		conf                    *raftpb.ConfState
 		committed, saved        int64
 		noted                   entryID // the batch at position 1 has the index 2
+		demotes                 bool    // a last entry makes the second member a learner
 		newest, salvageableUpTo int64
 	}{
-		"all are committed":           {three, 4, 0, entryID{}, 4, 4},
-		"three are in flight":         {three, 1, 0, entryID{}, 1, 3},
-		"the database has gone on":    {three, 1, 2, entryID{}, 2, 3},
-		"the note has gone on":        {three, 1, 0, entryID{4, 1}, 3, 3},
-		"the note is of another term": {three, 1, 0, entryID{4, 2}, 1, 3},
-		"an only voter has a learner": {alone, 1, 0, entryID{}, 3, 3},
+		"all are committed":           {three, 4, 0, entryID{}, false, 4, 4},
+		"three are in flight":         {three, 1, 0, entryID{}, false, 1, 3},
+		"the database has gone on":    {three, 1, 2, entryID{}, false, 2, 3},
+		"the note has gone on":        {three, 1, 0, entryID{4, 1}, false, 3, 3},
+		"the note names the last":     {three, 1, 0, entryID{5, 1}, false, 4, 4},
+		"the noted entry is lost":     {three, 1, 0, entryID{6, 1}, false, 4, 4},
+		"the note is of another term": {three, 1, 0, entryID{4, 2}, false, 1, 3},
+		"a demotion is in flight":     {two, 1, 0, entryID{}, true, 1, 3},
+		"an only voter has a learner": {alone, 1, 0, entryID{}, false, 4, 4},
+		"a single server":             {single, 1, 0, entryID{}, false, 4, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := Options{Dir: filepath.Join(t.TempDir(), "raft"), Logger: slog.New(slog.DiscardHandler)}.withDefaults()
@@ -46,6 +53,13 @@ func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
 				batch := &drivers.Batch{ID: endAt(position).Batch, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}
 				entries = append(entries, &raftpb.Entry{
 					Term: new(firstEntry.term), Index: new(firstEntry.index + uint64(position)), Data: appendCommand(nil, endAt(position-1), batch),
+				})
+			}
+			if c.demotes {
+				data, err := proto.Marshal(&raftpb.ConfChange{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(2))})
+				assert.OK(t, err)
+				entries = append(entries, &raftpb.Entry{
+					Type: raftpb.EntryConfChange.Enum(), Term: new(firstEntry.term), Index: new(firstEntry.index + 5), Data: data,
 				})
 			}
 			hard := &raftpb.HardState{Term: new(firstEntry.term), Commit: new(firstEntry.index + uint64(c.committed))}
