@@ -52,7 +52,8 @@ func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
 	f.Member = p.describe()
 	f.Excused = p.age.excuse()
 	v := oldcopy.Judge(*f)
-	f.Partner = nil // the next step takes time
+	f.Partner = nil       // the next step takes time
+	f.Own = f.NewestOwn() // the next listing may fail
 	if f.StartedWith != "" {
 		p.age.noteVerdict(v)
 		if v.Next != oldcopy.ReadOwn && v.Next != oldcopy.AskPartner {

@@ -148,9 +148,16 @@ func (p Pact) WonBy(token string) bool { return p.inForce() && token != "" && p.
 
 func (p *Pact) inForce() bool { return p.Known && !p.Ended }
 
-// isNewerThan reports whether p has a later record than another reading of the same pact.
-func (p *Pact) isNewerThan(other *Pact) bool {
-	return !other.Ended && (p.Ended || p.Claimed && !other.Claimed)
+// NewestOwn returns Own, or the listing's reading of that pact if it has a later record. A listing may succeed minutes later.
+func (f *Facts) NewestOwn() Pact {
+	listed := f.listed(f.Own.ID)
+	if listed == nil || f.Own.Ended {
+		return f.Own
+	}
+	if listed.Ended || listed.Known && listed.Claimed && !f.Own.Claimed {
+		return *listed
+	}
+	return f.Own
 }
 
 // stages yields the stage of each record that exists.

@@ -53,9 +53,7 @@ func Judge(f Facts) Answer {
 	if f.Own.ID != f.Member.Pact.ID {
 		return Answer{Next: ReadOwn}
 	}
-	if listed := f.listed(f.Own.ID); listed != nil && listed.isNewerThan(&f.Own) { // a listing may succeed minutes later
-		f.Own = *listed
-	}
+	f.Own = f.NewestOwn()
 	if v, decided := f.byUse(); decided {
 		return v
 	}
