@@ -62,14 +62,16 @@ func (p *pair) handOver(ctx context.Context) {
 	p.stopping.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, store.StopTime+p.leaderTimeout()) // after a cut the two need an election first
 	defer cancel()
-	for {
+	for asked := false; ; asked = true {
 		s := p.side()
 		partner := s.Partner
 		if absent := p.absent(p.store.Index()); s.Solo() && len(absent) > 0 {
 			partner = absent[0]
 		}
 		back := p.links.justCalled(partner)
-		if !back && p.links.Conn(partner) == nil { // a lost partner is asked too: it may be back, and a claim of this member would keep it waiting
+		// A lost partner is asked too: it may be back, and a claim of this member would keep it waiting.
+		isAway := !asked && !back && p.links.Conn(partner) == nil
+		if partner == 0 || isAway {
 			return
 		}
 		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
