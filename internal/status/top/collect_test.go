@@ -4,11 +4,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 func three() network { return network{"s1": healthy(1, 3), "s2": healthy(2, 3), "s3": healthy(3, 3)} }
@@ -98,5 +100,34 @@ func TestAlarmLengthensTheWindow(t *testing.T) {
 	s.overview.Alarms = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
 	if s.report(t); before != MinWindow || s.askedWindow != MaxWindow {
 		t.Errorf("got %v and then %v, want %v and %v", before, s.askedWindow, MinWindow, MaxWindow)
+	}
+}
+
+// Failing storage turns the tests of the promises off. If the last answers showed neither, the store would seem well.
+func TestPromisesAreTestedUnlessStorageFails(t *testing.T) {
+	for name, c := range map[string]struct {
+		failingAnswers int
+		wantPassive    []bool
+	}{
+		"it works":      {0, []bool{false}},
+		"it recovers":   {1, []bool{true, false}},
+		"it stays down": {9, []bool{true}},
+	} {
+		s := healthy(1, 1)
+		var passive []bool
+		s.onOverview = func(r *usagepb.OverviewRequest) {
+			s.overview.Conditions = nil
+			if c.failingAnswers--; c.failingAnswers >= 0 {
+				s.overview.Conditions = []*usagepb.Condition{{Name: string(condition.StorageFailing)}}
+			}
+			if r.ProveMs > 0 {
+				passive = append(passive, r.Passive)
+			}
+		}
+		o := network{"s1": s}.collector("s1").opts
+		o.ProveFor = time.Second
+		if _, _, err := o.Overviews(t.Context()); err != nil || !slices.Equal(passive, c.wantPassive) {
+			t.Errorf("%s: the questions were passive: %v, want %v; the error is %v", name, passive, c.wantPassive, err)
+		}
 	}
 }

@@ -35,6 +35,8 @@ type fakeServer struct {
 	quotas   []*quotapb.QuotaStatus
 	changes  []*historypb.Change
 	err      error // of every call
+	// onOverview may change the server before it answers.
+	onOverview func(*usagepb.OverviewRequest)
 
 	mu          sync.Mutex
 	askedWindow time.Duration
@@ -48,6 +50,9 @@ func (s *fakeServer) Invoke(_ context.Context, method string, request, reply any
 	var answer proto.Message
 	switch request := request.(type) {
 	case *usagepb.OverviewRequest:
+		if s.onOverview != nil {
+			s.onOverview(request)
+		}
 		answer = s.overview
 	case *usagepb.ActivityRequest:
 		answer, s.askedWindow = s.activity, time.Duration(request.WindowMs)*time.Millisecond

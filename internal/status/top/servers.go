@@ -58,10 +58,8 @@ func (o Options) Overviews(ctx context.Context) (overviews []*usagepb.OverviewRe
 // costs the time only once. It notes errors in servers, and fails if none answers.
 func (c *Collector) prove(ctx context.Context, found []*answer, servers []Server) (answers []*answer, _ error) {
 	var errs []error
-	q := Query{overviewOnly: true, proveFor: c.opts.ProveFor}
-	for _, a := range found { // a write would end a member whose files are gone
-		q.passive = q.passive || slices.ContainsFunc(a.overview.GetConditions(), func(m *usagepb.Condition) bool { return m.Name == string(condition.StorageFailing) })
-	}
+	// A write would end a member whose files are gone.
+	q := Query{overviewOnly: true, proveFor: c.opts.ProveFor, passive: slices.ContainsFunc(found, (*answer).storageFails)}
 	for i, a := range inParallel(found, func(a *answer) *answer {
 		again := *a
 		again.err = c.fill(ctx, &again, q)
@@ -81,7 +79,14 @@ func (c *Collector) prove(ctx context.Context, found []*answer, servers []Server
 	if len(answers) == 0 {
 		return nil, errors.Join(errs...)
 	}
+	if q.passive && len(errs) == 0 && !slices.ContainsFunc(answers, (*answer).storageFails) {
+		return c.prove(ctx, answers, servers) // these answers show no fault, and have tested nothing
+	}
 	return answers, nil
+}
+
+func (a *answer) storageFails() bool {
+	return slices.ContainsFunc(a.overview.GetConditions(), func(m *usagepb.Condition) bool { return m.Name == string(condition.StorageFailing) })
 }
 
 var errSeveralServers = errors.New("several servers respond at this address: give their own addresses")
