@@ -98,7 +98,7 @@ type Result struct {
 // Evaluate accepts two groups of requests:
 //   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
 //     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
-//   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Identity, *Quota, *EnableAuth, *DisableAuth,
+//   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Skip, *Identity, *Quota, *EnableAuth, *DisableAuth,
 //     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *SwapTrust, *Mirror and the membership requests.
 //
 // Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
@@ -209,6 +209,8 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 			return nil, nil
 		}
 		return nil, ev.bump(r)
+	case *Skip:
+		return nil, ev.skip(r)
 	case *Mirror:
 		return nil, ev.mirror(r)
 	case *Identity:

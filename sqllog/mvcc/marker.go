@@ -22,6 +22,10 @@ type Bump struct {
 	Above int64
 }
 
+// Skip is an internal request that raises the revision to To, unless the store has reached it. Unlike Bump it keeps the history.
+// It is for revisions that clients may have seen, but that have changed no key.
+type Skip struct{ To int64 }
+
 // Raised returns the revision to which the store was last raised, or 0.
 func (ix *Index) Raised() int64 {
 	if len(ix.markers) == 0 {
@@ -30,13 +34,28 @@ func (ix *Index) Raised() int64 {
 	return ix.markers[len(ix.markers)-1].rev
 }
 
+// maxRaised leaves revisions for later writes.
+const maxRaised = math.MaxInt64 / 4 * 3
+
+func (ev *evaluator) skip(r *Skip) error {
+	b := ev.b
+	if r.To > maxRaised {
+		return fmt.Errorf("the revision cannot be raised to %d", r.To)
+	}
+	if r.To > b.ix.Rev {
+		b.beforeOwnRevision(r.To)
+		b.applyMarker(r.To, b.emit(KindMarker, appendInts(nil, r.To), nil))
+	}
+	return nil
+}
+
 func (ev *evaluator) bump(r *Bump) error {
 	b := ev.b
 	if r.Above > 0 && r.Above < b.ix.Raised() {
 		return nil
 	}
 	from := max(b.ix.Rev, r.Above)
-	if r.By <= 0 || r.By > math.MaxInt64/4*3-from { // leave revisions for later writes
+	if r.By <= 0 || r.By > maxRaised-from {
 		return fmt.Errorf("revision %d cannot be raised by %d", from, r.By)
 	}
 	rev := from + r.By
