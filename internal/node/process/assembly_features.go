@@ -67,6 +67,7 @@ func (a *assembly) attachFeatures(o *store.Options) {
 	a.backups = backups.Attach(o, b)
 
 	o.Attach(a.trustAttachment())
+	o.Attachments = append(o.Attachments, a.host.Attachments...)
 	o.Attach(store.Attachment{Offer: func() store.Offer { return a.features.evidence }})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -27,6 +28,8 @@ type Host struct {
 	Database datastore.Tuning
 	// OpenS3 takes the place of the registered client of s3://. Optional.
 	OpenS3 destination.Opener
+	// Attachments are the program's own features of the store. Optional.
+	Attachments []store.Attachment
 	// Connect takes the place of the driver for Postgres. Only the simulator sets it.
 	Connect func(context.Context) (equals.Remote, error)
 }

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -16,6 +17,8 @@ import (
 type Attachment struct {
 	// Open gives the feature its store. The log is loaded, but nothing runs yet, so Open must not write. An error fails store.Open.
 	Open func(*Store) error
+	// Begin is called once, when the store can be written, and before any client is served. An error fails Store.Run.
+	Begin Task
 	// Observe hears of each update, after the watchers and the lessor.
 	Observe sqllog.Observer
 	// Run is the feature's work, and Span says when it runs.
@@ -65,6 +68,17 @@ func (s *Store) openAttachments() error {
 			}
 		}
 		s.attached = append(s.attached, a)
+	}
+	return nil
+}
+
+func (s *Store) beginAttachments(ctx context.Context) error {
+	for _, a := range s.attached {
+		if a.Begin != nil {
+			if err := a.Begin(ctx); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

@@ -105,6 +105,7 @@ func (s *story) options() store.Options {
 	o := store.Options{Log: toldLog{log, s}, Group: &toldGroup{Group: group, story: s}, Logger: logger}
 	o.Attach(store.Attachment{
 		Open:  func(*store.Store) error { s.tell(0, "first opens"); return nil },
+		Begin: func(context.Context) error { s.tell(100, "first begins"); return nil },
 		Close: func() { s.tell(0, "first closes") },
 		Offer: func() store.Offer { s.tell(100, "offer"); return store.Offer{} },
 	})
@@ -136,7 +137,7 @@ func (s *story) run(t *testing.T, o store.Options) error {
 var (
 	wholeStart = []string{
 		"first opens", "second opens", "group starts", "log starts", "group identifies", "WithEngine starts", "group launches",
-		"AfterLaunch starts", "PastLastWrite starts", "offer", "front attaches", "front starts", "WithFront starts",
+		"first begins", "AfterLaunch starts", "PastLastWrite starts", "offer", "front attaches", "front starts", "WithFront starts",
 	}
 	endOfServing = []string{"WithEngine ends", "AfterLaunch ends", "WithFront ends", "front ends"}
 	lastSteps    = []string{"log ends", "Run returns", "second closes", "first closes"}
@@ -182,6 +183,13 @@ func TestOrderOfAttachments(t *testing.T) {
 		o.Attach(store.Attachment{Span: store.AfterLaunch, Run: func(context.Context) error { time.Sleep(time.Second); return failure }})
 		assert.Equal(t, errors.Is(s.run(t, o), failure), true)
 		s.check(t, slices.Concat(wholeStart, endOfServing, []string{"PastLastWrite ends"}, lastSteps)...)
+	})
+	bubble.Run(t, "a Begin that fails", func(t *testing.T) {
+		s := new(story)
+		o := s.options()
+		o.Attachments[0].Begin = func(context.Context) error { return failure }
+		assert.Equal(t, errors.Is(s.run(t, o), failure), true)
+		s.check(t, slices.Concat(wholeStart[:slices.Index(wholeStart, "first begins")], []string{"WithEngine ends"}, lastSteps)...)
 	})
 	bubble.Run(t, "an Open that fails", func(t *testing.T) {
 		s := new(story)

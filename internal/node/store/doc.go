@@ -19,7 +19,7 @@
 //     because their expiries need it.
 //  3. The hub, the lessor, the compactor and the tasks of [WithEngine] start.
 //  4. The group launches. If it gives the start up, no other task starts, and no Offer is called.
-//  5. The Guard, unless it runs, and the tasks of [AfterLaunch] and [PastLastWrite] start.
+//  5. The Guard starts, unless it runs. The store calls Attachment.Begin. Then the tasks of [AfterLaunch] and [PastLastWrite] start.
 //  6. The store calls Attachment.Offer and then Front.Attach. The front's tasks and those of [WithFront] start.
 //
 // A stop begins when the context of Run ends, or a task fails. Each step waits for the one before.

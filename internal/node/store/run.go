@@ -150,9 +150,14 @@ func (s *Store) serve(ctx context.Context, front Front, spawn spawners) error {
 		return g.Wait()
 	}
 	startGuard()
-	s.startAttachments(AfterLaunch, run)
-	s.startAttachments(PastLastWrite, spawn.pastLastWrite)
-	run(func(ctx context.Context) error { return s.serveClients(ctx, api, front) })
+	run(func(ctx context.Context) error {
+		if err := s.beginAttachments(ctx); err != nil {
+			return err
+		}
+		s.startAttachments(AfterLaunch, run)
+		s.startAttachments(PastLastWrite, spawn.pastLastWrite)
+		return s.serveClients(ctx, api, front)
+	})
 	return g.Wait()
 }
 
