@@ -60,7 +60,7 @@ func (p Program) Run(ctx context.Context, args []string) error {
 	case err != nil:
 		err = UsageError{err}
 	case c.version:
-		_, err = fmt.Fprintf(p.Stdout, "kine version v0.17 (%s)\n", strings.TrimSpace("keelson "+p.Version))
+		_, err = fmt.Fprintf(p.Stdout, "kine version v0.18 (%s)\n", strings.TrimSpace("keelson "+p.Version))
 	default:
 		c.Logger = c.newLogger(p.Stderr)
 		err = commands[word](ctx, c)

@@ -74,6 +74,7 @@ func newCommandLine() *commandLine {
 	f.BoolVar(&c.version, "v", false, "")
 
 	f.BoolVar(&c.BackendTLSConfig.SkipVerify, "skip-verify", false, noEffect) // kine ignores it for Postgres too
+	f.BoolVar(&c.DisableHealthKey, "disable-health-key", false, noEffect)     // Keelson never creates that key
 	duration(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
 	f.Int64Var(&c.CompactBatchSize, "compact-batch-size", 1000, noEffect)
 	f.Int64Var(&c.PollBatchSize, "poll-batch-size", 500, noEffect)

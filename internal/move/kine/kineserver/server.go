@@ -63,6 +63,7 @@ type Config struct {
 	CompactBatchSize, PollBatchSize int64
 	PeerConfig                      drivers.PeerConfig
 	S3Config                        drivers.S3Config
+	DisableHealthKey                bool // Keelson never creates kine's key /registry/health
 
 	// Logger gets the server's log. Default: slog.Default(). kine does not have this field.
 	Logger *slog.Logger
