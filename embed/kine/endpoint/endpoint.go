@@ -45,6 +45,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
 	}
 	logger := rpctext.Logger(cmp.Or(config.Logger, slog.Default()).Handler())
+	config.Listener = kineserver.DecodeListener(config.Listener)
 	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: process.Host{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err

@@ -91,8 +91,15 @@ func (c *commandLine) passOn(name, usage string) {
 	c.passedOn = append(c.passedOn, name)
 }
 
-// parse reads the KINE_ environment variables and then the flags. A flag overrides its variable.
+// parse prepares c for the kine command.
 func (c *commandLine) parse(args, environ []string) error {
+	err := c.read(args, environ)
+	c.Listener = DecodeListener(c.Listener)
+	return err
+}
+
+// read reads the KINE_ environment variables and then the flags. A flag overrides its variable.
+func (c *commandLine) read(args, environ []string) error {
 	for _, entry := range environ {
 		variable, value, _ := strings.Cut(entry, "=")
 		name, ok := strings.CutPrefix(variable, "KINE_")
@@ -136,7 +143,7 @@ func (c *commandLine) parse(args, environ []string) error {
 // ParseConfig parses kine's flags and environment variables. If a setting is invalid, Start returns the error later.
 func ParseConfig(args, environ []string) Config {
 	c := newCommandLine()
-	c.parseErr = c.parse(args, environ)
+	c.parseErr = c.read(args, environ) // endpoint.Listen decodes Listener, which the caller may still change
 	return c.Config
 }
 
