@@ -146,6 +146,10 @@ var allowed = map[string]string{
 	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
 		internal/backup/source internal/backup/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
+	// The module with kine's path only forwards.
+	"embed/kine/replace": `embed/kine/app embed/kine/client embed/kine/drivers embed/kine/drivers/generic embed/kine/drivers/sqlite
+		embed/kine/endpoint embed/kine/tls`,
+
 	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
 	"internal/backup/source": `backup drivers etcdfile internal/backup/archive internal/backup/source/snapshotfile
 		internal/backup/source/snapshotlog sqllog/mvcc internal/backup/destination`,

@@ -22,7 +22,7 @@ const (
 )
 
 // layers lists the folders of each layer. A feature has packages in several layers, so the longest folder counts.
-// The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
+// The two folders of embed in the lowest layer have only types and defaults. They cannot move, because their import paths are released.
 var layers = [][]string{
 	helperLayer: {"internal/base", "internal/kube", "internal/protocol", "internal/testing", "internal/backup/agekeys", "embed/kine/tls", "embed/kine/drivers"},
 	storageLayer: {

@@ -2,36 +2,71 @@ package kine
 
 import (
 	"bytes"
+	"debug/buildinfo"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime/debug"
+	"slices"
+	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/embed/kine/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
-// build compiles testdata/distro in the given module, and returns the program's path.
-// It first rewrites the program's imports of kine's packages, so that their paths begin with prefix.
-// It uses the build tags of the module's server, if there are any, to share the compiled packages.
-func build(t *testing.T, module, prefix string) string {
-	tags, _ := os.ReadFile(module + "/cmd/keelson/build-tags")
-	source, err := os.ReadFile("testdata/distro/main.go")
+const root = "../../.."
+
+func read(t *testing.T, path string) []byte {
+	data, err := os.ReadFile(path)
+	assert.OK(t, err)
+	return data
+}
+
+// build compiles testdata/distro with the go.mod of the given module, and returns the program's path.
+func build(t *testing.T, module string, flags ...string) string {
+	source, err := filepath.Abs("testdata/distro/main.go")
 	assert.OK(t, err)
 	program := t.TempDir() + "/distro"
-	assert.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
-	args := []string{"build", "-C", module, "-tags=" + string(bytes.TrimSpace(tags)), "-ldflags=-s", "-o", program, program + ".go"}
+	args := slices.Concat([]string{"build", "-C", module, "-ldflags=-s", "-o", program}, flags, []string{source})
 	if out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	return program
 }
 
-const kinePackages = "github.com/k3s-io/kine/pkg/"
+// switchedModule returns the directory of a module that requires kine, and has the manual's replace directives.
+func switchedModule(t *testing.T) string {
+	dir := t.TempDir()
+	checkout, err := filepath.Abs(root)
+	assert.OK(t, err)
+	directives := regexp.MustCompile(`(?m)^replace .* => \.\./keelson.*\n`).FindAll(read(t, root+"/docs/advanced/embed.md"), -1)
+	assert.Equal(t, len(directives), 2)
+	// The real kine 0.18 needs a newer Go than Keelson. A replaced module's requirements do not count.
+	goMod := "module example.com/distro\ngo 1.26.0\nrequire github.com/k3s-io/kine v0.18.0\n" + string(bytes.Join(directives, nil))
+	goMod = strings.ReplaceAll(goMod, "../keelson", checkout)
+	assert.OK(t, os.WriteFile(dir+"/go.mod", []byte(goMod), 0o600))
+	assert.OK(t, os.WriteFile(dir+"/go.sum", read(t, root+"/go.sum"), 0o600))
+	return dir
+}
 
-func TestOnlyImportPathsChange(t *testing.T) {
-	kine, keelson := build(t, "../../peers/kine", kinePackages), build(t, "../../..", "github.com/keelson-io/keelson/embed/kine/")
+func linksKeelson(t *testing.T, program string) bool {
+	info, err := buildinfo.ReadFile(program)
+	assert.OK(t, err)
+	return slices.ContainsFunc(info.Deps, func(m *debug.Module) bool { return m.Path == "github.com/keelson-io/keelson" })
+}
+
+func TestOnlyGoModChanges(t *testing.T) {
+	kine := build(t, "../../peers/kine", "-tags=")
+	// -mod=mod adds Keelson's requirements, as go mod tidy does. The server's build tags let the build reuse its compiled packages.
+	keelson := build(t, switchedModule(t), "-mod=mod", "-tags="+strings.TrimSpace(string(read(t, root+"/cmd/keelson/build-tags"))))
+	assert.Equal(t, linksKeelson(t, kine), false)
+	assert.Equal(t, linksKeelson(t, keelson), true)
+
 	cert, key := kinetest.Certificate(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		dir := shortdir.New(t)
@@ -40,8 +75,10 @@ func TestOnlyImportPathsChange(t *testing.T) {
 			if program == kine {
 				args = append(args, "wait") // if kine's first server stops late, it removes the socket of the second
 			}
-			spawn(t, program, args...).exits(0, fmt.Sprintf(
+			p := spawn(t, program, args...)
+			p.exits(0, fmt.Sprintf(
 				"earlier runs: %d; [unix://kine.sock] [unixs://kine.sock]; elect: %v; key exists; revision 1 doesnt match; etcdwrapper: key not found\n", i, d.URL != ""))
+			p.await("parameters: " + sqlite.DefaultParams + "\n")
 		}
 	})
 }

@@ -1,12 +1,16 @@
 // Distro is a test program that uses kine's packages in the same way as "k3s --kine-tls". Each run adds one key.
+// It must build unchanged against kine and against embed/kine/replace.
 //
 //	distro DIR ENDPOINT CERT KEY [wait]
 //
+// An empty ENDPOINT selects SQLite, with the parameters that kubesolo uses.
 // With "wait", the second server starts only after the first has stopped. k3s does not wait.
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -15,6 +19,9 @@ import (
 
 	"github.com/k3s-io/kine/pkg/app"
 	"github.com/k3s-io/kine/pkg/client"
+	"github.com/k3s-io/kine/pkg/drivers"
+	"github.com/k3s-io/kine/pkg/drivers/generic"
+	"github.com/k3s-io/kine/pkg/drivers/sqlite"
 	"github.com/k3s-io/kine/pkg/endpoint"
 	"github.com/k3s-io/kine/pkg/tls"
 	"github.com/prometheus/client_golang/prometheus"
@@ -34,7 +41,11 @@ func must[T any](v T, err error) T {
 func main() {
 	check(os.Chdir(os.Args[1]))
 	config := app.Config([]string{"--listen-address=" + endpoint.KineSocket, "--emulated-etcd-version=3.6.7", "--compact-interval=0s"})
-	config.Endpoint, config.WaitGroup = os.Args[2], new(sync.WaitGroup)
+	config.Endpoint = cmp.Or(os.Args[2], "sqlite://state.db?"+sqlite.DefaultParams)
+	config.WaitGroup = new(sync.WaitGroup)
+	config.ConnectionPoolConfig = generic.ConnectionPoolConfig{MaxIdle: 5, MaxOpen: 5}
+	config.PeerConfig, config.S3Config = drivers.PeerConfig{}, drivers.S3Config{}
+	fmt.Println("parameters:", sqlite.DefaultParams)
 
 	// The first server runs without TLS, because k3s keeps the certificates in the store and must read them first.
 	ctx, cancel := context.WithCancel(context.Background())
@@ -68,6 +79,9 @@ func main() {
 	check(c.Create(ctx, "/scratch", nil))
 	rev := must(c.Get(ctx, "/scratch")).Modified
 	check(c.Delete(ctx, "/scratch", rev))
+	if _, err := c.Get(ctx, "/scratch"); !errors.Is(err, client.ErrNotFound) {
+		panic(fmt.Sprint("a deleted key gave the error ", err))
+	}
 	check(c.Put(ctx, key, fmt.Append(nil, rev+2)))
 	must(c.Compact(ctx, rev))
 	fmt.Printf("earlier runs: %d; %v %v; elect: %v; %v; %v; %v\n", len(runs), plain.Endpoints, secure.Endpoints, secure.LeaderElect,

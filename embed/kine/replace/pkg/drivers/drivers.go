@@ -1,0 +1,9 @@
+// Package drivers forwards to Keelson's package embed/kine/drivers, which documents these names.
+package drivers
+
+import "github.com/keelson-io/keelson/embed/kine/drivers"
+
+type (
+	PeerConfig = drivers.PeerConfig
+	S3Config   = drivers.S3Config
+)
