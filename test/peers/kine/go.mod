@@ -1,3 +1,5 @@
+// The peer stays at kine 0.17 until the tests have Go 1.27.4, which kine 0.18.0 requires. Before you move it, note that kine 0.18
+// decodes a Postgres URL twice. The tests must then escape the passwords of test/kit/pg twice for kine, and once for Keelson.
 module github.com/keelson-io/keelson/test/peers/kine
 
 go 1.26.5
