@@ -34,6 +34,9 @@ type Status struct {
 	Dropped bool
 	// Sealed reports whether Seal keeps kine from reading the table.
 	Sealed bool
+	// PartlySealed reports whether a seal in Postgres lacks one of its two parts, because an earlier release made or changed it.
+	// Sealed is then set too, and Seal adds the missing part.
+	PartlySealed bool
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
 	// Searched lists the schemas in the Postgres search path, even those that do not exist.
@@ -48,7 +51,11 @@ type Status struct {
 // blockedText is the error that kine gets when it writes to a blocked table.
 const blockedText = `'Keelson has taken over this table. To go back to kine, stop Keelson and run: keelson kine release'`
 
-func blockSQL(d Dialect) []string {
+// blockSQL returns the statements that block the table kine.
+func blockSQL(d Dialect) []string { return blockTableSQL(d, "kine") }
+
+// blockTableSQL is like blockSQL, for the table that DB.rowsTable names.
+func blockTableSQL(d Dialect, table string) []string {
 	all := []string{
 		`CREATE TABLE keelson_takeover (phase INTEGER NOT NULL, revision BIGINT PRIMARY KEY)`,
 		fmt.Sprintf(`INSERT INTO keelson_takeover SELECT %d, COALESCE(MAX(id), 0) FROM kine`, Copying),
@@ -57,11 +64,11 @@ func blockSQL(d Dialect) []string {
 		// CREATE TRIGGER waits for running writes. It comes first, so that the revision in keelson_takeover includes those writes.
 		return append([]string{
 			`CREATE OR REPLACE FUNCTION keelson_block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION ` + blockedText + `; END $$`,
-			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON kine FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,
+			`CREATE TRIGGER keelson_block BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON ` + table + ` FOR EACH STATEMENT EXECUTE FUNCTION keelson_block()`,
 		}, all...)
 	}
 	for _, op := range []string{"insert", "update", "delete"} {
-		all = append(all, `CREATE TRIGGER keelson_block_`+op+` BEFORE `+op+` ON kine BEGIN SELECT RAISE(ABORT, `+blockedText+`); END`)
+		all = append(all, `CREATE TRIGGER keelson_block_`+op+` BEFORE `+op+` ON `+table+` BEGIN SELECT RAISE(ABORT, `+blockedText+`); END`)
 	}
 	return all
 }
@@ -85,6 +92,9 @@ func OpenFile(ctx context.Context, source string) (*DB, error) {
 	return d, nil
 }
 
+// kineRelations is a FROM and WHERE clause. It selects kine's tables in all Postgres schemas, and the views that stand for sealed ones.
+const kineRelations = `pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = 'kine' AND relkind IN ('r', 'p', 'v')`
+
 // Status reads the status. It does not scan the table.
 func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	query := `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_takeover'), ''`
@@ -103,10 +113,13 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	}
 	if err == nil && d.dialect == Postgres {
 		var path string
+		var hasView bool
 		err = d.db.QueryRowContext(ctx, `SELECT lower(replace(current_setting('search_path'), '$user', current_user)),
 			EXISTS (SELECT FROM pg_tables WHERE schemaname = 'public' AND tablename = 'keelson_takeover'),
-			EXISTS (SELECT FROM pg_tables WHERE tablename = 'kine' AND current_schema() = current_user
-				AND schemaname = ANY ((current_schemas(false))[2:]))`).Scan(&path, &s.PublicBlocked, &s.Shadowed)
+			EXISTS (SELECT FROM `+kineRelations+` AND current_schema() = current_user AND nspname = ANY ((current_schemas(false))[2:])),
+			`+hasSealView).Scan(&path, &s.PublicBlocked, &s.Shadowed, &hasView)
+		s.PartlySealed = s.Sealed != hasView
+		s.Sealed = s.Sealed || hasView
 		s.Searched = strings.FieldsFunc(path, func(r rune) bool { return r == ',' || r == '"' || r == ' ' })
 	}
 	if err == nil && blocked {
@@ -124,7 +137,11 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 // Block makes the table refuse writes, and sets the phase to Copying. If the table is missing, Block creates it first, so that kine
 // cannot start an empty store there.
 func (d *DB) Block(ctx context.Context) error {
-	return d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), blockSQL(d.dialect))...)
+	table, err := d.rowsTable(ctx)
+	if err != nil {
+		return err
+	}
+	return d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), blockTableSQL(d.dialect, table))...)
 }
 
 func createIfMissing(d Dialect) string {

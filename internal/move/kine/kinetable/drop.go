@@ -16,11 +16,15 @@ var markDropped = []string{`ALTER TABLE keelson_takeover ADD COLUMN dropped INTE
 // Drop removes all rows, and returns their space to the file system. The table stays blocked, in the phase Owned.
 // Drop may be repeated. It creates the table if it is missing.
 func (d *DB) Drop(ctx context.Context) error {
-	remove := `DELETE FROM kine`
-	if d.dialect == Postgres {
-		remove = `TRUNCATE kine`
+	table, err := d.rowsTable(ctx)
+	if err != nil {
+		return err
 	}
-	err := d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), []string{remove}, blockSQL(d.dialect), markDropped)...)
+	remove := []string{`DELETE FROM kine`}
+	if d.dialect == Postgres {
+		remove = []string{`TRUNCATE ` + table, dropOrphans}
+	}
+	err = d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), remove, blockTableSQL(d.dialect, table), markDropped)...)
 	if err != nil || d.dialect == Postgres {
 		return err
 	}

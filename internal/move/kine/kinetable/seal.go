@@ -5,12 +5,14 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // A "seal" keeps kine from starting and from reading. It renames the column "name", which each of kine's reads of keys needs. It changes
 // no row. The servers of earlier releases read only the column "id", so they still start beside a sealed table.
+// In Postgres, the seal also puts a view in place of the table: see sealview.go.
 
 // sealedName is the column "name" of a sealed table. It has the version of this format.
 const sealedName = "name_sealed_by_keelson_v1"
@@ -28,17 +30,35 @@ func renameSQL(d Dialect, from, to string) []string {
 	return []string{`PRAGMA writable_schema = ON`, index, `PRAGMA writable_schema = RESET`, rename}
 }
 
-// Seal keeps kine from reading the table. It does nothing if the table is sealed or missing.
+// Seal keeps kine from reading the table. It does nothing if the table is missing or fully sealed.
 func (d *DB) Seal(ctx context.Context) error {
-	if s, err := d.Status(ctx); err != nil || s.Sealed || !s.Exists {
+	s, err := d.Status(ctx)
+	if err != nil || !s.Exists || s.Sealed && !s.PartlySealed {
 		return err
 	}
-	statements := renameSQL(d.dialect, "name", sealedName)
-	if d.dialect == Postgres {
-		// A dump can hold its lock for long, and the starts of other servers would queue behind this statement.
-		statements = append([]string{`SET LOCAL lock_timeout = '2s'`}, statements...)
+	rename := renameSQL(d.dialect, "name", sealedName)
+	if d.dialect != Postgres {
+		return d.transactAndCheckpoint(ctx, rename...)
 	}
-	return d.transactAndCheckpoint(ctx, statements...)
+	// A dump can hold its lock for long, and the starts of other servers would queue behind these statements.
+	patience := []string{`SET LOCAL lock_timeout = '2s'`}
+	if !s.Sealed {
+		// Commit this part first. It keeps kine out even if the role may not create the view.
+		if err := d.transact(ctx, slices.Concat(patience, rename)...); err != nil {
+			return err
+		}
+	}
+	// Either part may be missing now, so make the seal anew.
+	return d.transact(ctx, slices.Concat(patience, unsealSQL(Postgres), rename, []string{addView})...)
+}
+
+// unsealSQL returns the statements that remove a full or partial seal.
+func unsealSQL(d Dialect) []string {
+	rename := renameSQL(d, sealedName, "name")
+	if d == Postgres {
+		return append([]string{removeView}, rename...) // an earlier release renames the view's column, but never that of the table behind it
+	}
+	return rename
 }
 
 // Unseal undoes Seal. The table still refuses writes.
@@ -46,18 +66,18 @@ func (d *DB) Unseal(ctx context.Context) error {
 	if s, err := d.Status(ctx); err != nil || !s.Sealed {
 		return err
 	}
-	return d.transactAndCheckpoint(ctx, renameSQL(d.dialect, sealedName, "name")...)
+	return d.transactAndCheckpoint(ctx, unsealSQL(d.dialect)...)
 }
 
 // UnsealSchema undoes Seal in one of the SealedSchemas.
 func (d *DB) UnsealSchema(ctx context.Context, schema string) error {
-	return d.transact(ctx, append([]string{`SET LOCAL search_path = ` + pgclient.Quote(schema)}, renameSQL(Postgres, sealedName, "name")...)...)
+	return d.transact(ctx, append([]string{`SET LOCAL search_path = ` + pgclient.Quote(schema)}, unsealSQL(Postgres)...)...)
 }
 
 // SealedSchemas lists the Postgres schemas that have a sealed table, whatever the search path is.
 func (d *DB) SealedSchemas(ctx context.Context) (schemas []string, err error) {
-	rows, err := d.db.QueryContext(ctx, `SELECT nspname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
-		JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = 'kine' AND attname = $1`, sealedName)
+	rows, err := d.db.QueryContext(ctx, `SELECT nspname FROM `+kineRelations+`
+		AND (EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = $1) OR `+isSealView+`)`, sealedName)
 	if err != nil {
 		return nil, err
 	}

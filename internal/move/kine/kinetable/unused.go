@@ -85,7 +85,7 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 // which of these tables it uses.
 func (d *DB) probeSessions(ctx context.Context, within time.Duration) (certain bool, err error) {
 	var found bool
-	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM pg_tables WHERE tablename = 'kine') = 1 AND EXISTS (SELECT FROM pg_stat_activity
+	err = d.db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM `+kineRelations+`) = 1 AND EXISTS (SELECT FROM pg_stat_activity
 		WHERE datname = current_database() AND backend_type = 'client backend' AND query ~* '(from|into|update)\s+kine\M' AND strpos(query, $1) = 0
 		AND query_start > now() - $2 * interval '1 ms')`, ownQuery, within.Milliseconds()).Scan(&found)
 	if found {
