@@ -191,7 +191,7 @@ func (w *watcher) report(err error) {
 	default:
 		remedy := "Check the free space on the disk, and the permissions of " + w.File + " and of the store next to it"
 		if w.File == "" {
-			remedy = "Check that the server's role owns the table kine, and that no dump or transaction keeps it locked"
+			remedy = "Check that the server's role owns the tables kine and keelson_note_v1, that it may create a view in their schema, and that no dump or transaction keeps them locked"
 		}
 		w.conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error(), Remedy: remedy + ". The server tries again"})
 	}

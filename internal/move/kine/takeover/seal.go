@@ -17,8 +17,11 @@ import (
 
 // seal seals the table, if Keelson owns it. It reads the status again, because the caller may have changed the table.
 func (s *tableAndStore) seal(ctx context.Context) (err error) {
-	if s.status, err = s.table.Status(ctx); err != nil || s.status.Phase != kinetable.Owned || !s.status.Exists || s.status.Sealed {
+	if s.status, err = s.table.Status(ctx); err != nil || s.status.Phase != kinetable.Owned || !s.status.Exists {
 		return err
+	}
+	if s.status.Sealed && !s.status.PartlySealed {
+		return nil
 	}
 	return s.alter(ctx, s.table.Seal)
 }
