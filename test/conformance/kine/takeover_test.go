@@ -96,7 +96,11 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	assert.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
 	assert.Equal(t, etcdtest.Create(t, c, "/keelson", "v"), current+1)
 
-	spawn(t, launch.Binary(t, "kine"), args...).exits(1, "column")
+	refusal := "column"
+	if d.File == "" {
+		refusal = "SQLSTATE 42809" // wrong_object_type: a view can have no index
+	}
+	spawn(t, launch.Binary(t, "kine"), args...).exits(1, refusal)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 
 	// After a downgrade kine can read, but not write. The next start of Keelson seals the table again.

@@ -23,7 +23,7 @@ func command(t *testing.T, d kinetest.Database, args ...string) error {
 // leftover returns the size of the space that the deleted rows still take.
 func leftover(t *testing.T, d kinetest.Database) string {
 	if d.File == "" {
-		return d.Query(t, "SELECT pg_relation_size('kine')")
+		return d.Query(t, "SELECT pg_relation_size('keelson_v2_kine')")
 	}
 	return d.Query(t, "PRAGMA freelist_count")
 }
@@ -56,7 +56,7 @@ func TestDrop(t *testing.T) {
 		assert.Fails(t, err, "Keelson has taken over")
 
 		// A start creates a missing table again. It must not forget that the rows were dropped.
-		for _, statement := range []string{"SELECT 1", "DROP TABLE kine"} {
+		for _, statement := range []string{"SELECT 1", d.DropSealed()} {
 			d.Query(t, statement)
 			c, _, stop = serve(t, "--endpoint", d.Endpoint())
 			assert.Equal(t, etcdtest.Get(t, c, "/1")+etcdtest.Get(t, c, "/new"), "OLD SECRETv")

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -145,11 +146,11 @@ func TestTablePutBack(t *testing.T) {
 	// reload does what reading a dump does to a table.
 	reload := func(table string) {
 		d.Query(t, "CREATE TABLE dumped AS TABLE "+table)
-		d.Query(t, "DROP TABLE "+table)
+		d.Query(t, strings.Replace("DROP TABLE "+table, "DROP TABLE kine", d.DropSealed(), 1))
 		d.Query(t, "ALTER TABLE dumped RENAME TO "+table)
 	}
 	for range 2 {
-		d.Query(t, "VACUUM (FULL, FREEZE) kine, keelson_note_v1")
+		d.Query(t, "VACUUM (FULL, FREEZE) keelson_v2_kine, keelson_note_v1")
 		run(t, d)
 		reload("kine")
 		_, err := Run(await.Context(t), options(d))

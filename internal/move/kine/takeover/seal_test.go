@@ -82,6 +82,11 @@ func TestSealInPostgres(t *testing.T) {
 	assert.Equal(t, conditions.Holds(condition.KineUnnoted), true)
 	public.Query(t, "ALTER TABLE a.kine OWNER TO guest")
 	Watch(t.Context(), options(guest), conditions)()
-	assert.Equal(t, conditions.Holds(condition.KineUnnoted), false)
+	assert.Equal(t, conditions.Holds(condition.KineUnnoted), true) // the role may not create the view
 	wantSealed(t, d, true)
+	public.Query(t, "GRANT CREATE ON SCHEMA a TO guest")
+	public.Query(t, "GRANT UPDATE ON a.keelson_note_v1 TO guest")
+	Watch(t.Context(), options(guest), conditions)()
+	assert.Equal(t, conditions.Holds(condition.KineUnnoted), false)
+	d.WantNoCopy(t)
 }

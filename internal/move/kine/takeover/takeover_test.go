@@ -95,7 +95,7 @@ func TestStartupStates(t *testing.T) {
 					at(t, d, func(s *tableAndStore) error { return s.table.Unblock(t.Context()) })
 				}
 				if c.sql != "" {
-					d.Query(t, c.sql)
+					d.Query(t, strings.Replace(c.sql, "DROP TABLE kine", d.DropSealed(), 1))
 				}
 				assert.Equal(t, stateOf(t, d), c.state)
 				o, log := options(d), new(testlog.Log)
