@@ -27,7 +27,7 @@ import (
 
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/move/kine/inplace"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -114,11 +114,10 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.instance, err = instance.Start(ctx, o, host); err != nil {
+	if s.instance, err = inplace.Start(ctx, table, o, host); err != nil {
 		return nil, err
 	}
 	s.instance.AtStop(cleanUp)
-	s.instance.AtStop(takeover.Watch(ctx, table, s.instance.Conditions()))
 	if err := s.instance.Register(c.Metrics); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}

@@ -89,6 +89,9 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.H
 		return t, fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
 	case c.Dir != "" && (exists(file) || taken):
 		t.File = file
+		if t.FileOff, err = takeover.FileOff(os.Environ()); err != nil {
+			return t, err
+		}
 	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
 		t.Postgres, store = datastore.SchemaOf(o, datastore.Tuning{}, nil).Driver(), &o.DatastoreName
 	default:
@@ -102,7 +105,9 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.H
 	if err == nil && name == "" && strings.Contains(c.Postgres, "search_path") {
 		return t, errors.New("search_path does not separate stores: remove it, or add --datastore-name to Flags")
 	}
-	*store = cmp.Or(name, *store)
+	if *store = cmp.Or(name, *store); name == "" {
+		t.File = "" // the file is not kine's, so it stays as it is
+	}
 	return t, err
 }
 

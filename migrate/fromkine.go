@@ -60,7 +60,13 @@ func (m *migration) checkTakeover(ctx context.Context, p Place, source string) e
 	}
 	defer db.Close()
 	// Ignore an error: the reading of the table reports damage with better advice, or is allowed to go on.
+	var marks kinetable.Marks
+	if p.Dialect == kine.SQLite {
+		marks, _ = db.Marks(ctx)
+	}
 	switch status, _ := db.Status(ctx); {
+	case status.Sealed && status.Phase == kinetable.Free && marks.ID != 0:
+		return errors.New("it is sealed, because Keelson runs on it or has not stopped cleanly. Give Keelson's store instead, or run keelson kine release on a copy of the file")
 	case status.Dropped:
 		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/advanced/kine.md")
 	case status.Phase == kinetable.Owned:

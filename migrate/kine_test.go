@@ -17,7 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -214,18 +214,18 @@ func read(t *testing.T, path string) (rows []kine.Change) {
 }
 
 // TestVersions checks the key versions that the conversion from kine computes. A key whose earlier changes are compacted starts at
-// version 2. The row kineconv.APIRow keeps the version that is stored in its value.
+// version 2. The row kinetable.APIRow keeps the version that is stored in its value.
 func TestVersions(t *testing.T) {
 	path := fill(t, []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 10},
 		{ID: 5, Name: "old", CreateRevision: 3, PrevRevision: 4, Value: []byte("x")},
-		{ID: 6, Name: kineconv.APIRow, CreateRevision: 2, PrevRevision: 4, Value: []byte("7|900")},
+		{ID: 6, Name: kinetable.APIRow, CreateRevision: 2, PrevRevision: 4, Value: []byte("7|900")},
 		{ID: 11, Name: "old", CreateRevision: 3, PrevRevision: 5},
 		{ID: 12, Name: "new", Created: true},
 		{ID: 13, Name: "new", CreateRevision: 12, PrevRevision: 12},
 		{ID: 14, Name: "new", Deleted: true, CreateRevision: 12, PrevRevision: 13},
 		{ID: 15, Name: "new", Created: true, PrevRevision: 14},
-		{ID: 16, Name: kineconv.APIRow, CreateRevision: 2, PrevRevision: 6, Value: []byte("8|")},
+		{ID: 16, Name: kinetable.APIRow, CreateRevision: 2, PrevRevision: 6, Value: []byte("8|")},
 	})
 	to := filepath.Join(t.TempDir(), "snapshot")
 	var notes []string

@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -72,7 +72,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	before := k.keys[name]
 	c := kine.Change{ID: id, Name: name, PrevRevision: before.id}
 	if name == kine.CompactName {
-		c.Name = kineconv.APIRow
+		c.Name = kinetable.APIRow
 	}
 	switch {
 	case row.Tombstone:
@@ -88,7 +88,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	if !row.Tombstone {
 		c.Value = kv.Value
 		if name == kine.CompactName {
-			c.Value = fmt.Appendf(nil, "%d|%s", kv.Version, kv.Value) // see kineconv.APIRow
+			c.Value = fmt.Appendf(nil, "%d|%s", kv.Version, kv.Value) // see kinetable.APIRow
 		}
 		c.Lease = min(k.leases[kv.Lease], math.MaxInt32) // the column has 32 bits
 	}

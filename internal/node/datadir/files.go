@@ -51,9 +51,12 @@ var (
 	Discovered = file(inMember, "discovered", kept)  // the result of discovery
 	BackedUp   = file(inMember, "backed-up", kept)   // a revision that the backup has reached
 	Suspects   = file(inMember, "suspects", kept)    // the positions of damaged entries
+	etcdGuard  = file(inMember, "snap", kept)        // see Guard
+
+	// KineRecord says what the store has last written into kine's file. Release 0.5 has the other two files instead.
+	KineRecord = file(inMember, "kine-record-v1", kept)
 	KineNote   = file(inMember, "kine-note-v1", kept)
 	KineAnchor = file(inMember, "kine-anchor", kept) // an empty file, which a copy of the directory cannot reproduce
-	etcdGuard  = file(inMember, "snap", kept)        // see Guard
 )
 
 // An Anchor says what the name of a File is added to.

@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"net/url"
-	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -76,9 +75,6 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	c.Logger.Info("starting Keelson in place of kine", "version", p.Version)
 	if names := c.ignored(); len(names) > 0 {
 		c.Logger.Warn("these flags have no effect in Keelson", "flags", strings.Join(names, " "))
-	}
-	if slices.Contains(p.Environ, "_K0S_MANAGED=yes") && !c.Shared() {
-		c.Logger.Warn("k0s backup does not include Keelson's data: set KEELSON_BACKUP_SCHEDULE and KEELSON_BACKUP_TO")
 	}
 	// Detect an invalid or busy address now, before the takeover makes kine's table read-only.
 	if c.metricsAddress != "0" {
@@ -180,7 +176,7 @@ func (p Program) drop(ctx context.Context, c *commandLine) error {
 		return err
 	}
 	if !c.yes && !c.dryRun {
-		return UsageError{errors.New("this removes kine's old rows permanently, and keelson kine release no longer works afterwards. Add --yes to do that")}
+		return UsageError{errors.New("this removes kine's rows permanently. A copy of the table is then no backup, and keelson kine release no longer works. Add --yes to do that")}
 	}
 	if err := takeover.Drop(ctx, table); err != nil {
 		return fmt.Errorf("drop kine's rows: %w", err)
@@ -227,8 +223,11 @@ func (p Program) release(ctx context.Context, c *commandLine) error {
 	if r.WasBlocked {
 		text = fmt.Sprintf("kine can write its table again. It continues at revision %d.", r.Revision)
 	}
+	if r.Lacks != "" {
+		text += "\n" + r.Lacks
+	}
 	if r.Store != "" {
-		text += "\nThe table lacks all writes since the takeover. Keelson's data is kept in " + r.Store
+		text += "\nKeelson's data is kept in " + r.Store
 	}
 	return p.result(c, fields, text)
 }
@@ -238,8 +237,11 @@ func previewRelease(r takeover.Released) string {
 	if r.WasBlocked {
 		text = fmt.Sprintf("This would let kine write its table again. It would continue at revision %d.", r.Revision)
 	}
+	if r.Lacks != "" {
+		text += "\n" + r.Lacks
+	}
 	if r.Store != "" {
-		text += fmt.Sprintf("\nThe table lacks all writes since the takeover. They are in %s, which would be renamed if no server runs on it.", r.Store)
+		text += fmt.Sprintf("\nKeelson's data is in %s, which would be renamed if no server runs on it.", r.Store)
 	}
 	return text
 }

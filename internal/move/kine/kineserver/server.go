@@ -1,4 +1,4 @@
-// Package kineserver runs Keelson with kine's configuration and command line. It follows kine 0.17.
+// Package kineserver runs Keelson with kine's configuration and command line. It follows kine 0.18.
 //
 // The packages under embed/kine and the command "keelson kine" are thin layers over this package.
 package kineserver
@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/embed/kine/drivers"
 	"github.com/keelson-io/keelson/embed/kine/drivers/generic"
 	"github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/move/kine/inplace"
 	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -92,6 +94,13 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	if err != nil {
 		return nil, err
 	}
+	environ := p.Environ
+	if environ == nil { // a program that imports kine's packages passes none
+		environ = os.Environ()
+	}
+	if table.FileOff, err = takeover.FileOff(environ); err != nil {
+		return nil, err
+	}
 	host := p.Host
 	host.Version = c.EmulatedETCDVersion
 	host.MinRevisions = max(c.CompactMinRetain, 0)
@@ -110,12 +119,9 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 		return nil, err
 	}
 	o.RestoreIfEmpty = false // the takeover has done it
-	s, err := instance.Start(ctx, o, host)
-	if err != nil && !o.InMemory() {
+	s, err := inplace.Start(ctx, table, o, host)
+	if err != nil && c.Shared() {
 		err = fmt.Errorf("%w (kine's table stays blocked: see keelson kine --help)", err)
-	}
-	if err == nil {
-		s.AtStop(takeover.Watch(ctx, table, s.Conditions()))
 	}
 	return s, err
 }

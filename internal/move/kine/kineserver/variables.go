@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -24,7 +25,7 @@ func (c Config) input(environ []string) (in config.Input, warnings []config.Warn
 	set := map[string]bool{}
 	for _, entry := range environ {
 		switch name, value, _ := strings.Cut(entry, "="); {
-		case strings.HasPrefix(strings.ToUpper(name), "ETCD_"):
+		case strings.HasPrefix(strings.ToUpper(name), "ETCD_"), name == takeover.FileVariable:
 		case decidedByKine[name] != "":
 			warnings = append(warnings, config.Warning{Flag: name, Text: "ignored: keelson kine uses " + decidedByKine[name]})
 		default:

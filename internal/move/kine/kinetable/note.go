@@ -8,7 +8,8 @@ import (
 )
 
 // The table keelson_note_v1 shows whether kine's table is a copy that was put back. Earlier releases ignore it.
-// In SQLite it has a serial number. In Postgres it has the OIDs of kine's table and of the store, and the ID of the transaction that noted them.
+// In SQLite, release 0.5 has put a serial number into it.
+// In Postgres it has the OIDs of kine's table and of the store, and the ID of the transaction that noted them.
 
 const dropNote = `DROP TABLE IF EXISTS keelson_note_v1`
 
@@ -20,12 +21,6 @@ func (d *DB) Serial(ctx context.Context) (serial int64, err error) {
 		err = d.db.QueryRowContext(ctx, `SELECT COALESCE(MAX(serial), 0) FROM keelson_note_v1`).Scan(&serial)
 	}
 	return serial, wrapDamage(err, d.path)
-}
-
-// SetSerial writes the number into an SQLite file.
-func (d *DB) SetSerial(ctx context.Context, serial int64) error {
-	return d.transactAndCheckpoint(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (serial INTEGER NOT NULL)`, `DELETE FROM keelson_note_v1`,
-		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES (%d)`, serial))
 }
 
 // Origin says whether kine's table in Postgres is the one that NoteTable has seen.

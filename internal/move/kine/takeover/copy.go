@@ -2,26 +2,20 @@ package takeover
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-)
-
-// Limits on the size of a batch. The copier holds at most three batches in memory, and also needs some memory for each key.
-const (
-	batchEntries = 5_000
-	batchBytes   = 4 << 20
 )
 
 const progressEvery = 2 * time.Second
@@ -29,12 +23,25 @@ const progressEvery = 2 * time.Second
 // copier copies kine's table into a draft, which is a store under a temporary name. Then the copier verifies the copy.
 type copier struct {
 	*tableAndStore
-	state   kinetable.State
-	written *xxhash.Digest // hash of all written entries
-	logged  time.Time
+	state    kinetable.State
+	settings mirror.Settings
+	written  uint64 // the result of writeDraft
+	logged   time.Time
 }
 
-// errGaps means that the copy must be repeated with site.compact as the compact revision.
+// newStore describes the store that is being made.
+type newStore struct {
+	// compact is the least compact revision of the copy; see kineconv.Converter.Whole.
+	compact int64
+	// above is set if the store takes the place of one that it does not continue. It is a revision of that store.
+	above int64
+	// replaced is the lineage of the store whose place it takes, or nil.
+	replaced *lineage.Lineage
+	// begins is the store's revision, and liveBytes the space that its keys take in a kept file. The copy sets both.
+	begins, liveBytes int64
+}
+
+// errGaps means that the copy must be repeated with newStore.compact as the compact revision.
 var errGaps = errors.New("the history in kine's table has gaps")
 
 // makeStore creates the store from kine's table.
@@ -51,14 +58,18 @@ func (s *tableAndStore) makeStore(ctx context.Context) error {
 // copy makes two passes. The first copies kine's table into a draft store. The second compares the draft with the table.
 func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	start := time.Now()
-	c := &copier{tableAndStore: s, written: xxhash.New(), logged: start}
+	settings, err := s.inherited(ctx)
+	if err != nil {
+		return err
+	}
+	c := &copier{tableAndStore: s, settings: settings, logged: start}
 	if s.status.Revision > 0 {
 		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())
 	} else {
 		s.Logger.Info("kine has no data here: creating an empty store", "store", s.store.name())
 	}
 	var failed error // keeps the callback's error, because View wraps every error as a read error
-	err := s.table.View(ctx, func(v *kinetable.View) error {
+	err = s.table.View(ctx, func(v *kinetable.View) error {
 		kinetable.CompactTo(v, s.compact)
 		c.state = v.State()
 		if failed = c.write(ctx, v, open); failed == nil {
@@ -75,55 +86,15 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	return err
 }
 
-func (c *copier) write(ctx context.Context, v *kinetable.View, open opener) error {
-	log, err := open(false)
-	if err != nil {
-		return err
-	}
-	batches := make(chan []drivers.Entry, 1)
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		defer close(batches)
-		return c.convert(ctx, v, batches)
+func (c *copier) write(ctx context.Context, v *kinetable.View, open opener) (err error) {
+	c.written, err = writeDraft(ctx, open, func(ctx context.Context, emit func(drivers.Entry) error) error {
+		return c.convert(ctx, v, mvcc.NewRestorer(c.state.Compact, emit))
 	})
-	g.Go(func() error {
-		var end drivers.End
-		for entries := range batches {
-			b := &drivers.Batch{Time: time.Now(), Entries: entries}
-			rand.Read(b.ID[:])
-			if err := log.Append(ctx, end, b); err != nil {
-				return err
-			}
-			end = drivers.End{Position: end.Position + int64(len(entries)), Batch: b.ID}
-		}
-		return nil
-	})
-	return errors.Join(g.Wait(), log.Close())
+	return err
 }
 
-// convert turns the table's rows into batches of entries.
-func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- []drivers.Entry) error {
-	var batch []drivers.Entry
-	var size int
-	send := func() error {
-		select {
-		case batches <- batch:
-			batch = make([]drivers.Entry, 0, len(batch))
-			size = 0
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	restorer := mvcc.NewRestorer(c.state.Compact, func(e drivers.Entry) error {
-		hashEntry(c.written, &e)
-		batch = append(batch, e)
-		size = size + len(e.Meta) + len(e.Value)
-		if len(batch) < batchEntries && size < batchBytes {
-			return nil
-		}
-		return send()
-	})
+// convert turns the table's rows into entries.
+func (c *copier) convert(ctx context.Context, v *kinetable.View, restorer *mvcc.Restorer) error {
 	converter := kineconv.NewConverter(c.state.Compact, func(r etcdfile.Row) error {
 		return restorer.Add(&mvcc.Row{Main: r.Main, Tombstone: r.Tombstone, KeyValue: r.KeyValue})
 	})
@@ -141,43 +112,41 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- 
 		c.compact = converter.Whole()
 		return errGaps
 	}
-	rest := &mvcc.Metadata{AuthRev: 1}
+	c.liveBytes = mirror.Bytes(converter.Live())
+	if c.begins = meta.Revision; c.above > 0 {
+		if c.begins, err = raisedAbove(c.above, meta.Revision); err != nil {
+			return err
+		}
+		if err := restorer.Bump(c.begins); err != nil {
+			return err
+		}
+	}
 	for _, l := range meta.Leases {
-		rest.Leases = append(rest.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL})
+		c.settings.Leases = append(c.settings.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL})
 	}
-	if err := restorer.Finish(rest); err != nil || len(batch) == 0 {
-		return err
-	}
-	return send()
+	return c.settings.Finish(restorer, c.begins, c.replaced)
 }
 
 func (c *copier) verifyCopy(ctx context.Context, v *kinetable.View, open opener) error {
-	log, err := open(true)
-	if err != nil {
-		return err
-	}
 	audit := kineconv.NewAudit(c.state.Compact)
 	copied := new(kineconv.Sum)
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return c.readBack(ctx, log, copied) })
+	g.Go(func() error { return c.readBack(ctx, open, copied) })
 	g.Go(func() error {
 		return v.Backward(ctx, c.withProgress("comparing the copy with kine's table", func(row *kinetable.Change) error {
 			audit.Add(row)
 			return nil
 		}))
 	})
-	if err := errors.Join(g.Wait(), log.Close()); err != nil {
+	if err := g.Wait(); err != nil {
 		return err
 	}
 	return audit.Confirm(copied)
 }
 
-var errDiffers = errors.New("the copy differs from what was written: examine the disk")
-
-// readBack checks that log holds exactly the written entries. It adds each change that clients will see to the given checksum.
-func (c *copier) readBack(ctx context.Context, log drivers.Log, events *kineconv.Sum) error {
+// readBack adds each change that clients will see to the given checksum.
+func (c *copier) readBack(ctx context.Context, open opener, events *kineconv.Sum) error {
 	dump := mvcc.NewDump(mvcc.NewIndex())
-	read := xxhash.New()
 	var kv mvccpb.KeyValue
 	add := func(r *mvcc.Row) error {
 		err := proto.Unmarshal(r.KeyValue, &kv)
@@ -186,25 +155,7 @@ func (c *copier) readBack(ctx context.Context, log drivers.Log, events *kineconv
 		}
 		return err
 	}
-	err := log.Scan(ctx, drivers.ScanOptions{Values: true}, func(entries []drivers.Entry) error {
-		for i := range entries {
-			hashEntry(read, &entries[i])
-			if err := dump.Add(&entries[i], add); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err == nil && read.Sum64() != c.written.Sum64() {
-		return errDiffers
-	}
-	return err
-}
-
-func hashEntry(h *xxhash.Digest, e *drivers.Entry) {
-	h.Write([]byte{e.Kind})
-	h.Write(e.Meta)
-	h.Write(e.Value)
+	return readDraft(ctx, open, c.written, func(e *drivers.Entry) error { return dump.Add(e, add) })
 }
 
 // withProgress returns a wrapper for fn that periodically logs the number of rows processed.

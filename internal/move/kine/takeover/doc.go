@@ -1,4 +1,5 @@
-// Package takeover moves kine's data into a Keelson store at the first start. The store lies beside kine's table.
+// Package takeover moves kine's data into a Keelson store at the first start. The store lies beside kine's table. In SQLite, a [Keeper]
+// then keeps the table current, so that the tools of kine's host go on working.
 //
 // # Steps
 //
@@ -8,9 +9,10 @@
 //  1. Fail if kine is still running.
 //  2. Block all writes to the table. The phase is now Copying.
 //  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
-//  4. Give the draft the store's name, atomically.
+//  4. In SQLite, fail unless the disk has room to work, and set a previous store aside. Give the draft the store's name, atomically.
 //  5. Set the phase to Owned. The server accepts clients only after this step.
 //  6. Seal the table, so that kine can neither start nor read.
+//  7. In SQLite, the Keeper replaces kine's rows with the store's live keys. The file is now a kept one, and has no phase.
 //
 // # Invariants
 //
@@ -18,20 +20,28 @@
 //
 // T2. A store that has its final name is complete.
 //
-// T3. Keelson serves only in the phase Owned. So if the phase is Owned and the store is missing, Keelson knows that the store was lost.
-// It never silently rebuilds the store from kine's old rows.
+// T3. Keelson never silently rebuilds a store from kine's old rows. If the phase is Owned and the store is missing, the store was lost.
 //
-// T4. The takeover never changes kine's rows, and never deletes a store. Only Drop removes the rows, in the phase Owned.
+// T4. No store is ever deleted, and a failed takeover leaves the table to kine.
 //
-// T5. A copy of kine's table that is put back restores nothing. Keelson says so, until an operator calls Accept.
+// T5. A copy of kine's old rows that is put back restores nothing. Keelson says so, until an operator calls Accept.
 //
-// T6. While Keelson serves, the table is sealed, or a condition says that it may not be. Every start seals, so this covers tables that
-// an earlier release took over. Only Release and a downgrade remove the seal.
+// T6. While Keelson serves, the table is sealed, or it is blocked and a condition says so. Every start seals, so this covers tables that
+// an earlier release took over.
 //
-// T7. Damage in kine's SQLite file does not keep an existing store from being served. Release renames the store before it frees the
-// table, so a store under its own name has the present data. A condition reports the damage, until Accept replaces the file.
+// T7. Damage in kine's SQLite file does not keep an existing store from being served. The file is set aside, and written again.
+//
+// T8. A kept file has one whole state of the store, and that state is on the store's disk. So the file is never ahead of the store.
+//
+// T9. A kept file is open for kine only if it has every acknowledged write, or after Release.
+//
+// T10. No client waits for the Keeper, and the Keeper waits for no reader of the file. It holds one old index, and one batch of values.
+//
+// T11. The Keeper changes only a file beside which a start would serve the store. It leaves any other file for the next start.
 //
 // # States at startup
+//
+// For SQLite, package statefile has the table. In Postgres the rows stay as they are, and these are the states:
 //
 //	phase    store    meaning                              action
 //	Free     no       first start                          step 1
@@ -40,17 +50,8 @@
 //	Owned    yes      any later start                      serve, unless the table has grown or is a copy
 //	Owned    no       store lost, or crash during Release  refuse
 //	Free     yes      table replaced                       refuse, unless the table is empty
-//	unknown  yes      file damaged                         serve
 //
 // Options.Restore comes first, if the store is missing and the table is empty or Owned. If it makes a store, the start goes on with that.
 //
-// # A copy that is put back
-//
-// Each start and each stop writes a higher serial number into kine's SQLite file, and then into a note in the store. A file with a lower
-// number than the note is an old copy, and the start is refused. Nothing is written in between, so a copy of the whole directory fits.
-//
-// Until a clean stop, a copy from the present run has the right number. So the note also has the file's inode, time and header. Another
-// inode or a lower counter proves a copy. Any other change may be harmless, and is only reported.
-//
-// In Postgres, a table that was read in from a dump has another OID than its note says. The note is void once the store was restored too.
+// A table that was read in from a dump has another OID than its note says. The note is void once the store was restored too.
 package takeover

@@ -20,36 +20,49 @@ func Drop(ctx context.Context, o Options) error {
 	o.IfThere = true
 	return o.withLock(ctx, func(s *tableAndStore) error {
 		switch {
+		case s.File != "":
+			return s.dropFile(ctx)
 		case s.status.Phase != kinetable.Owned:
-			return errors.New("this database still belongs to kine: Keelson has not taken over its data")
+			return errNotTakenOver
 		case !s.hasStore:
-			return fmt.Errorf("the store %s is missing", s.store.name())
+			return s.errNoStore()
 		case s.status.Revision > s.status.BlockedAt:
 			return errors.New("the table was written or replaced since the takeover, so the store may lack its rows")
 		}
 		if err := s.refuseCopy(ctx); err != nil {
 			return err
 		}
-		if err := s.checkMount(); err != nil {
-			return fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
-		}
-		log, err := s.openStore(ctx)
-		if errors.Is(err, drivers.ErrLocked) {
-			return fmt.Errorf("stop Keelson first: %w", err)
-		}
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(s.checkSound(ctx, log), log.Close()); err != nil || s.DryRun {
+		if _, err := s.checkDroppable(ctx, s.status.BlockedAt); err != nil || s.DryRun {
 			return err
 		}
 		return s.dropRows(ctx)
 	})
 }
 
+var errNotTakenOver = errors.New("this database still belongs to kine: Keelson has not taken over its data")
+
+// checkDroppable returns an error unless the store can replace a table with this revision. It returns the store's revision.
+func (s *tableAndStore) checkDroppable(ctx context.Context, table int64) (int64, error) {
+	if err := s.checkMount(); err != nil {
+		return 0, fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
+	}
+	log, err := s.openStore(ctx)
+	if errors.Is(err, drivers.ErrLocked) {
+		return 0, fmt.Errorf("stop Keelson first: %w", err)
+	}
+	if err != nil {
+		return 0, err
+	}
+	revision, err := s.checkSound(ctx, log)
+	if err == nil && revision < table {
+		err = fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), revision, table)
+	}
+	return revision, errors.Join(err, log.Close())
+}
+
 func (s *tableAndStore) dropRows(ctx context.Context) error {
 	err := s.table.Drop(ctx)
-	s.warnUnnoted(s.adoptTable(ctx)) // a drop that fails may have written the table too
+	s.warnUnnoted(s.table.NoteTable(ctx, s.store.name())) // a drop that fails may have written the table too
 	return err
 }
 
@@ -62,21 +75,19 @@ func (s *tableAndStore) openStore(ctx context.Context) (datastore.Log, error) {
 	return datastore.Open(ctx, config.Options{DataDir: s.store.name()}, slog.New(slog.DiscardHandler), true)
 }
 
-// checkSound examines the store as "keelson check" does. The store must also have reached the table's last revision.
-func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) error {
+// checkSound examines the store as "keelson check" does, and returns its revision.
+func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) (int64, error) {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { first = cmp.Or(first, f) }})
 	switch {
 	case err != nil:
-		return fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
+		return 0, fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
 	case sum.Findings > 0:
-		return fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
+		return 0, fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
 	case log.LostRaftLog():
-		return fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
-	case sum.Revision < s.status.BlockedAt:
-		return fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), sum.Revision, s.status.BlockedAt)
+		return 0, fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
 	}
-	return nil
+	return sum.Revision, nil
 }
 
 // errDropped refuses Release after Drop.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -23,39 +24,109 @@ import (
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
 const Suffix = ".keelson"
 
-// openFile takes the takeover lock, then opens kine's file. The order matters: a server that waited for the lock with the file
+// FileVariable turns the copy in kine's SQLite file off, if its value is "off".
+const FileVariable = "KEELSON_KINE_FILE"
+
+// FileOff reads FileVariable.
+func FileOff(environ []string) (off bool, _ error) {
+	for _, entry := range environ {
+		if value, ok := strings.CutPrefix(entry, FileVariable+"="); ok {
+			value = strings.TrimSpace(value)
+			if off = strings.EqualFold(value, "off"); !off && value != "" {
+				return false, fmt.Errorf("%s must be off or empty, not %q", FileVariable, value)
+			}
+		}
+	}
+	return off, nil
+}
+
+// Endpoint returns the --endpoint that names a file.
+func Endpoint(file string) string {
+	if strings.ContainsAny(file, "?#%") { // the endpoint is decoded once, and a file: URI once more
+		return "sqlite://file:" + strings.NewReplacer("%", "%2525", "?", "%253f", "#", "%2523").Replace(file)
+	}
+	return "sqlite://" + file
+}
+
+// openFile takes the takeover lock, and then looks at kine's file. The order matters: a server that waited for the lock with the file
 // open would be mistaken for a running kine.
 func (s *tableAndStore) openFile(ctx context.Context) (done func(), err error) {
+	if err := s.findFile(); err != nil {
+		return nil, err
+	}
 	unlock, err := s.lockFile(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if s.table, err = kinetable.OpenFile(ctx, s.File); err != nil {
+	done = func() {
+		s.closeFile()
 		unlock()
+	}
+	s.open = kinetable.OpenFile
+	if err := s.look(ctx); err != nil {
+		done()
 		return nil, err
 	}
-	return func() {
-		s.table.Close()
-		unlock()
-	}, nil
+	return done, nil
 }
 
-// lockFile finds kine's file and the place of the store, and takes the takeover lock.
-func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error) {
-	if s.File, err = s.findFile(); err != nil {
-		return nil, err
+// findFile resolves the path of kine's file. It creates the file's directory, unless Options.IfThere is set.
+func (s *tableAndStore) findFile() (err error) {
+	if !s.IfThere {
+		if err := syncdir.MkdirAll(filepath.Dir(s.File)); err != nil {
+			return err
+		}
 	}
-	s.store = directory{s.File + Suffix, s.Logger}
-	lockPath := s.File + Suffix + ".lock"
-	if _, err := os.Stat(lockPath); s.DryRun && errors.Is(err, fs.ErrNotExist) { // nobody holds the lock, and a dry run leaves no file
+	if s.File, err = resolve(s.File); err != nil || !s.IfThere {
+		return err
+	}
+	if _, err := os.Stat(s.dataDir()); err == nil {
+		return nil
+	}
+	_, err = os.Stat(s.File)
+	return err
+}
+
+// resolve returns an absolute path without symlinks. So different paths to the same file select the same store. The file may be missing.
+func resolve(path string) (string, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	if resolved, err := filepath.EvalSymlinks(path); !errors.Is(err, fs.ErrNotExist) {
+		return resolved, err
+	}
+	dir, err := filepath.EvalSymlinks(filepath.Dir(path))
+	if err != nil {
+		return "", err
+	}
+	target, err := os.Readlink(path)
+	switch {
+	case err != nil:
+		return filepath.Join(dir, filepath.Base(path)), nil
+	case filepath.IsAbs(target):
+		return resolve(target)
+	}
+	return resolve(filepath.Join(dir, target))
+}
+
+// lockFile takes the takeover lock.
+func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error) {
+	s.store = directory{path: s.dataDir(), logger: s.Logger}
+	lockPath := s.dataDir() + ".lock"
+	_, err = os.Stat(lockPath)
+	isNew := errors.Is(err, fs.ErrNotExist)
+	if isNew && s.DryRun { // nobody holds the lock, and a dry run leaves no file
 		return func() {}, nil
 	}
 	lock, err := owner.OpenFile(lockPath, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, errors.Join(err, s.checkMount())
 	}
-	// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
-	_ = owner.Match(lockPath, filepath.Base(s.File)) // only root can do that, and only root needs to
+	if isNew {
+		// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
+		_ = owner.Match(lockPath, filepath.Base(s.File)) // only root can do that, and only root needs to
+	}
 	err = s.await(ctx, otherServer, func() (bool, error) {
 		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -66,44 +137,48 @@ func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	return func() { lock.Close() }, nil
+	return func() {
+		_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // a forked child of this process may still have the descriptor
+		lock.Close()
+	}, nil
 }
 
-// findFile returns the absolute path of kine's file, without symlinks. So different paths to the same file select the same store.
-func (s *tableAndStore) findFile() (string, error) {
-	path, err := filepath.Abs(s.File)
+// writeNewFile creates a database with the owner and the mode of kine's file.
+func (s *tableAndStore) writeNewFile(ctx context.Context, path string, prepare func(*kinetable.DB) error) error {
+	if err := owner.WriteFile(path, nil, 0o600); err != nil {
+		return err
+	}
+	// Only root can change the owner, and some file systems have no modes.
+	if owner.Replace(path, filepath.Base(s.File)) != nil {
+		_ = owner.Match(path, filepath.Base(s.dataDir()))
+	}
+	table, err := kinetable.OpenFile(ctx, path)
 	if err != nil {
-		return "", err
+		return err
 	}
-	// Look for the store before looking for kine's file. Another server may be creating both right now, and it creates the file first.
-	// So if the store exists here but the file is missing below, the file was really removed.
-	_, noStore := os.Stat(path + Suffix)
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		switch {
-		case noStore == nil:
-			// Fail, because it is unclear why the user removed kine's file: to start with an empty store, or only to clean up.
-			return "", fmt.Errorf("%s is missing, but Keelson's data is in %s. To keep that data, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
-		case s.IfThere:
-			return "", err
-		}
-		if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
-			return "", err
-		}
-		f, err := owner.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-		if err != nil {
-			return "", err
-		}
-		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(path))); err != nil {
-			return "", err
-		}
+	return errors.Join(prepare(table), table.Close())
+}
+
+// fileState changes when a file is written or replaced. It is zero for a missing file.
+type fileState struct {
+	Inode          uint64
+	Size, Modified int64
+}
+
+func stateOf(path string) fileState {
+	info, err := os.Stat(path)
+	if err != nil {
+		return fileState{}
 	}
-	return filepath.EvalSymlinks(path)
+	return fileState{info.Sys().(*syscall.Stat_t).Ino, info.Size(), info.ModTime().UnixNano()}
 }
 
 // directory is a store in a data directory.
 type directory struct {
 	path   string
 	logger *slog.Logger
+	// publishing is called with the path of a complete draft, before that gets the store's name. Optional.
+	publishing func(draft string) error
 }
 
 func (d directory) name() string { return d.path }
@@ -134,6 +209,11 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 	if err = errors.Join(err, syncdir.Strict(filepath.Dir(path)), syncdir.Strict(work)); err != nil {
 		return err
 	}
+	if d.publishing != nil {
+		if err := d.publishing(work); err != nil {
+			return err
+		}
+	}
 	_ = syscall.Rmdir(d.path) // removes only an empty directory
 	return datadir.Rename(work, d.path)
 }
@@ -152,12 +232,17 @@ func (d directory) lock(ctx context.Context) (unlock func(), _ error) {
 }
 
 func (d directory) setAside(ctx context.Context) (string, error) {
+	return d.rename(ctx, releasedSuffix)
+}
+
+// rename appends the date in a layout to the store's name.
+func (d directory) rename(ctx context.Context, layout string) (string, error) {
 	unlock, err := d.lock(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	aside, err := datedName(d.path, releasedSuffix, func(name string) (bool, error) { return directory{path: name}.exists(ctx) })
+	aside, err := datedName(d.path, layout, datadir.Exists)
 	if err != nil {
 		return "", err
 	}

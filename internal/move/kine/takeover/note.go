@@ -6,80 +6,56 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file compares kine's SQLite file with the note that the store keeps of it. See "A copy that is put back" in doc.go.
+// This file reads the note that release 0.5 keeps of kine's file. The note shows whether a file of that release is an old copy.
+//
+// Each start and each stop of 0.5 writes a higher serial number into the file, and then into the note. A file with a lower number is an
+// old copy. Until a clean stop, a copy from the present run has the right number. So the note also has the file's inode and header.
 
-// note is what a store knows of kine's file. The zero value knows nothing.
 type note struct {
 	// Serial is the number that was last written into the file.
 	Serial int64 `json:"serial"`
-	// Serving is set from a start until a clean stop. The store may then be newer than a copy with the same Serial.
+	// Serving is set from a start until a clean stop.
 	Serving bool `json:"serving"`
-	// Found lasts until Accept.
-	Found finding `json:"found"`
+	// Found is foundPutBack if 0.5 has found a copy that nobody has accepted.
+	Found int `json:"found"`
 	// File and Anchor were read after the Serial was written.
-	File   fileState `json:"file"`
+	File   notedFile `json:"file"`
 	Anchor string    `json:"anchor"`
 }
 
-// finding is the result of a comparison. The higher one counts.
-type finding int
+const foundPutBack = 2
 
-const (
-	untouched finding = iota
-	// changed: the file may be a copy, or a program such as VACUUM has written it.
-	changed
-	// putBack: the file is a copy from an earlier moment.
-	putBack
-)
-
-type fileState struct {
-	Inode    uint64 `json:"inode"`
-	Modified int64  `json:"modified"`
+type notedFile struct {
+	Inode uint64 `json:"inode"`
 	// Changes and Schema are counters in SQLite's header. They only grow, and SQLite begins them anew in a copy that it makes.
 	Changes uint32 `json:"changes"`
 	Schema  uint32 `json:"schema"`
 }
 
-func stateOfInfo(info fs.FileInfo) fileState {
-	return fileState{Inode: info.Sys().(*syscall.Stat_t).Ino, Modified: info.ModTime().UnixNano()}
-}
-
-// readState must not run while this process has the database open: closing a file drops SQLite's locks.
-func readState(path string) (fileState, error) {
+// readNoted must not run while this process has the database open: closing a file drops SQLite's locks.
+func readNoted(path string) (notedFile, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return fileState{}, err
+		return notedFile{}, err
 	}
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return fileState{}, err
-	}
 	const changesAt, schemaAt = 24, 40
 	var header [100]byte
-	if _, err := f.ReadAt(header[:], 0); err != nil {
-		return fileState{}, err
-	}
-	state := stateOfInfo(info)
-	state.Changes = binary.BigEndian.Uint32(header[changesAt:])
-	state.Schema = binary.BigEndian.Uint32(header[schemaAt:])
-	return state, disk.SyncFile(f) // SQLite may leave the time unsynced, and a power cut would then change it
+	_, err = f.ReadAt(header[:], 0)
+	return notedFile{stateOf(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:])}, err
 }
 
 // dirFingerprint returns a text that changes when the store's directory is copied or put back.
 // Without a birth time, chown and chmod change it too.
-func dirFingerprint(file string) string {
-	path := notePath(file, datadir.KineAnchor)
+func dirFingerprint(dataDir string) string {
+	path := datadir.KineAnchor.In(dataDir)
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
 		return ""
@@ -90,76 +66,34 @@ func dirFingerprint(file string) string {
 	return fmt.Sprint(st.Ino, " ", st.Ctim.Nano())
 }
 
-// notePath returns a path beside the store's database. So a restore that replaces the folder member begins without a note.
-func notePath(file string, note datadir.File) string { return note.In(file + Suffix) }
-
-// readNote returns the zero note if there is none, or if it cannot be read: a note must not keep sound data from being served.
-func readNote(file string) (n note, err error) {
-	data, err := os.ReadFile(notePath(file, datadir.KineNote))
-	if errors.Is(err, fs.ErrNotExist) {
-		return note{}, nil
-	}
+// isOldCopy reports whether the note proves that kine's file was put back.
+func (s *tableAndStore) isOldCopy(ctx context.Context) (bool, error) {
+	var n note
+	data, err := os.ReadFile(datadir.KineNote.In(s.dataDir()))
 	if err == nil {
 		err = json.Unmarshal(data, &n)
 	}
-	if err != nil {
-		return note{}, err
-	}
-	return n, nil
-}
-
-// compareFile returns the store's note, with what has happened to kine's file since.
-func (s *tableAndStore) compareFile(ctx context.Context) (note, error) {
-	n, err := readNote(s.File)
-	if err != nil {
+	if err != nil { // a note must not keep sound data from being served
 		s.Logger.Warn("the store's note is unreadable, so a copy of kine's file may go unnoticed", "error", err)
+		return false, nil
 	}
-	if n.Serial == 0 || !s.status.Exists {
-		return n, nil
+	if n.Found == foundPutBack || n.Serial == 0 || !s.status.Exists {
+		return n.Found == foundPutBack, nil
 	}
 	serial, err := s.table.Serial(ctx)
-	if err != nil {
-		return n, err
+	if err != nil || serial != n.Serial {
+		return err == nil && serial < n.Serial, err
 	}
-	switch {
-	case serial < n.Serial:
-		n.Found = putBack
-	case serial > n.Serial, !n.Serving, dirFingerprint(s.File) != n.Anchor:
-		// A note was interrupted, the file is as new as the store, or the store itself is a copy.
-	default:
-		now, err := readState(s.File)
-		switch {
-		case err != nil:
-			return n, err
-		case now.Inode != n.File.Inode, now.Changes < n.File.Changes, now.Schema < n.File.Schema:
-			n.Found = putBack
-		case now != n.File:
-			n.Found = max(n.Found, changed)
-		}
+	if !n.Serving || dirFingerprint(s.dataDir()) != n.Anchor { // the file is as new as the store, or the store itself is a copy
+		return false, nil
 	}
-	return n, nil
+	now, err := readNoted(s.File)
+	return err == nil && (now.Inode != n.File.Inode || now.Changes < n.File.Changes || now.Schema < n.File.Schema), err
 }
 
-// advanceSerial writes the next serial number into kine's file, and then into the store's note. A crash between the two refuses no start.
-func (s *tableAndStore) advanceSerial(ctx context.Context, n note) error {
-	serial, err := s.table.Serial(ctx)
-	if err != nil {
-		return err
+func (s *tableAndStore) removeNote() error {
+	if !s.facts.HasNote {
+		return nil
 	}
-	n.Serial = max(n.Serial, serial) + 1
-	if err := s.table.SetSerial(ctx, n.Serial); err != nil {
-		return err
-	}
-	if n.File, err = readState(s.File); err != nil {
-		return err
-	}
-	if err := datadir.WriteFile(notePath(s.File, datadir.KineAnchor), nil); err != nil {
-		return err
-	}
-	n.Anchor = dirFingerprint(s.File)
-	data, err := json.Marshal(n)
-	if err != nil {
-		return err
-	}
-	return datadir.WriteFile(notePath(s.File, datadir.KineNote), data)
+	return errors.Join(datadir.Remove(datadir.KineNote.In(s.dataDir())), datadir.Remove(datadir.KineAnchor.In(s.dataDir())))
 }

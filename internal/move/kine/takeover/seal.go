@@ -11,11 +11,12 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file keeps kine from serving its old rows (T6).
 
-// seal seals the table, if Keelson owns it. It reads the status again, because the caller may have changed the table.
+// seal seals the table in Postgres, if Keelson owns it. It reads the status again, because the caller may have changed the table.
 func (s *tableAndStore) seal(ctx context.Context) (err error) {
 	if s.status, err = s.table.Status(ctx); err != nil || s.status.Phase != kinetable.Owned || !s.status.Exists {
 		return err
@@ -23,37 +24,11 @@ func (s *tableAndStore) seal(ctx context.Context) (err error) {
 	if s.status.Sealed && !s.status.PartlySealed {
 		return nil
 	}
-	return s.alter(ctx, s.table.Seal)
+	return s.table.Seal(ctx)
 }
 
-// alter calls change, which writes kine's database. The next start will not take that for the work of another program.
-func (s *tableAndStore) alter(ctx context.Context, change func(context.Context) error) error {
-	if s.File == "" {
-		return change(ctx)
-	}
-	n, err := s.compareFile(ctx)
-	if err != nil {
-		return err
-	}
-	serial, err := s.table.Serial(ctx)
-	if err != nil {
-		return err
-	}
-	// The serial number comes first, so that a crash after the change looks like an interrupted note. But a copy must stay recognisable.
-	if n.Found != putBack {
-		if err := s.table.SetSerial(ctx, serial+1); err != nil {
-			return err
-		}
-	}
-	if err := change(ctx); err != nil {
-		return err
-	}
-	s.warnUnnoted(s.advanceSerial(ctx, n))
-	return nil
-}
-
-// UnsealBeside lets earlier releases read and release the table from which a data directory was made. If there is none, it does nothing.
-// No server may run on the directory.
+// UnsealBeside leaves kine's file beside a data directory as earlier releases expect it. If the directory is not the result of a
+// takeover, it does nothing. No server may run on the directory.
 func UnsealBeside(ctx context.Context, dataDir string, logger *slog.Logger) error {
 	dir, err := filepath.Abs(dataDir)
 	if err == nil && !strings.HasSuffix(dir, Suffix) {
@@ -63,15 +38,12 @@ func UnsealBeside(ctx context.Context, dataDir string, logger *slog.Logger) erro
 	if err != nil || !beside {
 		return err
 	}
-	if info, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
+	info, err := os.Stat(file)
+	kept, _ := datadir.Exists(datadir.KineRecord.In(dir))
+	if errors.Is(err, fs.ErrNotExist) && !kept || err == nil && info.IsDir() {
 		return nil
 	}
-	return Options{File: file, IfThere: true, Logger: logger}.withLock(ctx, func(s *tableAndStore) error {
-		if !s.status.Sealed {
-			return nil
-		}
-		return s.alter(ctx, s.table.Unseal)
-	})
+	return Options{File: file, IfThere: true, Logger: logger}.withLock(ctx, func(s *tableAndStore) error { return s.downgradeFile(ctx) })
 }
 
 // UnsealInDatabase is like UnsealBeside, for a store in Postgres. The store's name selects the table, and the search path is ignored.

@@ -23,7 +23,9 @@ type Options struct {
 	Postgres postgres.Options
 	// IfThere skips the takeover if kine's table is missing. Without IfThere, Run creates an empty table that refuses writes.
 	IfThere bool
-	// DryRun makes Release, Drop and Accept stop after their checks. It must not be set for Run or Watch.
+	// FileOff makes a Keeper empty the file, instead of keeping it current. See FileVariable.
+	FileOff bool
+	// DryRun makes Release, Drop and Accept stop after their checks. It must not be set for anything else.
 	DryRun bool
 	// Restore may make the store with this name from a backup. It is called if there is no store, and kine's table has no data of
 	// its own: it is empty, or its rows were taken over before. Optional.
@@ -55,11 +57,12 @@ type draft interface {
 // tableAndStore holds kine's table and Keelson's store. They are read and changed only while the takeover lock is held.
 type tableAndStore struct {
 	Options
-	table    *kinetable.DB
-	status   kinetable.Status
-	store    store
-	hasStore bool
-	compact  int64 // the least compact revision of the copy; see kineconv.Converter.Whole
+	table     *kinetable.DB
+	status    kinetable.Status
+	store     store
+	hasStore  bool
+	fileFacts // only for SQLite
+	newStore
 }
 
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
@@ -67,11 +70,15 @@ type tableAndStore struct {
 func Run(ctx context.Context, o Options) (name string, err error) {
 	o.refuseLookAlike = true
 	err = o.withLockRetrying(ctx, func(s *tableAndStore) error {
-		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
+		noTable := !s.status.Exists && s.status.Phase == kinetable.Free && s.damage == nil
+		if o.IfThere && noTable && !s.hasStore {
 			return nil
 		}
 		name = s.store.name()
-		if o.IfThere && o.File == "" && !s.status.Exists && s.status.Phase == kinetable.Free {
+		switch {
+		case o.File != "":
+			return s.startOnFile(ctx)
+		case o.IfThere && noTable:
 			return nil // the database has a store but no kine table, so there is nothing to take over
 		}
 		if err := s.takeOver(ctx); err != nil {
@@ -80,47 +87,28 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 		s.warnUnnoted(s.seal(ctx)) // Watch tries again, and reports a failure as a condition
 		return nil
 	})
-	if damaged, ok := errors.AsType[*damagedFileError](err); ok {
-		o.Logger.Warn(damaged.Error())
-		return damaged.file + Suffix, nil
-	}
 	if err != nil {
 		return "", fmt.Errorf("take over kine's data: %w", err)
 	}
 	return name, nil
 }
 
+// takeOver is the start in Postgres.
 func (s *tableAndStore) takeOver(ctx context.Context) error {
-	misplaced := s.checkMount()
-	if misplaced != nil && s.hasStore {
-		s.Logger.Warn(misplaced.Error() + ". Before that, stop Keelson and copy " + s.store.name() + " out of the container")
-	}
-	if misplaced == nil {
-		if err := s.restore(ctx); err != nil {
-			return err
-		}
+	if err := s.restore(ctx); err != nil {
+		return err
 	}
 	switch phase := s.status.Phase; {
 	case s.status.Dropped && !s.hasStore:
 		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
 	case phase == kinetable.Owned && !s.hasStore:
-		return errors.Join(fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision), misplaced)
-	case misplaced != nil && !s.hasStore:
-		return misplaced
+		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
 		return s.errReplaced()
 	case phase == kinetable.Owned && s.status.Exists:
 		return s.refuseCopy(ctx)
 	case s.status.Dropped:
 		return s.dropRows(ctx) // the table is missing; Block would create it too, but would forget the drop
-	}
-	if s.File != "" && !s.hasStore {
-		if s.inDataDir(ctx) {
-			return fmt.Errorf("%s is a data directory of Keelson: move %s or the directory member away", filepath.Dir(s.File), filepath.Base(s.File))
-		}
-		if err := s.checkPlace(); err != nil {
-			return err
-		}
 	}
 	if s.status.Exists && s.status.Phase == kinetable.Free {
 		if err := s.table.Unused(ctx); err != nil {
@@ -135,7 +123,7 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 			return errors.Join(err, s.undoBlock(ctx, err))
 		}
 	}
-	s.warnUnnoted(s.adoptTable(ctx))
+	s.warnUnnoted(s.table.NoteTable(ctx, s.store.name()))
 	return s.table.Own(ctx)
 }
 
@@ -146,13 +134,13 @@ func (s *tableAndStore) errReplaced() error {
 // inDataDir reports whether kine's file lies in the data directory of another store.
 func (s *tableAndStore) inDataDir(ctx context.Context) bool {
 	has, _ := directory{path: filepath.Dir(s.File)}.exists(ctx)
-	return s.File != "" && has
+	return has
 }
 
 // restore calls Options.Restore if the store is missing and kine has no data.
 func (s *tableAndStore) restore(ctx context.Context) (err error) {
 	takenOver := s.status.Phase == kinetable.Owned && s.status.Revision <= s.status.BlockedAt
-	if s.Restore == nil || s.hasStore || s.status.Revision > 0 && !takenOver || s.inDataDir(ctx) {
+	if s.Restore == nil || s.hasStore || s.status.Revision > 0 && !takenOver {
 		return nil
 	}
 	if err := s.Restore(ctx, s.store.name()); err != nil {
@@ -191,37 +179,51 @@ type Released struct {
 	Revision int64
 	// Store is the new name of Keelson's store, or "" if there was none. After a dry run it is the present name.
 	Store string
+	// Lacks is a sentence about the writes that the table lacks, or "".
+	Lacks string
 }
 
-// Release makes the table readable and writable for kine again. It renames Keelson's store, so that a later start does a new takeover.
+const lacksAll = "The table lacks all writes since the takeover."
+
+var errNoTable = errors.New("the database has no table kine")
+
+func (s *tableAndStore) errNoStore() error {
+	return fmt.Errorf("the store %s is missing", s.store.name())
+}
+
+// Release makes the table readable and writable for kine again. It renames Keelson's store, so that a later start uses the table.
 func Release(ctx context.Context, o Options) (r Released, err error) {
 	o.IfThere = true
 	err = o.withLock(ctx, func(s *tableAndStore) error {
-		r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
-		if !s.status.Exists && !r.WasBlocked {
-			return errors.New("the database has no table kine")
-		}
-		if s.status.Dropped {
-			return s.errDropped()
-		}
-		if s.DryRun {
-			r.Store, err = s.previewSetAside(ctx)
+		if s.File != "" {
+			r, err = s.releaseFile(ctx)
 			return err
 		}
-		if s.hasStore {
-			if r.Store, err = s.store.setAside(ctx); err != nil {
-				return err
-			}
+		r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
+		switch {
+		case !s.status.Exists && !r.WasBlocked:
+			return errNoTable
+		case s.status.Dropped:
+			return s.errDropped()
+		case s.hasStore:
+			r.Lacks = lacksAll
+		}
+		if r.Store, err = s.setStoreAside(ctx); err != nil || s.DryRun {
+			return err
 		}
 		return s.table.Unblock(ctx)
 	})
 	return r, err
 }
 
-// previewSetAside returns the store's name, or "" if there is none. It notices a running server only on a directory.
-func (s *tableAndStore) previewSetAside(ctx context.Context) (string, error) {
-	if !s.hasStore {
+// setStoreAside renames the store, and returns its new name, or "" if there is none.
+// A dry run returns the present name, and notices a running server only on a directory.
+func (s *tableAndStore) setStoreAside(ctx context.Context) (string, error) {
+	switch {
+	case !s.hasStore:
 		return "", nil
+	case !s.DryRun:
+		return s.store.setAside(ctx)
 	}
 	if d, ok := s.store.(directory); ok {
 		unlock, err := d.lock(ctx)
@@ -234,9 +236,8 @@ func (s *tableAndStore) previewSetAside(ctx context.Context) (string, error) {
 }
 
 // withLock calls fn with the takeover lock held. The lock excludes Run and Release in other processes.
-func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) (err error) {
+func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) error {
 	s := &tableAndStore{Options: o}
-	defer func() { err = s.classifyDamage(ctx, err) }()
 	open := s.openFile
 	if o.File == "" {
 		open = s.openDatabase
@@ -246,18 +247,23 @@ func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) (e
 		return err
 	}
 	defer done()
-	if s.status, err = s.table.Status(ctx); err != nil {
-		return err
-	}
 	if o.File == "" {
-		if s.store, err = s.findSchema(ctx); err != nil {
+		if err := s.lookAtDatabase(ctx); err != nil {
 			return err
 		}
 	}
-	if s.hasStore, err = s.store.exists(ctx); err != nil {
+	return fn(s)
+}
+
+func (s *tableAndStore) lookAtDatabase(ctx context.Context) (err error) {
+	if s.status, err = s.table.Status(ctx); err != nil {
 		return err
 	}
-	return fn(s)
+	if s.store, err = s.findSchema(ctx); err != nil {
+		return err
+	}
+	s.hasStore, err = s.store.exists(ctx)
+	return err
 }
 
 // awaitRetry is the pause between two attempts of await.
@@ -280,8 +286,11 @@ func (s *tableAndStore) await(ctx context.Context, what string, try func() (ok b
 
 const otherServer = "another server, which is taking over kine's data"
 
-// releasedSuffix is the time layout of the suffix that Release appends to a store's name.
-const releasedSuffix = "-released-20060102-150405"
+// dateSuffix is the time layout that ends the name of whatever is set aside. Release appends releasedSuffix to a store's name.
+const (
+	dateSuffix     = "-20060102-150405"
+	releasedSuffix = "-released" + dateSuffix
+)
 
 // datedName appends the current time to a name. If that name is taken, it tries later times, in steps of one second.
 func datedName(base, layout string, taken func(name string) (bool, error)) (string, error) {

@@ -42,7 +42,7 @@ func (e *Event) Append(b []byte) []byte {
 // EventOf returns the event of a row that changes a key. The event's Value shares memory with the row.
 func EventOf(c *kinetable.Change) Event {
 	e := Event{Revision: c.ID, Key: c.Name, Value: c.Value, Seconds: max(c.Lease, 0), Deleted: c.Deleted}
-	if c.Name == APIRow {
+	if c.Name == kinetable.APIRow {
 		e.Key = kinetable.CompactName
 		if _, value, ok := bytes.Cut(c.Value, []byte("|")); ok {
 			e.Value = value

@@ -14,10 +14,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// APIRow is the name under which kine stores kube-apiserver's key compact_rev_key. kine cannot use the key's real name, because one of
-// kine's internal rows has that name. The value stored under APIRow begins with the key's version.
-const APIRow = "compact_rev_key_apiserver"
-
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //
 // A row's id is its revision. Some ids change no key: they are gaps, or belong to kine's internal row compact_rev_key. etcd's revision
@@ -43,7 +39,7 @@ type Converter struct {
 }
 
 // kineKey is the state of a live key after its last change.
-type kineKey struct{ create, version, last int64 }
+type kineKey struct{ create, version, last, bytes int64 }
 
 // Notes describes the data that kine lacks and the converter had to derive.
 func (k *Converter) Notes(meta *etcdfile.Meta) []string {
@@ -79,7 +75,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	name := c.Name
 	value := c.Value
 	version := int64(0)
-	if name == APIRow {
+	if name == kinetable.APIRow {
 		name = kinetable.CompactName
 		version, value = decodeVersion(value)
 	}
@@ -102,6 +98,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 		k.whole = c.ID
 	}
 	now.last = c.ID
+	now.bytes = int64(len(name) + len(value))
 	k.keys[name] = now
 	v := mvcc.Version{Main: c.ID, Create: now.create, Count: now.version, Lease: max(c.Lease, 0)}
 	if v.Lease > 0 {
@@ -126,6 +123,14 @@ func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives 
 	if k.broken++; k.broken == 1 {
 		k.first = fmt.Sprintf("%q before revision %d", c.Name, c.ID)
 	}
+}
+
+// Live returns the number of live keys, and the bytes of their names and values.
+func (k *Converter) Live() (keys, bytes int64) {
+	for _, key := range k.keys {
+		bytes += key.bytes
+	}
+	return int64(len(k.keys)), bytes
 }
 
 // Lost describes the changes that are missing from the table.
@@ -204,7 +209,7 @@ func (k *Converter) Finish(current int64) (*etcdfile.Meta, error) {
 	return meta, nil
 }
 
-// decodeVersion splits the value of APIRow, "VERSION|VALUE". Older kine versions store only VERSION.
+// decodeVersion splits the value of kinetable.APIRow, "VERSION|VALUE". Older kine versions store only VERSION.
 func decodeVersion(value []byte) (version int64, rest []byte) {
 	number, rest, ok := bytes.Cut(value, []byte("|"))
 	if !ok {

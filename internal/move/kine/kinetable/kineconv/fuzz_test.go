@@ -16,7 +16,7 @@ func tableOf(plan, value []byte) (rows []kinetable.Change) {
 	for id := int64(1); len(plan) >= 4; plan = plan[4:] {
 		id += 1 + int64(plan[0]>>6)
 		rows = append(rows, kinetable.Change{
-			ID: id, Name: []string{"a", "b", "c", "d", "gap-2", APIRow, kinetable.CompactName, kinetable.GapName(id)}[plan[0]&7],
+			ID: id, Name: []string{"a", "b", "c", "d", "gap-2", kinetable.APIRow, kinetable.CompactName, kinetable.GapName(id)}[plan[0]&7],
 			Created: plan[0]&8 != 0, Deleted: plan[0]&16 != 0, CreateRevision: int64(int8(plan[1])), PrevRevision: int64(int8(plan[2])),
 			Lease: int64(int8(plan[3])), Value: value,
 		})

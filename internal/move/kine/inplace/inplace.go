@@ -1,0 +1,42 @@
+// Package inplace starts a server on the store that a takeover has chosen, with the work that kine's file or table then needs.
+package inplace
+
+import (
+	"context"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/instance"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Start is like instance.Start. table is what the caller has passed to takeover.Run. It is the zero value if there was no takeover.
+func Start(ctx context.Context, table takeover.Options, o config.Options, host process.Host) (*instance.Instance, error) {
+	if table.File != "" {
+		host.Attachments = append(slices.Clip(host.Attachments), keeping(table))
+	}
+	s, err := instance.Start(ctx, o, host)
+	if err == nil && table.Postgres.URL != "" {
+		s.AtStop(takeover.Watch(ctx, table, s.Conditions()))
+	}
+	return s, err
+}
+
+// keeping keeps kine's file current. A server may open its store several times before it is ready, and each gets a new keeper.
+func keeping(table takeover.Options) store.Attachment {
+	var k *takeover.Keeper
+	return store.Attachment{
+		Open: func(s *store.Store) error {
+			k = takeover.NewKeeper(table, s.Data)
+			return nil
+		},
+		Begin: func(ctx context.Context) error { return k.Begin(ctx) },
+		Run:   func(ctx context.Context) error { return k.Run(ctx) },
+		Span:  store.AfterLaunch,
+		Offer: func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
+		Close: func() { k.Close() },
+	}
+}

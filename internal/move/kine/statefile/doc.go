@@ -1,0 +1,21 @@
+// Package statefile decides what kine's SQLite file means for the store beside it. [Decide] is the one place for that question: a start,
+// each update of the file, and the commands accept, drop and downgrade all act on its answer. The package has no I/O and no clock.
+//
+// # Stamps
+//
+// Each update of the file writes a [Stamp] into it, and then into the store's [Record]. The ID of a stamp is chosen when a store begins
+// to keep a file. The serial number counts the updates. The file also has its point in the store's lineage.
+//
+// # Rules
+//
+//	SF1  The record is never ahead of the file, not even after a power cut. So a file that is behind the record is a copy that was put back.
+//	SF2  Only a store that has itself kept the file current gives way to it. Such a store is set aside, and never deleted.
+//	SF3  A file with writes that the store lacks is never overwritten. It wins, or it is set aside, or the start is refused.
+//	SF4  Where two histories lead to the same facts, and each needs the other side's data, the start is refused.
+//	SF5  A file without the keys, such as one that 0.5 has sealed, restores nothing. A copy of one is refused.
+//
+// A directory that was copied while its server ran has a file and a store from different moments. If the file is older, the copy restores
+// the file's moment, as any copy of the file does. If the store is older, the start is refused.
+//
+// The scripts in testdata tell the stories, and TestRules checks the rules for all facts.
+package statefile

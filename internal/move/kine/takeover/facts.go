@@ -1,0 +1,205 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file gathers the facts for package statefile, and puts its refusals into words.
+
+// fileFacts is what is known of kine's SQLite file, and of the store's record of it.
+type fileFacts struct {
+	facts  statefile.Facts
+	marks  kinetable.Marks
+	record record
+	// damage says why the file counts as damaged.
+	damage error
+	// hasLooked is set once look has succeeded.
+	hasLooked bool
+	// open is kinetable.OpenFile or kinetable.OpenKept.
+	open func(ctx context.Context, path string) (*kinetable.DB, error)
+}
+
+func (s *tableAndStore) dataDir() string { return s.File + Suffix }
+
+// look reads the file's marks and the store's record. It opens the file unless that is open, missing or damaged. It reads no rows.
+func (s *tableAndStore) look(ctx context.Context) (err error) {
+	s.facts, s.marks, s.status, s.damage = statefile.Facts{}, kinetable.Marks{}, kinetable.Status{}, nil
+	if s.hasStore, err = s.store.exists(ctx); err != nil {
+		return err
+	}
+	if s.record, err = readRecord(s.dataDir()); err != nil {
+		return err
+	}
+	f := &s.facts
+	f.HasStore, f.Record = s.hasStore, s.record.Record
+	if f.HasNote, err = datadir.Exists(datadir.KineNote.In(s.dataDir())); err != nil {
+		return err
+	}
+	switch err := s.readMarks(ctx); {
+	case errors.Is(err, fs.ErrNotExist):
+		f.File = statefile.Missing
+	case errors.Is(err, kinetable.ErrDamaged):
+		f.File, s.damage = statefile.Damaged, err
+	case err != nil:
+		return fmt.Errorf("read %s: %w", s.File, err)
+	default:
+		f.File, f.Stamp = classify(s.status, s.marks)
+		f.OldCopy = f.File == statefile.Retired && s.status.Revision > s.status.BlockedAt
+	}
+	s.hasLooked = true
+	return nil
+}
+
+func (s *tableAndStore) readMarks(ctx context.Context) (err error) {
+	if _, err := os.Stat(s.File); err != nil {
+		return err
+	}
+	if s.table == nil {
+		if s.table, err = s.open(ctx, s.File); err != nil {
+			return err
+		}
+	}
+	if s.status, err = s.table.Status(ctx); err != nil {
+		return err
+	}
+	s.marks, err = s.table.Marks(ctx)
+	return err
+}
+
+func (s *tableAndStore) closeFile() {
+	if s.table != nil {
+		s.table.Close()
+		s.table = nil
+	}
+}
+
+// classify lets a block count before the marks, because releases up to 0.5 block a file and leave its marks as they are.
+func classify(status kinetable.Status, marks kinetable.Marks) (statefile.Kind, statefile.Stamp) {
+	stamp := statefile.Stamp{ID: marks.ID, Serial: marks.Serial}
+	switch {
+	case status.Dropped && marks.Off != kinetable.NotOff:
+		return statefile.Dropped, stamp
+	case status.Dropped:
+		return statefile.Dropped, statefile.Stamp{}
+	case status.Phase == kinetable.Owned:
+		return statefile.Retired, statefile.Stamp{}
+	case status.Phase == kinetable.Copying:
+		return statefile.Blocked, stamp
+	case marks.ID != 0 && marks.Off == kinetable.NotOff && !marks.Written:
+		return statefile.Kept, stamp
+	case status.Revision > 0:
+		return statefile.Kines, stamp
+	}
+	return statefile.Empty, statefile.Stamp{}
+}
+
+// decide adds the facts that take longer to find, as far as they matter, and decides. No connection to the file may be open.
+func (s *tableAndStore) decide(ctx context.Context) (statefile.Decision, error) {
+	f := &s.facts
+	var err error
+	switch {
+	case f.HasNote && f.Stamp.ID == 0 && (f.File == statefile.Retired || f.File == statefile.Dropped):
+		var old bool
+		old, err = s.isOldCopy(ctx)
+		f.OldCopy = f.OldCopy || old
+	case f.File == statefile.Kept && s.marks.Top > 0 && f.Continues() && stateOf(s.File).Modified != s.record.Modified:
+		err = mirror.Verify(ctx, s.File) // kine, or an operator's sqlite3, could write the open file
+	case f.Continues() && (f.File == statefile.Kines || f.File == statefile.Blocked):
+		var l *lineage.Lineage
+		l, err = s.storeLineage(ctx)
+		s.compare(l, 0)
+	}
+	switch {
+	case errors.Is(err, kinetable.ErrChecksum):
+		f.File = statefile.Edited
+	case errors.Is(err, kinetable.ErrDamaged):
+		f.File, s.damage = statefile.Damaged, err
+	case err != nil:
+		return statefile.Decision{}, err
+	}
+	return statefile.Decide(*f), nil
+}
+
+// compare compares the file's point with a store. Where the lineages cannot tell, the store's revision does, unless it is 0.
+func (s *tableAndStore) compare(l *lineage.Lineage, revision int64) {
+	point := lineage.ParsePoint(s.marks.Point)
+	switch l.Judge(point) {
+	case lineage.Has:
+		s.facts.StoreAhead = l.Tally != point.Tally
+	case lineage.Unknown:
+		// Only a file that this store has written is known to be of its history.
+		s.facts.FileAhead = s.facts.Stamp.ID != s.record.Stamp.ID || revision > 0 && s.marks.Revision > revision
+	default:
+		s.facts.FileAhead = true
+	}
+}
+
+// storeLineage reads the lineage of the stopped store. It is nil if it is unknown, or if the store is damaged.
+// It fails if a server runs on the store.
+func (s *tableAndStore) storeLineage(ctx context.Context) (*lineage.Lineage, error) {
+	unlock, err := directory{path: s.dataDir(), logger: slog.New(slog.DiscardHandler)}.lock(ctx)
+	if err != nil {
+		return nil, err
+	}
+	unlock()
+	log, err := s.openStore(ctx)
+	if err != nil {
+		return nil, ctx.Err()
+	}
+	defer log.Close()
+	var reader mvcc.LineageReader
+	err = log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
+		for i := range entries {
+			if err := reader.Add(&entries[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	end, endErr := log.ReadIndex(ctx)
+	if err != nil || endErr != nil {
+		return nil, ctx.Err()
+	}
+	return reader.Lineage(end.End), nil
+}
+
+// command returns a command of keelson kine for this file.
+func (s *tableAndStore) command(word string) string {
+	return condition.Command("keelson", "kine", word, "--endpoint", Endpoint(s.File))
+}
+
+// refusal says why a start does not go on, and names the commands that decide.
+func (s *tableAndStore) refusal(why string) error {
+	useFile := "To use the file's data, run: " + s.command("release")
+	switch s.facts.File {
+	case statefile.Damaged:
+		if !s.hasStore {
+			return fmt.Errorf("%s: %w", s.File, s.damage)
+		}
+	case statefile.Missing, statefile.Empty:
+		useFile = "To begin with an empty store, run: " + s.command("release")
+	case statefile.Dropped:
+		useFile = "To go back in time, restore a backup of " + s.dataDir()
+	}
+	if s.hasStore {
+		return fmt.Errorf("%s %s. To keep the data in %s, run: %s. %s", s.File, why, s.dataDir(), s.command("accept"), useFile)
+	}
+	if s.facts.File == statefile.Dropped {
+		useFile = "To begin with an empty store, remove the file"
+	}
+	return fmt.Errorf("the store %s is missing, and %s %s. Restore the store from a backup. %s", s.dataDir(), s.File, why, useFile)
+}

@@ -1,0 +1,372 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	// keepInterval is the time between two rounds. A copy may be ten seconds old, and a round needs some of them.
+	keepInterval = 8 * time.Second
+	// lateAfter is how long a round may take before a condition says so.
+	lateAfter = 30 * time.Second
+	// offInterval is the time between two stamps in a file that is turned off. They show an old copy of it after a crash.
+	offInterval = time.Hour
+	// The Keeper reads the whole file after firstVerify, and then every verifyInterval.
+	firstVerify, verifyInterval = 10 * time.Minute, 24 * time.Hour
+)
+
+// Keeper keeps kine's SQLite file current while a server runs on the store beside it (T8 to T11). The caller must call Begin before it
+// serves clients, then Run, and Close when the store has stopped. Only Check is safe for concurrent use.
+type Keeper struct {
+	file  tableAndStore
+	store *sqllog.Store
+
+	begun bool
+	// written is the index that the file has while its header is header. It is nil until the first update.
+	written *mvcc.Index
+	header  kinetable.Header
+	stamped time.Time
+	// seen is the file as the last round has left it.
+	seen fileState
+	// damage is set if the rows of the file are damaged, which its marks do not show.
+	damage atomic.Pointer[foundDamage]
+
+	trouble atomic.Pointer[condition.Condition]
+	// roundBegan is nil between two rounds.
+	roundBegan atomic.Pointer[time.Time]
+}
+
+// foundDamage holds for the file with a stamp's ID. The file that replaces it gets another ID.
+type foundDamage struct {
+	id    uint64
+	cause error
+}
+
+// NewKeeper returns a keeper for the file of Run, and for the store that Run has named.
+func NewKeeper(o Options, store *sqllog.Store) *Keeper {
+	k := &Keeper{store: store}
+	k.file.Options, k.file.open = o, kinetable.OpenKept
+	return k
+}
+
+// step says when a round takes place.
+type step int
+
+const (
+	first step = iota
+	later
+	last
+)
+
+// errNotOurs means that the file has changed so that the store would not be served.
+var errNotOurs = errors.New("kine's file is no longer the store's")
+
+// Begin seals the file and brings it up to date. It fails if the store must not be served, or if kine could still start on the file.
+func (k *Keeper) Begin(ctx context.Context) (err error) {
+	s := &k.file
+	if s.File, err = resolve(s.File); err != nil { // the program may change its working directory
+		return err
+	}
+	switch err := k.round(ctx, first); {
+	case errors.Is(err, errNotOurs):
+		return s.refusal(statefile.Decide(s.facts).Why)
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil && (!s.hasLooked || s.facts.File == statefile.Kept && s.marks.Top > 0):
+		return fmt.Errorf("seal %s, so that kine cannot serve it while it lags: %w", s.File, err)
+	}
+	k.begun = true
+	return nil
+}
+
+// Run updates the file until ctx ends. A failure stops no server, and Check reports it.
+func (k *Keeper) Run(ctx context.Context) error {
+	var verifying sync.WaitGroup
+	defer verifying.Wait()
+	path := k.file.File
+	verifying.Go(func() {
+		for pause := firstVerify; wait.Sleep(ctx, pause); pause = verifyInterval {
+			k.verify(ctx, path)
+		}
+	})
+	tick := time.NewTicker(keepInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			_ = k.round(ctx, later) // Check has the error
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// verify looks for damage in the rows that no update reads. It runs beside the rounds, so it may use only Keeper.damage.
+func (k *Keeper) verify(ctx context.Context, path string) {
+	r, err := readRecord(path + Suffix)
+	if err == nil && r.Phase == statefile.Keeping && k.trouble.Load() == nil {
+		k.noteDamage(r.Stamp.ID, mirror.Verify(ctx, path))
+	}
+}
+
+func (k *Keeper) noteDamage(id uint64, err error) {
+	if errors.Is(err, kinetable.ErrChecksum) || errors.Is(err, kinetable.ErrDamaged) {
+		k.damage.Store(&foundDamage{id, err})
+	}
+}
+
+// Close writes the store's last state, and opens the file for kine. If that fails, the file stays sealed.
+func (k *Keeper) Close() {
+	s := &k.file
+	defer s.closeFile()
+	if !k.begun {
+		return
+	}
+	switch err := k.round(context.Background(), last); {
+	case errors.Is(err, errNotOurs):
+		s.Logger.Warn(s.File + " " + statefile.Decide(s.facts).Why + ". It stays as it is, for the next start")
+	case err != nil:
+		s.Logger.Warn("kine cannot start on its file until Keelson has started and stopped again", "file", s.File, "error", err)
+	case s.marks.Top > 0 && k.written.AuthEnabled():
+		s.Logger.Warn("kine can start on its file now. kine has no users, and would show all keys to every client", "file", s.File)
+	}
+}
+
+// Check returns the conditions of the file.
+func (k *Keeper) Check(context.Context) []condition.Condition {
+	if began := k.roundBegan.Load(); began != nil && time.Since(*began) > lateAfter {
+		return []condition.Condition{k.notCurrent(fmt.Errorf("an update has taken more than %v", lateAfter))}
+	}
+	if c := k.trouble.Load(); c != nil {
+		return []condition.Condition{*c}
+	}
+	return nil
+}
+
+func (k *Keeper) notCurrent(err error) condition.Condition {
+	return condition.Condition{
+		Name: condition.KineUnnoted, Text: fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err),
+		Remedy: "Check the free space on the disk, and the permissions of that file and of the store next to it. The server tries again",
+	}
+}
+
+// round looks at the file, and updates it if it is the store's.
+func (k *Keeper) round(ctx context.Context, step step) error {
+	k.roundBegan.Store(new(time.Now()))
+	defer k.roundBegan.Store(nil)
+	s := &k.file
+	err := k.lockAndKeep(ctx, step)
+	switch {
+	case err == nil:
+		k.trouble.Store(nil)
+	case errors.Is(err, errNotOurs):
+		k.trouble.Store(new(s.putBack(statefile.Decide(s.facts))))
+	case ctx.Err() == nil:
+		k.noteDamage(s.marks.ID, err)
+		k.trouble.Store(new(k.notCurrent(err)))
+	}
+	return err
+}
+
+func (k *Keeper) lockAndKeep(ctx context.Context, step step) error {
+	s := &k.file
+	unlock, err := s.lockFile(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	// SQLite does not notice that its open file was replaced or overwritten.
+	before := stateOf(s.File)
+	touched := step != first && before != k.seen
+	if touched {
+		s.closeFile()
+	}
+	k.seen = before
+	if err := s.look(ctx); err != nil {
+		return err
+	}
+	defer k.noteOwnWrites(s.record.Stamp)
+	if d := k.damage.Load(); d != nil && d.id == s.marks.ID && statefile.Decide(s.facts).Action.Serves() {
+		s.facts.File, s.damage = statefile.Damaged, d.cause
+	}
+	ix := k.store.Index()
+	s.compare(ix.Lineage(), ix.Rev)
+	d := statefile.Decide(s.facts)
+	switch {
+	case !d.Action.Serves():
+		s.closeFile()
+		return errNotOurs
+	case s.facts.File == statefile.Damaged && touched:
+		s.closeFile()
+		return fmt.Errorf("another program may still be writing it: %w", s.damage)
+	case d.Action == statefile.Replace, s.facts.File == statefile.Missing:
+		k.damage.Store(nil)
+		if err := s.writeAgain(ctx, d); err != nil {
+			return err
+		}
+	}
+	if off := k.off(); off != kinetable.NotOff {
+		return k.keepOff(ctx, step, off)
+	}
+	return k.keep(ctx, step)
+}
+
+// noteOwnWrites keeps the round's own update from counting as another program's. stamp is the one from before the round.
+func (k *Keeper) noteOwnWrites(stamp statefile.Stamp) {
+	if now := stateOf(k.file.File); k.file.record.Stamp != stamp && now.Inode == k.seen.Inode {
+		k.seen = now
+	}
+}
+
+// off returns the reason for keeping no keys in the file.
+func (k *Keeper) off() kinetable.Off {
+	switch s := &k.file; {
+	case s.facts.File == statefile.Dropped && s.marks.Off != kinetable.OffByVariable:
+		return kinetable.OffByCommand
+	case s.FileOff:
+		return kinetable.OffByVariable
+	}
+	return kinetable.NotOff
+}
+
+// keepOff empties the file. Afterwards it only renews the stamp.
+func (k *Keeper) keepOff(ctx context.Context, step step, why kinetable.Off) error {
+	s := &k.file
+	ix := k.store.Durability().Index
+	isOff := s.marks.Off == why && s.record.Phase == statefile.Off && s.status.Sealed
+	if isOff && step == later && (time.Since(k.stamped) < offInterval || ix.Rev == s.marks.Revision) {
+		return nil
+	}
+	k.stamped = time.Now()
+	k.written = nil
+	if isOff {
+		return s.update(ctx, func(u *kinetable.Update) error { return mirror.Describe(u, ix) })
+	}
+	if err := k.skipSeen(ctx, step); err != nil {
+		return err
+	}
+	return s.turnOff(ctx, why, ix.Rev)
+}
+
+// skipSeen passes the revisions that kine, or its host, has given out without a write.
+func (k *Keeper) skipSeen(ctx context.Context, step step) error {
+	if seen := k.file.marks.Seen; step == first && seen > k.store.Index().Rev && seen < maxRevision {
+		_, err := k.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), &mvcc.Skip{To: seen}, 0)
+		return err
+	}
+	return nil
+}
+
+// keep brings the file up to the store's durable state.
+func (k *Keeper) keep(ctx context.Context, step step) error {
+	s := &k.file
+	if err := errors.Join(k.skipSeen(ctx, step), s.settle(ctx)); err != nil {
+		return err
+	}
+	source := mirror.Source{Index: func() *mvcc.Index { return k.store.Durability().Index }, Values: k.store.PastValues}
+	isKept := s.facts.File == statefile.Kept
+	since := k.written
+	if !isKept || s.marks.Header != k.header {
+		since = nil
+	}
+	if step == later && since != nil && s.record.Stamp == s.facts.Stamp && mirror.IsCurrent(s.marks.Header, source.Index(), since) {
+		return nil
+	}
+	if err := k.checkRoom(source.Index(), since); err != nil {
+		k.written = nil // it may take long, and an old index holds memory
+		return errors.Join(err, k.sealOnly(ctx))
+	}
+	var written *mvcc.Index
+	err := s.update(ctx, func(u *kinetable.Update) (err error) {
+		begin := u.Clear
+		if isKept {
+			begin = u.Seal
+		}
+		if err := begin(); err != nil {
+			return err
+		}
+		if written, err = mirror.Write(ctx, u, source, since); err != nil {
+			return err
+		}
+		if step == last && written.Rev == k.store.Index().Rev {
+			return u.Open()
+		}
+		return nil
+	})
+	if k.written = nil; err != nil {
+		return err
+	}
+	k.written, k.header = written, s.marks.Header
+	switch {
+	case step == last:
+		return k.finish()
+	case !isKept && hasRoom(s.dataDir(), 2*mirror.Lacking(written, nil, 0)):
+		s.shrink(ctx)
+	}
+	return nil
+}
+
+func (k *Keeper) checkRoom(ix, since *mvcc.Index) error {
+	s := &k.file
+	if s.facts.File == statefile.Kept {
+		return s.checkRoomToUpdate(mirror.Lacking(ix, since, s.marks.Revision), 0)
+	}
+	return s.checkRoomToUpdate(mirror.Lacking(ix, nil, 0), sizeOf(s.File))
+}
+
+// sealOnly seals an open file that has no room for the store's writes.
+func (k *Keeper) sealOnly(ctx context.Context) error {
+	if s := &k.file; s.facts.File == statefile.Kept && s.marks.Top > 0 {
+		return s.update(ctx, (*kinetable.Update).Seal)
+	}
+	return nil
+}
+
+// shrink frees the space of kine's history. It needs a temporary file, and the file works without it.
+func (s *tableAndStore) shrink(ctx context.Context) {
+	err := s.table.Shrink(ctx)
+	if _, unsettled := s.table.Settle(ctx); errors.Join(err, unsettled) != nil {
+		s.Logger.Warn("kine's file keeps the space of its old rows", "file", s.File, "error", errors.Join(err, unsettled))
+	}
+}
+
+// finish records a clean stop. From now on the file with its WAL is the data, as under kine.
+func (k *Keeper) finish() error {
+	s := &k.file
+	if s.marks.Top == 0 {
+		return errors.New("the store's last writes are not on its disk")
+	}
+	s.closeFile()
+	s.record.Settled = s.record.Stamp.Serial
+	s.record.Modified = stateOf(s.File).Modified
+	return s.record.write(s.dataDir())
+}
+
+// putBack is the condition of a running server whose file is no longer its own.
+func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
+	next := "will be refused"
+	switch d.Action {
+	case statefile.Reset:
+		next = "will begin with an empty store"
+	case statefile.Restore, statefile.TakeOver:
+		next = "will restore that file"
+	}
+	return condition.Condition{
+		Name:   condition.KinePutBack,
+		Text:   fmt.Sprintf("%s %s. The server still serves the data in %s, and no longer updates the file. The next start %s", s.File, d.Why, s.dataDir(), next),
+		Remedy: "If that is what you want, restart the server. To keep the current data, run: " + s.command("accept"),
+	}
+}

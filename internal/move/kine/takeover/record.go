@@ -1,0 +1,99 @@
+package takeover
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+)
+
+// record is the file datadir.KineRecord. It lies beside the store's database, so a restore of the store begins without one.
+//
+// Version 1 has two slots of one block each. A slot has the fields as 64-bit integers, big-endian, and then their CRC-32. Writes take
+// turns between the slots, in place. So an update costs one block, and a torn one leaves the one before.
+type record struct {
+	// Writes counts the writes of the file. The slot with the higher count is valid.
+	Writes int64
+	statefile.Record
+	Off kinetable.Off
+	// Revision is one that the store has reached.
+	Revision int64
+	// Modified is the time of kine's file after a clean stop, or 0. While the file has that time, a start need not verify its rows.
+	Modified int64
+}
+
+const slotBytes, slots = 4096, 2
+
+func readRecord(dataDir string) (newest record, _ error) {
+	data, err := os.ReadFile(datadir.KineRecord.In(dataDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return newest, nil
+	}
+	if err != nil {
+		return newest, err
+	}
+	newest.Phase = statefile.Unreadable
+	for ; len(data) >= slotBytes; data = data[slotBytes:] {
+		var r record
+		n, err := binary.Decode(data, binary.BigEndian, &r)
+		if err == nil && binary.BigEndian.Uint32(data[n:]) == crc32.ChecksumIEEE(data[:n]) && r.Writes > newest.Writes {
+			newest = r
+		}
+	}
+	return newest, nil
+}
+
+// write stores the record durably. The caller must hold the takeover lock.
+func (r *record) write(dataDir string) error {
+	next := *r
+	next.Writes++
+	file := make([]byte, slots*slotBytes)
+	at := next.Writes % slots * slotBytes
+	slot := file[at:][:slotBytes]
+	n, err := binary.Encode(slot, binary.BigEndian, &next)
+	if err != nil {
+		return err
+	}
+	binary.BigEndian.PutUint32(slot[n:], crc32.ChecksumIEEE(slot[:n]))
+	if path := datadir.KineRecord.In(dataDir); r.Writes == 0 {
+		err = datadir.WriteFile(path, file)
+	} else {
+		err = overwrite(path, slot, at)
+	}
+	if err == nil {
+		*r = next
+	}
+	return err
+}
+
+func overwrite(path string, data []byte, at int64) error {
+	f, err := disk.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt(data, at); err == nil {
+		err = f.Datasync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// highestRevision returns the highest revision that is recorded for a store, or for one that was set aside from its place.
+func highestRevision(dataDir string) (highest int64) {
+	parent := filepath.Dir(dataDir)
+	entries, _ := os.ReadDir(parent) // the caller has just read kine's file there
+	for _, e := range entries {
+		if name := filepath.Base(dataDir); e.Name() == name || strings.HasPrefix(e.Name(), name+"-") {
+			r, _ := readRecord(filepath.Join(parent, e.Name())) // a damaged store must not prevent the restore that replaces it
+			highest = max(highest, r.Revision)
+		}
+	}
+	return highest
+}

@@ -1,0 +1,260 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file carries out what package statefile decides at a start, until there is a store to serve. The Keeper does the rest.
+
+func (s *tableAndStore) startOnFile(ctx context.Context) error {
+	d, err := s.decide(ctx)
+	if err != nil {
+		return err
+	}
+	misplaced := s.checkMount()
+	switch {
+	case d.Action == statefile.Refuse:
+		return s.refusal(d.Why)
+	case d.Action.Serves():
+		return s.serveStore(ctx, d, misplaced)
+	case d.Action == statefile.Recover && misplaced != nil:
+		return errors.Join(s.refusal(d.Why), misplaced)
+	case misplaced != nil:
+		return misplaced
+	case !s.hasStore && s.inDataDir(ctx):
+		return fmt.Errorf("%s is a data directory of Keelson: move %s or the directory member away", filepath.Dir(s.File), filepath.Base(s.File))
+	}
+	if s.Restore != nil && (d.Action == statefile.Begin || d.Action == statefile.Recover) {
+		if err := s.Restore(ctx, s.dataDir()); err != nil {
+			return err
+		}
+		if err := s.look(ctx); err != nil {
+			return err
+		}
+		if s.hasStore {
+			return s.startOnFile(ctx)
+		}
+	}
+	if d.Action == statefile.Recover {
+		return s.refusal(d.Why)
+	}
+	return s.makeFromFile(ctx, d)
+}
+
+// serveStore keeps kine away from the file, until the Keeper has the store.
+func (s *tableAndStore) serveStore(ctx context.Context, d statefile.Decision, misplaced error) error {
+	switch {
+	case misplaced != nil && s.FileOff:
+		return fmt.Errorf("%s=off would empty the only lasting copy: %w", FileVariable, misplaced)
+	case misplaced != nil:
+		s.Logger.Warn(misplaced.Error() + ". Before that, stop Keelson and copy " + s.dataDir() + " out of the container")
+	}
+	// If one of these steps fails, the Keeper tries again, and reports a condition.
+	switch {
+	case d.Action == statefile.CatchUp && s.marks.KineRan:
+		return s.table.Unused(ctx)
+	case d.Action == statefile.Replace, s.facts.File == statefile.Missing:
+		s.warnUnnoted(s.writeAgain(ctx, d))
+	case d.Action == statefile.Rewrite:
+		s.warnUnnoted(retire(ctx, s.table))
+	}
+	return nil
+}
+
+// retire keeps kine away from a file whose rows are not the store's.
+func retire(ctx context.Context, table *kinetable.DB) error {
+	status, err := table.Status(ctx)
+	if err == nil && status.Phase == kinetable.Free {
+		err = table.Block(ctx)
+	}
+	if err == nil && status.Phase != kinetable.Owned {
+		err = table.Own(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return table.Seal(ctx)
+}
+
+// makeFromFile makes a new store. An existing one is set aside only when the new one is complete.
+func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) (err error) {
+	if s.hasStore {
+		s.replaced, err = s.storeLineage(ctx)
+	} else {
+		err = s.checkPlace()
+	}
+	if err != nil {
+		return err
+	}
+	if s.facts.File == statefile.Kines || s.facts.File == statefile.Empty && s.status.Exists || s.marks.KineRan && s.status.Phase == kinetable.Free {
+		if err := s.table.Unused(ctx); err != nil {
+			return err
+		}
+	}
+	if d.Action == statefile.Restore {
+		return s.restoreFile(ctx, d)
+	}
+	if s.hasStore && !s.facts.Continues() {
+		s.above = max(highestRevision(s.dataDir()), 1)
+	}
+	if s.facts.File == statefile.Missing {
+		err = s.putNewFile(ctx, "-removed", func(table *kinetable.DB) error { return table.Block(ctx) })
+	} else {
+		err = s.table.Block(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("block kine's table: %w", err)
+	}
+	s.publishing(ctx, d, statefile.Stamp{})
+	if err := s.makeStore(ctx); err != nil {
+		return errors.Join(err, s.leaveToKine(ctx))
+	}
+	if err := s.table.Own(ctx); err != nil {
+		return err
+	}
+	s.warnUnnoted(s.table.Seal(ctx))
+	return nil
+}
+
+// leaveToKine unblocks a file with rows after a failed takeover. A store that was made all the same has served nobody, and gives way again.
+func (s *tableAndStore) leaveToKine(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unblockTimeout)
+	defer cancel()
+	if s.hasStore && s.status.Revision == 0 {
+		return nil // without its block, the file of a reset would look emptied
+	}
+	if err := s.table.Unblock(ctx); err != nil {
+		return fmt.Errorf("kine's table is still blocked (keelson kine release frees it): %w", err)
+	}
+	return nil
+}
+
+// replacedSuffix is the time layout of the suffix that a store gets when it gives way to the file.
+const replacedSuffix = "-replaced" + dateSuffix
+
+// publishing sets the last steps before a new store gets its name. from is the stamp of the kept file that it is made from, if any.
+func (s *tableAndStore) publishing(ctx context.Context, d statefile.Decision, from statefile.Stamp) {
+	dir := directory{path: s.dataDir(), logger: s.Logger}
+	dir.publishing = func(draft string) error {
+		if err := s.checkRoomToWork(draft); err != nil {
+			return err
+		}
+		r := record{Record: statefile.Record{Phase: statefile.Made, Stamp: from}, Revision: s.begins}
+		if err := r.write(draft); err != nil || !s.hasStore {
+			return err
+		}
+		aside, err := dir.rename(ctx, replacedSuffix)
+		if err == nil {
+			s.Logger.Warn(s.File+" "+d.Why+", so Keelson continues with what is in that place now. "+
+				"Its previous store is set aside. Delete that when you no longer need it", "store", aside)
+		}
+		return err
+	}
+	s.store = dir
+}
+
+// maxRevision leaves room for later raises.
+const maxRevision = 1 << 62
+
+// raisedAbove returns the revision with which a store begins that has gone back (rule B6 of internal/lineage).
+func raisedAbove(revisions ...int64) (raised int64, _ error) {
+	for _, r := range revisions {
+		if r > maxRevision {
+			return 0, fmt.Errorf("revision %d is too large to be raised", r)
+		}
+		raised = max(raised, r+headroom.Revisions)
+	}
+	return raised, nil
+}
+
+// restoreFile makes the store from a kept file. It changes nothing in the file.
+func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (err error) {
+	start := time.Now()
+	if s.begins, err = raisedAbove(s.marks.Revision, s.marks.Top, s.marks.Seen, highestRevision(s.dataDir())); err != nil {
+		return err
+	}
+	s.Logger.Info("restoring the store from kine's file, which "+d.Why, "file", s.File, "revision", s.marks.Revision)
+	s.publishing(ctx, d, s.facts.Stamp)
+	err = s.store.create(ctx, func(open opener) error {
+		written, err := writeDraft(ctx, open, func(ctx context.Context, emit func(drivers.Entry) error) error {
+			r := mvcc.NewRestorer(s.begins, emit)
+			settings, err := mirror.Restore(ctx, s.table, r)
+			if err != nil {
+				return err
+			}
+			if err := r.Add(&mvcc.Row{Main: s.begins}); err != nil {
+				return err
+			}
+			return settings.Finish(r, s.begins, s.replaced)
+		})
+		if err != nil {
+			return err
+		}
+		return readDraft(ctx, open, written, func(*drivers.Entry) error { return nil })
+	})
+	if errors.Is(err, kinetable.ErrChecksum) || errors.Is(err, kinetable.ErrDamaged) || errors.Is(err, mvcc.ErrBadEntry) {
+		return s.refusal("cannot be restored: " + err.Error())
+	}
+	if err == nil {
+		s.Logger.Info("the store is restored, and its revision is raised, so that all clients list again", "revision", s.begins, "took", time.Since(start))
+	}
+	return err
+}
+
+// inherited returns the users and quotas that the store had before kine wrote the file. kine's writes become a generation of its lineage.
+func (s *tableAndStore) inherited(ctx context.Context) (mirror.Settings, error) {
+	if s.marks.ID == 0 || s.marks.Off != kinetable.NotOff {
+		return mirror.Settings{Metadata: &mvcc.Metadata{AuthRev: 1}}, nil
+	}
+	rows, err := s.table.Settings(ctx, s.marks.Header)
+	if err != nil {
+		return mirror.Settings{}, fmt.Errorf("read the users and quotas in %s (to do without them, drop its table keelson_file): %w", s.File, err)
+	}
+	settings, err := mirror.DecodeSettings(s.marks.Header, rows)
+	if l := settings.Lineage; l != nil {
+		tally := lineage.Tally{Revision: max(s.status.Revision, l.Tally.Revision), Settings: l.Tally.Settings}
+		settings.Lineage = l.Begin(rand.Uint64()|1, s.marks.Revision).At(tally)
+	}
+	return settings, err
+}
+
+// putNewFile makes a file under a temporary name, and gives it the name of kine's file. Whatever is there gets a suffix and the date.
+func (s *tableAndStore) putNewFile(ctx context.Context, suffix string, prepare func(*kinetable.DB) error) error {
+	work := s.dataDir() + ".empty"
+	defer os.Remove(work)
+	if err := s.writeNewFile(ctx, work, prepare); err != nil {
+		return err
+	}
+	aside, err := datedName(s.File, suffix+dateSuffix, datadir.Exists)
+	if err != nil {
+		return err
+	}
+	s.closeFile()
+	for _, ending := range []string{"-wal", "-shm", "-journal", ""} { // SQLite would apply an old journal to the new file
+		if err := datadir.Rename(s.File+ending, aside+ending); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	if s.facts.File != statefile.Missing {
+		s.Logger.Warn("kine's file is set aside. It has values, so delete it when you no longer need them", "file", aside)
+	}
+	if err := datadir.Rename(work, s.File); err != nil {
+		return err
+	}
+	return s.look(ctx)
+}

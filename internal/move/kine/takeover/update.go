@@ -1,0 +1,108 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+)
+
+// This file changes kine's file and the store's record, in the order that rule SF1 of package statefile needs.
+
+// update calls fn in a transaction that gives the file its next stamp, and then records that stamp.
+func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) error) error {
+	if err := s.claim(); err != nil {
+		return err
+	}
+	r := &s.record
+	var header kinetable.Header
+	err := s.table.Update(ctx, s.marks, func(u *kinetable.Update) error {
+		if u.ID != r.Stamp.ID {
+			u.ID, u.Serial = r.Stamp.ID, 0
+		}
+		u.Serial++
+		err := fn(u)
+		header = u.Header
+		return err
+	})
+	settled, unsettled := s.table.Settle(ctx) // after a failure too, to give the space of the WAL back
+	if err != nil {
+		return err
+	}
+	s.marks = kinetable.Marks{Header: header}
+	r.Phase, r.Stamp.Serial, r.Off, r.Modified = statefile.Keeping, header.Serial, header.Off, 0
+	r.Revision = max(r.Revision, header.Revision)
+	if header.Off != kinetable.NotOff {
+		r.Phase = statefile.Off
+	}
+	if settled {
+		r.Settled = header.Serial
+	}
+	if err := r.write(s.dataDir()); err != nil {
+		return err
+	}
+	return errors.Join(unsettled, s.removeNote())
+}
+
+// claim gives the store an ID for its stamps, unless it has one. A copy of the file from before then counts as another store's.
+func (s *tableAndStore) claim() error {
+	switch s.record.Phase {
+	case statefile.Claimed, statefile.Keeping, statefile.Off:
+		return nil
+	}
+	s.record.Record = statefile.Record{Phase: statefile.Claimed, Stamp: statefile.Stamp{ID: rand.Uint64() | 1}}
+	return s.record.write(s.dataDir())
+}
+
+// settle finishes a checkpoint that a reader has held up.
+func (s *tableAndStore) settle(ctx context.Context) error {
+	r := &s.record
+	if r.Settled >= r.Stamp.Serial {
+		return nil
+	}
+	settled, err := s.table.Settle(ctx)
+	if !settled {
+		return err
+	}
+	r.Settled = r.Stamp.Serial
+	return r.write(s.dataDir())
+}
+
+// forget makes the store one that knows nothing of kine's file, as after a restore.
+func (s *tableAndStore) forget() error {
+	if err := s.removeNote(); err != nil {
+		return err
+	}
+	return datadir.Remove(datadir.KineRecord.In(s.dataDir()))
+}
+
+// writeAgain is replaceFile for a start or a running server, with a warning.
+func (s *tableAndStore) writeAgain(ctx context.Context, d statefile.Decision) error {
+	if d.Why != "" {
+		s.Logger.Warn(s.File+" "+d.Why+", so it is written again from the store", "store", s.dataDir(), "damage", s.damage)
+	}
+	return s.replaceFile(ctx)
+}
+
+// replaceFile sets kine's file aside, and puts a sealed one without rows in its place. The Keeper then fills it.
+func (s *tableAndStore) replaceFile(ctx context.Context) error {
+	dropped := s.record.Off == kinetable.OffByCommand || s.record.Phase == statefile.Unrecorded && s.facts.File == statefile.Dropped
+	suffix := "-replaced"
+	if s.facts.File == statefile.Damaged {
+		suffix = "-damaged"
+	}
+	if err := s.forget(); err != nil { // first, or a crash without the file would be a reset
+		return err
+	}
+	return s.putNewFile(ctx, suffix, func(table *kinetable.DB) error {
+		if dropped {
+			if err := table.Drop(ctx); err != nil {
+				return err
+			}
+		}
+		return retire(ctx, table)
+	})
+}
