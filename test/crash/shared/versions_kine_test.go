@@ -3,7 +3,9 @@
 package shared
 
 import (
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -11,12 +13,10 @@ import (
 
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
-	"github.com/keelson-io/keelson/test/kit/child"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/pg"
-	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
 // asKine is kine's table in Postgres, on which the servers of two versions run as kine.
@@ -28,17 +28,17 @@ type asKine struct {
 // serve starts a server, and checks that it reads kine's data and writes the key.
 func (k asKine) serve(binary, key string) (c *clientv3.Client, stop func()) {
 	k.t.Helper()
-	ctx := await.Context(k.t)
-	socket := "unix://" + shortdir.New(k.t) + "/s"
-	p := child.Run(k.t, exec.CommandContext(ctx, binary, "kine", "--endpoint="+k.URL, "--listen-address="+socket, "--metrics-bind-address=0"))
-	assert.OK(k.t, p.AwaitLog(ctx, "Kine available at"))
+	link := filepath.Join(k.t.TempDir(), "kine") // the binary runs as kine under this name
+	assert.OK(k.t, os.Symlink(binary, link))
+	p := launch.Run(k.t, launch.Options{Binary: link, Syntax: launch.Kine, Flags: []string{"--endpoint=" + k.URL}})
+	assert.OK(k.t, p.AwaitLog(await.Context(k.t), "Kine available at"))
 	if strings.Contains(p.Output(), "cannot mark kine's table") {
 		k.t.Errorf("the server cannot use the table: %s", p.Output())
 	}
-	c = etcdtest.Client(k.t, clientv3.Config{Endpoints: []string{socket}})
+	c = etcdtest.Client(k.t, clientv3.Config{Endpoints: []string{p.Endpoint}})
 	assert.Equal(k.t, etcdtest.Get(k.t, c, "/1"), "v")
 	etcdtest.Create(k.t, c, key, "v")
-	return c, func() { assert.OK(k.t, p.Stop(ctx)) }
+	return c, func() { assert.OK(k.t, p.Stop()) }
 }
 
 func (k asKine) run(binary string, args ...string) {
