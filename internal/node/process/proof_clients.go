@@ -86,7 +86,7 @@ func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 	errs := knockAll(ctx, targets, p.knock)
 	all := []condition.Evidence{condition.KeptUnless()}
 	hasPort := func(u url.URL) bool { return u.Port() == p.advertiseURLs[0].Port() }
-	if p.advertisesDefault() && !slices.ContainsFunc(p.listenURLs, hasPort) {
+	if !p.advertiseBound && p.advertisesDefault() && !slices.ContainsFunc(p.listenURLs, hasPort) {
 		all = append(all, condition.Evidence{State: condition.NotShown, Text: "--advertise-client-urls has its default, but the server listens elsewhere"})
 	}
 	for i, t := range targets {
