@@ -39,16 +39,17 @@ func eachFile(t *testing.T, f func(path, text string), endings ...string) {
 // No code searches the text of an error or a condition. It asks errors.Is, the gRPC code, or package reason.
 func TestNoDecisionByWording(t *testing.T) {
 	excused := map[string]string{
-		"internal/base/reason/older.go":          "the fallbacks for older servers",
-		"internal/cluster/vacancy_wire.go":       "the fallback for older members",
-		"internal/damage/repair/plan.go":         "takes the first sentence, whatever its words",
-		"internal/move/kine/kineserver/flags.go": "hides a URL, whatever the words around it",
-		"internal/base/rpctext/rpctext.go":       "the words of gRPC",
-		"internal/move/standby/settings.go":      "the words of gRPC",
-		"server/peer/healthlog.go":               "the words of gRPC",
-		"internal/cli/suggest.go":                "the words of package flag",
-		"drivers/postgres/options.go":            "the words of pgx",
-		"server/config/document.go":              "the words of the YAML parser",
+		"internal/base/reason/older.go":           "the fallbacks for older servers",
+		"internal/cluster/vacancy_wire.go":        "the fallback for older members",
+		"internal/damage/repair/plan.go":          "takes the first sentence, whatever its words",
+		"internal/move/kine/kineserver/flags.go":  "hides a URL, whatever the words around it",
+		"internal/move/kine/kineserver/advice.go": "replaces the names of flags, and decides nothing",
+		"internal/base/rpctext/rpctext.go":        "the words of gRPC",
+		"internal/move/standby/settings.go":       "the words of gRPC",
+		"server/peer/healthlog.go":                "the words of gRPC",
+		"internal/cli/suggest.go":                 "the words of package flag",
+		"drivers/postgres/options.go":             "the words of pgx",
+		"server/config/document.go":               "the words of the YAML parser",
 	}
 	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {

@@ -26,6 +26,8 @@ type Host struct {
 	MinRevisions   int64
 	// Database is server.Host.Postgres.
 	Database datastore.Tuning
+	// Reword adapts the advice in conditions to the command that runs the server: see condition.List.Reword. Optional.
+	Reword func(string) string
 	// OpenS3 takes the place of the registered client of s3://. Optional.
 	OpenS3 destination.Opener
 	// Attachments are the program's own features of the store. Optional.

@@ -95,6 +95,7 @@ func Command(words ...string) string {
 type List struct {
 	logger  *slog.Logger
 	machine machine.Machine
+	reword  func(string) string // may be nil
 
 	mu      sync.Mutex
 	held    map[Name]*held
@@ -142,6 +143,7 @@ func (l *List) set(part *Part, c Condition) {
 	if l == nil {
 		return
 	}
+	c = l.reworded(c)
 	l.mu.Lock()
 	h := l.held[c.Name]
 	if h == nil {

@@ -127,7 +127,7 @@ func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse
 		}
 		return []condition.Condition{{
 			Name: condition.BackupNotShared, Text: "the server runs without " + flag + ", so that backup stops whenever this server is in charge",
-			Remedy: "Give all servers the same backup settings, as flags or in keelson.yaml",
+			Remedy: "Give all servers the same backup settings, as flags, as variables or in keelson.yaml",
 		}}
 	}
 	return nil

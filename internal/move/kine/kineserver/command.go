@@ -84,10 +84,11 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 		}
 		probe.Close()
 	}
+	p.Host.Reword = reword
 	s, err := Start(ctx, c.Config, p)
 	if err != nil {
 		if ctx.Err() == nil {
-			return err
+			return rewordedError{err}
 		}
 		c.Logger.Info("stopped before the server was ready", "error", err)
 		return nil
@@ -256,8 +257,11 @@ func (c *commandLine) newLogger(w io.Writer) *slog.Logger {
 			if asJSON {
 				a.Key = "severity"
 			}
-		case a.Key == slog.MessageKey && asJSON:
-			a.Key = "message"
+		case a.Key == slog.MessageKey:
+			a.Value = slog.StringValue(reword(a.Value.String()))
+			if asJSON {
+				a.Key = "message"
+			}
 		}
 		return a
 	}}

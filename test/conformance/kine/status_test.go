@@ -1,0 +1,27 @@
+package kine
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/launch"
+)
+
+// The status of a server on a Unix socket names no setting that the kine command refuses.
+func TestStatusAdvisesSettingsOfKine(t *testing.T) {
+	t.Parallel()
+	server := spawn(t, link(t), "--endpoint="+kinetest.File(t).Endpoint())
+	server.await(ready)
+	status := spawn(t, launch.Binary(t, "keelson"), "status", "--endpoints="+server.socket)
+	status.exits(0, "All is well")
+	text := strings.Join(strings.Fields(status.Output()), " ")
+	for _, want := range []string{"It serves: kept", "Start it with KEELSON_BACKUP_CONTINUOUS=5s and KEELSON_BACKUP_TO. See"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("the status lacks %q: %s", want, text)
+		}
+	}
+	if strings.Contains(text, " --") {
+		t.Errorf("the status names a flag: %s", text)
+	}
+}
