@@ -28,7 +28,7 @@ func TestPostgres(t *testing.T) {
 	a.init("--datastore", u.String(), "--from", "snapshot:"+snapshot(t)).want(t, 0, "All is well", "--ca")
 	b.environ = []string{"PGPASSWORD=" + password}
 	b.unchanged(func() output { return b.init("--datastore", plain) }).want(t, 1, "--ca")
-	b.init("--datastore", plain, "--ca", a.state+"/pki/ca-and-key.pem").want(t, 0, "All is well")
+	b.init("--datastore", plain, "--ca", a.state+"/pki/ca-and-key.pem").want(t, 0, "All is well", "it already has 1 key")
 	for _, m := range []*machine{a, b} {
 		m.wantGreeting()
 		settings := read(t, m.settings+"/keelson.yaml")

@@ -70,6 +70,8 @@ type initCommand struct {
 	founder pki.Founder
 	// copied is set if an unfinished run has written the data of --from, and restores if the server will restore its backup.
 	copied, restores bool
+	// hasStore is set if the database in --datastore has the store already.
+	hasStore bool
 	// newRevision is that of a restored store, or 0 if restore chooses it.
 	newRevision int64
 }
@@ -120,6 +122,9 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return err
 	}
 	if c.dryRun {
+		if c.keepsOldStore() {
+			p.Note(keptUncounted)
+		}
 		return c.preview(c.result(), "")
 	}
 	if !c.earlier.finished {
@@ -131,6 +136,11 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return err
 	}
 	return c.reportNoCopy()
+}
+
+// keepsOldStore reports whether the server gets a store from before this run, although the flags ask for no data.
+func (c *initCommand) keepsOldStore() bool {
+	return (c.earlier.finished || c.hasStore) && c.source.from == "" && c.opts.StandbyOf == ""
 }
 
 // inS3 returns the first place that the flags put in S3, if there is one.
@@ -344,7 +354,7 @@ func (c *initCommand) write(ctx context.Context) error {
 }
 
 func (c *initCommand) ending() ending {
-	e := ending{result: c.result(), voters: 1}
+	e := ending{result: c.result(), voters: 1, oldStore: c.keepsOldStore()}
 	e.before = fmt.Sprintf("The server %s is set up. Clients reach it at %s.\n", c.self.Name, c.self.ClientURL)
 	if c.restores {
 		e.before += "Its data comes from " + c.backupPlace().String() + ".\n"

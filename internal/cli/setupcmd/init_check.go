@@ -26,8 +26,7 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 	if err := c.checkMachine(ctx); err != nil {
 		return err
 	}
-	hasStore, err := c.checkStore(ctx)
-	if err != nil {
+	if c.hasStore, err = c.checkStore(ctx); err != nil {
 		return err
 	}
 	if err := c.founder.Check(ctx); err != nil {
@@ -50,12 +49,12 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 	}
 	switch {
 	case c.opts.StandbyOf != "":
-		return c.checkStandby(ctx, hasStore)
+		return c.checkStandby(ctx, c.hasStore)
 	case c.source.from != "" && !c.copied:
 		if err := c.checkSource(ctx); err != nil {
 			return fmt.Errorf("--from: %w", err)
 		}
-	case c.source.from == "" && !hasStore:
+	case c.source.from == "" && !c.hasStore:
 		return c.checkEmptyStart(ctx)
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
@@ -75,11 +76,16 @@ type ending struct {
 	before, after string
 	// voters is how many members must vote in the end. It is 0 for a spare, which will not serve yet.
 	voters int
+	// oldStore is set if the store was there before this run, and the flags name no source of data.
+	oldStore bool
 }
 
 // finish starts the service, waits for it, and prints the result.
 func (s *setup) finish(ctx context.Context, e ending) error {
 	if !s.place.UnderSystemd {
+		if e.oldStore {
+			s.p.Note(keptUncounted)
+		}
 		return s.p.Result(e.result, e.before+"\nStart the server:\n  "+e.StartCommand+"\n"+e.after)
 	}
 	if err := s.pointService(); err != nil { // keelson.env may have been lost since an earlier run
@@ -107,7 +113,27 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 	if printed := s.p.Result(e.result, e.before+"\n"+text+e.after); printed != nil {
 		return printed
 	}
+	if e.oldStore {
+		s.noteKeptKeys(ctx)
+	}
 	return err
+}
+
+const (
+	keptAdvice    = " A new Kubernetes cluster would find the old one's objects there. To begin empty, see docs/set-up/systemd.md#begin-again-with-an-empty-store"
+	keptUncounted = "The store is not new, and this command keeps any keys that it has." + keptAdvice
+)
+
+// noteKeptKeys says that the running server has keys from before this run, if it has any.
+func (s *setup) noteKeptKeys(ctx context.Context) {
+	var status statusJSON
+	text, _ := s.status(ctx, command.FormatJSON) // a store that is not well has keys too
+	switch err := json.Unmarshal([]byte(text), &status); {
+	case err != nil, status.Keys == nil:
+		s.p.Note(keptUncounted)
+	case *status.Keys > 0:
+		s.p.Note("The store is not new: it already has " + units.Count(*status.Keys, "key") + ", which this command keeps." + keptAdvice)
+	}
 }
 
 // start first ends a loop of failing starts, such as those without keelson.yaml. Its state would pass for a failure of this start.
@@ -131,8 +157,9 @@ func (s *setup) status(ctx context.Context, format string) (string, error) {
 	return out.String(), err
 }
 
-// statusJSON has the parts of the status that end the wait.
+// statusJSON has the parts of the status that a setup reads.
 type statusJSON struct {
+	Keys    *int64
 	Well    bool
 	Members []struct{ Name, Role, Error string }
 }
