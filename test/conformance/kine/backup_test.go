@@ -62,10 +62,10 @@ func TestBackupByVariables(t *testing.T) {
 
 	t.Setenv("KEELSON_RESTORE_IF_EMPTY", "true")
 	t.Setenv("KEELSON_BACKUP_STORE", store.ID.String())
-	start().exits(1, "--restore-if-empty needs --backup-identity-file")
+	start().exits(1, "KEELSON_RESTORE_IF_EMPTY needs KEELSON_BACKUP_IDENTITY_FILE")
 	other, otherFile := agetest.Key(t)
 	t.Setenv("KEELSON_BACKUP_IDENTITY_FILE", otherFile)
-	start().exits(1, "no secret key for any --backup-recipient")
+	start().exits(1, "no secret key for any KEELSON_BACKUP_RECIPIENT")
 	t.Setenv("KEELSON_BACKUP_RECIPIENT", recipient+","+other)
 	start().exits(1, archive.ErrWrongKey.Error())
 	t.Setenv("KEELSON_BACKUP_IDENTITY_FILE", identityFile)
