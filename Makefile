@@ -152,7 +152,7 @@ fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers
 
 # The packages that decide.
 MUTATED := ./sqllog/mvcc ./internal/kube/exempt ./sqllog/lessor ./watch ./compact ./internal/lineage ./internal/backup/standing ./internal/node/start \
-	./internal/cluster/oldcopy ./internal/cluster/selfmanage ./internal/cluster/trust
+	./internal/cluster/oldcopy ./internal/cluster/selfmanage ./internal/cluster/trust ./internal/move/kine/statefile
 
 .PHONY: mutants
 mutants: tools ## Change conditions, boundaries and returned errors in the code that decides, and count the changes that its tests notice. MUTANTS takes flags, as in MUTANTS="-seed 2".

@@ -134,11 +134,14 @@ var allowed = map[string]string{
 	"internal/move/kine/kinetable":          "",
 	"internal/move/kine/kinetable/kineconv": "etcdfile internal/move/kine/kinetable sqllog/mvcc",
 	"internal/move/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/node/datastore internal/move/kine/kinetable/kineconv
-		internal/move/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
+		internal/move/kine/kinetable internal/move/kine/mirror internal/move/kine/statefile server/config sqllog sqllog/mvcc sqllog/verify`,
+	"internal/move/kine/statefile": "",
+	"internal/move/kine/mirror":    "drivers internal/move/kine/kinetable sqllog/mvcc",
+	"internal/move/kine/inplace":   "internal/move/kine/takeover internal/node/instance internal/node/process internal/node/store server/config",
 	"internal/move/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/move/kine/kinetable
-		internal/move/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
+		internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":         "internal/node/datastore embed/kine/tls internal/move/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed":         "internal/node/datastore embed/kine/tls internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config",
 	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/move/kine/kineserver internal/node/instance internal/node/process",
 	"embed/s3":      "internal/backup/destination/s3",
 	"embed/tracing": "internal/node/process internal/node/tracing server/config",

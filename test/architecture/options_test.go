@@ -23,6 +23,7 @@ var wiring = map[string]string{
 	"node/instance":        "instance.go",
 	"backup/timemachine":   "timemachine.go",
 	"move/kine/kineserver": "server.go variables.go",
+	"move/kine/inplace":    "inplace.go",
 	"move/kine/takeover":   "drop.go",
 }
 

@@ -48,9 +48,8 @@ interrupt the command, and run it again. If you start this version on the store 
 
 For the store of keelson kine or of a server that is embedded in a Go program, set --data-dir to the directory state.db.keelson,
 or to its parent directory. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in
-public. At its first start, this version of 'keelson kine' renames a column of kine's old table, so that kine cannot read the
-table. The downgrade restores the column's name, because older Keelson versions expect a readable table. The table still refuses
-writes.`,
+public. The command also leaves kine's table as older versions expect it: it is readable, and refuses writes. Those versions do not
+keep state.db current, so a copy of that file is then no backup.`,
 	NewRunner: func() command.Runner { return new(downgradeCommand) },
 }
 

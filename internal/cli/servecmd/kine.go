@@ -24,52 +24,57 @@ var Kine = &command.Command{
 	},
 	Usage: []string{"[flags]"},
 	Details: `Running the binary through a link named kine is the same as running 'keelson kine'. At the first start, Keelson
-copies kine's data, and blocks kine's table, so that kine can no longer read or write it.`,
+copies kine's data, and seals kine's table, so that kine can no longer read or write it.
+
+With SQLite, Keelson then keeps the file current. A copy of it is a backup, and kine can start on it after Keelson has stopped
+cleanly. KEELSON_KINE_FILE=off empties the file instead.`,
 	Foreign: kineLine(""),
 }
 
 // KineRelease is "keelson kine release".
 var KineRelease = &command.Command{
 	Name:    "kine release",
-	Summary: "Unblock kine's table, so that you can switch back to kine.",
+	Summary: "Open kine's table for kine, and set Keelson's store aside.",
 	Examples: [2]string{
 		"keelson kine release --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine release --endpoint postgres://kine@db/kine",
 	},
 	Usage: []string{"[flags]"},
-	Details: `Stop Keelson first, and use the same --endpoint. kine will not have the writes that were made since Keelson took over.
-Keelson's data is kept.`,
+	Details: `Stop Keelson first. Keelson's data is kept under a new name.
+
+With SQLite, a clean stop opens the file without this command. Use it for a copy of the file, or if a start asks you to choose
+between the file and the store. With Postgres, kine will not have the writes that were made since Keelson took over.`,
 	Foreign: kineLine("release"),
 }
 
 // KineDrop is "keelson kine drop".
 var KineDrop = &command.Command{
 	Name:    "kine drop",
-	Summary: "Permanently delete kine's old rows.",
+	Summary: "Permanently delete the rows in kine's table.",
 	Examples: [2]string{
 		"keelson kine drop --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine drop --endpoint postgres://kine@db/kine --yes",
 	},
 	Usage: []string{"--yes [flags]", "--dry-run [flags]"},
 	Details: `The command refuses if Keelson's store is damaged. Afterwards 'keelson kine release' no longer works. With SQLite,
-stop Keelson first.`,
+stop Keelson first. Keelson then no longer keeps the file current, so a copy of it is no backup.`,
 	Foreign: kineLine("drop"),
 }
 
 // KineAccept is "keelson kine accept".
 var KineAccept = &command.Command{
 	Name:    "kine accept",
-	Summary: "Keep using Keelson's data after someone has restored a copy of kine's file or table.",
+	Summary: "Keep using Keelson's data, although kine's file or table was replaced or removed.",
 	Examples: [2]string{
 		"keelson kine accept --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine accept --endpoint postgres://kine@db/kine",
 	},
 	Usage: []string{"[flags]"},
-	Details: `Restoring kine's file or table does not change the keys, because Keelson no longer reads them from there. After
-such a restore, Keelson refuses to start, so that you do not assume that the keys were restored. Run this command to continue with
-Keelson's current data.
+	Details: `With SQLite, the command moves the file aside, unless it is the store's own. Keelson then writes the file again from its
+store. The server may keep running.
 
-If kine's SQLite file is damaged, the command moves it aside, and replaces it with a file that has no rows.`,
+With Postgres, a restored copy of kine's table does not change the keys. Keelson refuses to start, so that you do not assume
+that the keys were restored. Run this command to continue with Keelson's current data.`,
 	Foreign: kineLine("accept"),
 }
 

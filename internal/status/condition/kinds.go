@@ -249,8 +249,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KineUnnoted, Severity: Warning,
-		Meaning: "Keelson cannot mark kine's old database file or table as taken over, because it is corrupt or not writable. Without that mark, Keelson may not notice if someone restores an old copy, and kine may be able to start on the stale data",
-		Cure:    "Free up disk space, or fix the permissions. The server retries automatically. If the file is corrupt, [replace it](../advanced/kine.md#if-kines-file-is-damaged)",
+		Meaning: "Keelson cannot update kine's SQLite file, so a copy of that file lacks the latest writes. On Postgres, Keelson cannot seal kine's old table, so kine may be able to start on the stale data",
+		Cure:    "Free up disk space, or fix the permissions. The server retries automatically",
 	},
 	{
 		Name: BuriedWrites, Severity: Critical,
@@ -289,8 +289,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KinePutBack, Severity: Critical,
-		Meaning: "The database file that kine used before Keelson took over was replaced or modified. Restoring that file does not restore any keys, because Keelson keeps the data in its own files. If the server can tell that the file is a restored copy, it will refuse to start next time",
-		Cure:    "[Restore a backup of Keelson's data, or keep the current data with `keelson kine accept`](../advanced/kine.md#if-a-copy-of-kines-data-is-put-back)",
+		Meaning: "kine's SQLite file was replaced or removed while the server runs. The server still serves its own data, and no longer updates the file. The next start restores that file, or begins with an empty store, or is refused",
+		Cure:    "[Restart the server, or keep the current data with `keelson kine accept`](../advanced/kine.md#back-up-restore-and-reset)",
 	},
 	{
 		Name: StoreFailed, Severity: Critical,

@@ -89,10 +89,10 @@ const (
 	Fenced         Name = "fenced"
 )
 
-// KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
+// KinePutBack says that kine's file was replaced or removed under a running server.
 const KinePutBack Name = "kine_put_back"
 
-// KineUnnoted says that kine's retired file or table is damaged, or that its note or its seal cannot be written.
+// KineUnnoted says that kine's file cannot be updated, or that its table in Postgres cannot be sealed.
 const KineUnnoted Name = "kine_unnoted"
 
 // CheckHangs says that a Check has not returned, so its conditions are unknown. The List sets it.

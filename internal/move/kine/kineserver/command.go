@@ -199,7 +199,7 @@ func (p Program) accept(ctx context.Context, c *commandLine) error {
 	}
 	text := "Keelson continues with its current data. Nothing was restored."
 	if c.dryRun {
-		text = "Keelson would continue with its current data. A copy of kine's table that was put back would be ignored, and not restored."
+		text = "Keelson would continue with its current data. A copy of kine's table that was put back would not be restored."
 	}
 	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
 }

@@ -99,7 +99,7 @@ func TestRefusals(t *testing.T) {
 		"--endpoint=mysql://" + rest:                   "keelson migrate",
 		"--endpoint=nats://" + rest:                    "docs/advanced/kine.md",
 		"--endpoint=t4://" + rest:                      "docs/advanced/kine.md",
-		"--endpoint=litestream://a":                    "KEELSON_BACKUP_SCHEDULE",
+		"--endpoint=litestream://a":                    "Use sqlite://",
 		"--endpoint=https://" + rest:                   "names an etcd",
 		"--endpoint=" + rest:                           "must begin",
 		"--endpoint=postgres://" + rest:                "authentication failed",

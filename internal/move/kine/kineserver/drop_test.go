@@ -33,11 +33,11 @@ func TestDrop(t *testing.T) {
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 500)
 		d.Query(t, "UPDATE kine SET value = 'OLD SECRET', old_value = 'OLD SECRET'")
-		rows := d.Rows(t)
 		assert.Fails(t, command(t, d, "drop", "--yes"), "has not taken over")
 		c, _, stop := serve(t, "--endpoint", d.Endpoint())
 		etcdtest.Create(t, c, "/new", "v")
 		stop()
+		rows := d.Rows(t)
 		assert.Fails(t, command(t, d, "drop"), "--yes")
 		assert.Equal(t, d.Rows(t) == rows, true)
 
@@ -71,21 +71,24 @@ func TestDropNeedsASoundStore(t *testing.T) {
 	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		d.Fill(t, 3)
-		rows := d.Rows(t)
 		_, _, stop := serve(t, "--endpoint", d.Endpoint())
 		stop()
-		store, log := d, "keelson.log"
-		if d.File != "" {
-			store, log = kinetest.Database{File: filepath.Join(d.File+".keelson", "member", "keelson.db")}, "log"
-		}
-		for _, c := range []struct {
+		rows := d.Rows(t)
+		type fault struct {
 			in           kinetest.Database
 			sql, refusal string
-		}{
-			{d, "UPDATE keelson_takeover SET revision = 3", "written or replaced"},
-			{d, "UPDATE keelson_takeover SET revision = 99", "is older than"},
-			{store, "UPDATE " + log + " SET value = meta WHERE length(value) = 1", "is damaged"},
-		} {
+		}
+		const spoil = "log SET value = meta WHERE length(value) = 1"
+		store := kinetest.Database{File: filepath.Join(d.File+".keelson", "member", "keelson.db")}
+		faults := []fault{{store, "UPDATE " + spoil, "is damaged"}}
+		if d.File == "" {
+			faults = []fault{
+				{d, "UPDATE keelson_takeover SET revision = 3", "written or replaced"},
+				{d, "UPDATE keelson_takeover SET revision = 99", "is older than"},
+				{d, "UPDATE keelson." + spoil, "is damaged"},
+			}
+		}
+		for _, c := range faults {
 			c.in.Query(t, c.sql)
 			assert.Fails(t, command(t, d, "drop", "--yes"), c.refusal)
 		}

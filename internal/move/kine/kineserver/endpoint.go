@@ -72,7 +72,7 @@ func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 	case c.hasScheme("nats", "jetstream", "t4", "split"):
 		err = errors.New("NATS, t4 and split are not supported. Copy the keys from the running kine: see \"Other databases\" in docs/advanced/kine.md")
 	case c.hasScheme("litestream"):
-		err = errors.New("litestream:// is not supported, because Litestream would copy only kine's old file. Use sqlite:// and KEELSON_BACKUP_SCHEDULE")
+		err = errors.New("litestream:// is not supported. Use sqlite://, and run Litestream as a process of its own")
 	case c.Remote():
 		err = errors.New("--endpoint names an etcd, so there is nothing to serve: give that URL to the clients")
 	default:

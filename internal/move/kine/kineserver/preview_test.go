@@ -11,6 +11,14 @@ import (
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
 
+// marksQuery selects what Keelson has noted in kine's database.
+func marksQuery(d kinetest.Database) string {
+	if d.File == "" {
+		return "SELECT revision FROM keelson_takeover"
+	}
+	return "SELECT * FROM keelson_file"
+}
+
 func TestPreviewsAndJSON(t *testing.T) {
 	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
@@ -28,7 +36,7 @@ func TestPreviewsAndJSON(t *testing.T) {
 		assert.Fails(t, command(t, d, "release", "-w", "yaml"), "simple or json")
 		_, _, stop := serve(t, "--endpoint", d.Endpoint())
 		stop()
-		state := func() string { return d.Rows(t) + d.Query(t, "SELECT revision FROM keelson_takeover") }
+		state := func() string { return d.Rows(t) + d.Query(t, marksQuery(d)) }
 		before := state()
 		for _, word := range []string{"release", "drop", "drop --yes", "accept"} {
 			prints(word+" --dry-run", "\nNothing was changed.\n")

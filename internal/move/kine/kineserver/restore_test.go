@@ -52,9 +52,18 @@ func TestRestoreIfEmpty(t *testing.T) {
 		d.Fill(t, 1)
 		finds(d, "v ")
 
-		// Rows that were taken over are old. They do not replace the backup, even if that is missing.
 		loseStore()
-		_, err := start(d, t.TempDir())
+		got, err := start(d, t.TempDir())
+		if d.File != "" {
+			// The file is current, so it is restored, and the backup is not needed.
+			assert.OK(t, err)
+			assert.Equal(t, got, "v w")
+			assert.OK(t, command(t, d, "drop", "--yes"))
+			loseStore()
+			_, err = start(d, t.TempDir())
+		}
+
+		// Old or dropped rows do not replace the backup, even if that is missing.
 		assert.Fails(t, err, "Restore the store from a backup")
 		finds(d, "v w")
 

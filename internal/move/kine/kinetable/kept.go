@@ -5,6 +5,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"syscall"
+
+	sqlite3 "github.com/mattn/go-sqlite3"
 )
 
 // A "kept" file is an SQLite file whose table kine has the live keys of a Keelson store, without history. Format 1 has four side tables:
@@ -79,6 +82,33 @@ func OpenKept(ctx context.Context, path string) (*DB, error) {
 
 // keptBusyMillis is how long an update waits for another writer, such as Litestream.
 const keptBusyMillis = 1000
+
+// PeekHeaders reads a file's header twice: as SQLite sees it, and without the WAL. It changes nothing. A header that is missing is zero,
+// and one that cannot be read is nil. This process must not have the file open.
+func PeekHeaders(ctx context.Context, path string) (withWAL, withoutWAL *Header) {
+	peek := func(params string) *Header {
+		d, err := open(ctx, SQLite, sqliteURI(path, params))
+		if err != nil {
+			return nil
+		}
+		defer d.Close()
+		m, err := d.Marks(ctx)
+		if err != nil {
+			return nil
+		}
+		return &m.Header
+	}
+	return peek("mode=ro"), peek("mode=ro&immutable=1")
+}
+
+// IsFull reports whether an error says that the disk is full.
+func IsFull(err error) bool {
+	e, ok := errors.AsType[sqlite3.Error](err)
+	return ok && (e.Code == sqlite3.ErrFull || e.SystemErrno == syscall.ENOSPC || e.ExtendedCode == shmSizeError) || errors.Is(err, syscall.ENOSPC)
+}
+
+// shmSizeError is SQLITE_IOERR_SHMSIZE: the file -shm could not grow.
+var shmSizeError = sqlite3.ErrIoErr.Extend(19)
 
 // Marks reads the marks of an SQLite file. It does not scan the table.
 func (d *DB) Marks(ctx context.Context) (Marks, error) {

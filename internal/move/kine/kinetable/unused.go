@@ -62,7 +62,7 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 		err = errors.Join(err, probe.Close())
 	}
 	if e, ok := errors.AsType[sqlite3.Error](err); ok && e.Code == sqlite3.ErrBusy {
-		return true, fmt.Errorf("%w (another program has %s open)", ErrInUse, d.path)
+		return true, fmt.Errorf("%w (another program has %s open. A reader such as Litestream must stop for this one start too)", ErrInUse, d.path)
 	}
 	if err != nil || mode == "wal" {
 		return true, err

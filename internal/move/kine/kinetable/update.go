@@ -42,6 +42,11 @@ func (d *DB) Update(ctx context.Context, marks Marks, fn func(*Update) error) (e
 	case now != marks:
 		return ErrChanged
 	}
+	if marks.ID != 0 { // see guardSQL
+		if err := exec(ctx, tx, `DELETE FROM keelson_file`); err != nil {
+			return err
+		}
+	}
 	u := &Update{Header: marks.Header, ctx: ctx, tx: tx, prepared: map[string]*sql.Stmt{}}
 	if err := fn(u); err != nil {
 		return err
@@ -71,8 +76,8 @@ func (u *Update) run(query string, args ...any) error {
 }
 
 func (u *Update) writeHeader() error {
-	err := u.run(`REPLACE INTO keelson_file (rowid, format, id, serial, revision, point, top, off, keys_sum, leases_sum, settings_sum)
-		VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
+	err := u.run(`INSERT INTO keelson_file (format, id, serial, revision, point, top, off, keys_sum, leases_sum, settings_sum)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
 		keptFormat, int64(u.ID), u.Serial, u.Revision, u.Point, u.Top, u.Off, int64(u.sums.keys), int64(u.sums.leases), int64(u.sums.settings))
 	if err != nil {
 		return err
@@ -82,6 +87,16 @@ func (u *Update) writeHeader() error {
 		return err
 	}
 	return u.run(`INSERT INTO sqlite_sequence (name, seq) VALUES ('kine', ?)`, max(u.Revision, u.Top))
+}
+
+// guardSQL makes a sealed file refuse the writes of other programs. Only inside an update is there no header.
+// The triggers have the names of a block's, so that whatever removes a block removes them too.
+func guardSQL() (all []string) {
+	for _, op := range []string{"insert", "update", "delete"} {
+		all = append(all, `CREATE TRIGGER keelson_block_`+op+` BEFORE `+op+` ON kine WHEN EXISTS (SELECT 1 FROM keelson_file)
+			BEGIN SELECT RAISE(ABORT, 'Keelson keeps this table. Change keys through its API, or run keelson kine release on a copy'); END`)
+	}
+	return all
 }
 
 // reset drops all tables of kine and Keelson, and creates a sealed table kine and the header's table.
@@ -100,11 +115,11 @@ func (u *Update) Clear() error {
 	if err := u.reset(); err != nil {
 		return err
 	}
-	return exec(u.ctx, u.tx,
+	return exec(u.ctx, u.tx, append(guardSQL(),
 		`CREATE TABLE keelson_keys (main INTEGER, sub INTEGER, id INTEGER, version INTEGER, lease INTEGER, renamed INTEGER, hash INTEGER,
 			PRIMARY KEY (main, sub)) WITHOUT ROWID`,
 		`CREATE TABLE keelson_leases (id INTEGER PRIMARY KEY, ttl INTEGER)`,
-		`CREATE TABLE keelson_settings (n INTEGER PRIMARY KEY, kind INTEGER, data BLOB)`)
+		`CREATE TABLE keelson_settings (n INTEGER PRIMARY KEY, kind INTEGER, data BLOB)`)...)
 }
 
 // TurnOff leaves the file as DB.Drop does, but with a header. The old values stay in free pages until DB.Drop is called.
@@ -124,7 +139,8 @@ func (u *Update) Open() error {
 	if u.Top > 0 {
 		return nil
 	}
-	err := exec(u.ctx, u.tx, `ALTER TABLE kine RENAME COLUMN `+sealedName+` TO name`, fmt.Sprintf(`UPDATE kine SET id = %d - id WHERE id < 0`, u.Revision))
+	err := exec(u.ctx, u.tx, append(unblockSQL(SQLite),
+		`ALTER TABLE kine RENAME COLUMN `+sealedName+` TO name`, fmt.Sprintf(`UPDATE kine SET id = %d - id WHERE id < 0`, u.Revision))...)
 	if err != nil {
 		return err
 	}
@@ -157,7 +173,7 @@ func (u *Update) Seal() error {
 		fmt.Sprintf(`UPDATE kine SET id = %d - id WHERE id > %[1]d`, u.Revision),
 		`ALTER TABLE kine RENAME COLUMN name TO `+sealedName)
 	u.Top = 0
-	return exec(u.ctx, u.tx, statements...)
+	return exec(u.ctx, u.tx, append(statements, guardSQL()...)...)
 }
 
 // Revisions returns the revisions of all keys, in ascending order.

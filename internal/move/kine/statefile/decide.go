@@ -59,7 +59,7 @@ func Decide(f Facts) Decision {
 		return Decision{Refuse, edited}
 	case f.isOwn():
 		return besideOwnFile(f)
-	case f.Record.Phase == Keeping:
+	case f.Record.Phase == Keeping && (!f.Moved || f.Continues()):
 		return besideKeeper(f)
 	case f.Record.Phase == Made:
 		return besideNewStore(f)
@@ -90,11 +90,11 @@ func (f Facts) isOwn() bool {
 	if f.Record.Phase == Made {
 		return f.File == Kept && f.Stamp == f.Record.Stamp // a later update is another copy, since this store has written none
 	}
-	return (f.File == Kept || f.File == Dropped) && f.Stamp.reaches(f.Record.Stamp)
+	return (f.File == Kept || f.File == Dropped) && f.Stamp.Reaches(f.Record.Stamp)
 }
 
 // Continues reports whether the file is the one that the store has last written, whatever kine has added to it since.
-func (f Facts) Continues() bool { return f.Record.Phase == Keeping && f.Stamp.reaches(f.Record.Stamp) }
+func (f Facts) Continues() bool { return f.Record.Phase == Keeping && f.Stamp.Reaches(f.Record.Stamp) }
 
 func besideOwnFile(f Facts) Decision {
 	if f.File == Kept && f.FileAhead {
@@ -113,7 +113,7 @@ func besideKeeper(f Facts) Decision {
 	case Retired, Dropped:
 		return Decision{Refuse, oldCopy}
 	case Kept:
-		if f.Record.Phase == Keeping && f.Stamp.reaches(Stamp{f.Record.Stamp.ID, f.Record.Settled}) {
+		if f.Record.Phase == Keeping && !f.Record.Stopped && f.Stamp.Reaches(Stamp{f.Record.Stamp.ID, f.Record.Settled}) {
 			return Decision{Refuse, "lacks its last updates, so it is a recent copy, or has lost its file -wal"}
 		}
 		return Decision{Restore, replaced}
@@ -136,21 +136,22 @@ func besideNewStore(f Facts) Decision {
 	return besideKeeper(f)
 }
 
-// besideOtherStore decides for a store that has not kept this file current.
+// besideOtherStore decides for a store that has not kept this file current, or not in this place.
 func besideOtherStore(f Facts) Decision {
 	// A store that knows nothing of a file comes from a restore, and its operator wants that data.
 	restored := !f.HasNote && (f.Record.Phase == Unrecorded || f.Record.Phase == Claimed)
+	hasStamped := f.Record.Phase == Off || f.Record.Phase == Keeping
 	switch f.File {
 	case Missing:
 		if !restored {
-			return Decision{Refuse, "is missing, which may be a reset or only a clean-up"}
+			return Decision{Refuse, "is missing, which may be a reset, or a store that was copied without it"}
 		}
 	case Retired, Dropped:
-		if f.OldCopy || f.Record.Phase == Off {
+		if f.OldCopy || hasStamped {
 			return Decision{Refuse, oldCopy}
 		}
 	case Blocked:
-		if f.Record.Phase == Off {
+		if hasStamped {
 			return Decision{Refuse, replaced}
 		}
 	case Kines:

@@ -29,7 +29,10 @@ func parseStamp(text string) (s Stamp, settled int64) {
 }
 
 func parseFacts(t *testing.T, words []string) (f Facts) {
-	flags := map[string]*bool{"note": &f.HasNote, "old-copy": &f.OldCopy, "file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead}
+	flags := map[string]*bool{
+		"note": &f.HasNote, "old-copy": &f.OldCopy, "moved": &f.Moved, "stopped": &f.Record.Stopped,
+		"file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead,
+	}
 	for _, word := range words {
 		switch name, stamp, _ := strings.Cut(word, ":"); {
 		case slices.Contains(kinds, name):
@@ -68,9 +71,10 @@ func allFacts(t *testing.T) iter.Seq[Facts] {
 		for _, store := range strings.Fields("unrecorded made made:a7 claimed:a0 keeping:a7/5 off:a7 unreadable") {
 			for _, kind := range kinds {
 				for _, stamp := range strings.Fields(": :a4 :a5 :a7 :a8 :b7") {
-					for bits := range 16 {
+					for bits := range 64 {
 						f := parseFacts(t, []string{store, kind + stamp})
 						f.HasNote, f.OldCopy, f.FileAhead, f.StoreAhead = bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&8 != 0
+						f.Moved, f.Record.Stopped = bits&16 != 0, bits&32 != 0
 						if !yield(f) {
 							return
 						}
@@ -88,7 +92,8 @@ func TestRules(t *testing.T) {
 		givesWay := !d.Action.Serves() && d.Action != Refuse
 		isBehind := f.Stamp.ID != f.Record.Stamp.ID || f.Stamp.Serial < f.Record.Stamp.Serial
 		for rule, broken := range map[string]bool{
-			"SF1: a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind,
+			"SF1: a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind && f.File != Empty,
+			"SF2: a store gives way in another place":   givesWay && f.Record.Phase == Keeping && f.Moved && isBehind,
 			"SF2: the wrong store gives way":            givesWay && f.Record.Phase != Keeping && f.Record.Phase != Made,
 			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind,
 			"SF3: the file's writes are overwritten":    overwrites && (f.File == Kines || f.File == Edited || f.File == Kept && f.FileAhead),

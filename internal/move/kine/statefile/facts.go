@@ -10,6 +10,8 @@ type Facts struct {
 
 	HasStore bool
 	Record   Record
+	// Moved is set if the store has not kept the file in this place. It is a copy of a store's directory, or the lock file was removed.
+	Moved bool
 	// HasNote is set if an earlier release has noted kine's file in the store.
 	HasNote bool
 
@@ -47,8 +49,8 @@ type Stamp struct {
 	Serial int64
 }
 
-// reaches reports whether s is other, or a later update of the same file.
-func (s Stamp) reaches(other Stamp) bool {
+// Reaches reports whether s is other, or a later update of the same file.
+func (s Stamp) Reaches(other Stamp) bool {
 	return s.ID != 0 && s.ID == other.ID && s.Serial >= other.Serial
 }
 
@@ -58,6 +60,8 @@ type Record struct {
 	Stamp Stamp
 	// Settled is the last serial number that has reached the main file. Later updates may be only in its WAL, while a reader holds that.
 	Settled int64
+	// Stopped is set after a clean stop. The file with its WAL is then the data, as under kine.
+	Stopped bool
 }
 
 // Phase says how far a store has got in keeping the file.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
@@ -16,13 +15,7 @@ import (
 
 // acceptFile makes the store win over whatever is in the place of the file.
 func (s *tableAndStore) acceptFile(ctx context.Context) error {
-	d, err := s.decide(ctx)
-	if err == nil && d.Action == statefile.CatchUp && s.facts.File == statefile.Kept {
-		var l *lineage.Lineage
-		l, err = s.storeLineage(ctx)
-		s.compare(l, 0)
-		d = statefile.Decide(s.facts)
-	}
+	d, err := s.decideFully(ctx)
 	switch {
 	case errors.Is(err, drivers.ErrLocked):
 		// A running server has compared the file with its store. It would have stopped, or reported a condition.
@@ -89,8 +82,10 @@ func (s *tableAndStore) openForKine(ctx context.Context) (top int64, _ error) {
 
 // checkServed returns an error unless a start would serve the store.
 func (s *tableAndStore) checkServed(ctx context.Context) (statefile.Decision, error) {
-	d, err := s.decide(ctx)
+	d, err := s.decideFully(ctx)
 	switch {
+	case errors.Is(err, drivers.ErrLocked):
+		return d, fmt.Errorf("stop Keelson first: %w", err)
 	case err != nil, d.Action.Serves():
 		return d, err
 	case d.Action == statefile.Refuse:
@@ -137,10 +132,11 @@ func (s *tableAndStore) turnOff(ctx context.Context, why kinetable.Off, revision
 
 // downgradeFile leaves the file and the store as a takeover by an earlier release does.
 func (s *tableAndStore) downgradeFile(ctx context.Context) error {
-	if _, err := s.checkServed(ctx); err != nil {
+	d, err := s.checkServed(ctx)
+	if err != nil {
 		return err
 	}
-	if s.facts.File == statefile.Damaged || s.facts.File == statefile.Missing {
+	if d.Action == statefile.Replace || s.facts.File == statefile.Missing {
 		if err := s.replaceFile(ctx); err != nil {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
+	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -31,6 +32,8 @@ type copier struct {
 
 // newStore describes the store that is being made.
 type newStore struct {
+	// decision says why it is made. It is set only for SQLite.
+	decision statefile.Decision
 	// compact is the least compact revision of the copy; see kineconv.Converter.Whole.
 	compact int64
 	// above is set if the store takes the place of one that it does not continue. It is a revision of that store.

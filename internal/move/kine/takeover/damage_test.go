@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
@@ -35,27 +34,21 @@ func damage(t *testing.T, d kinetest.Database, part string) []byte {
 	return content
 }
 
-func TestRetiredFileIsDamaged(t *testing.T) {
-	for _, part := range []string{"first page", "format", "end", "keelson_takeover", "keelson_note_v1"} {
+func TestFileIsDamaged(t *testing.T) {
+	for _, part := range []string{"first page", "format", "end", "keelson_file", "kine", "keelson_keys"} {
 		t.Run(part, func(t *testing.T) {
 			t.Parallel()
 			d := takenOver(t, kinetest.File(t))
-			store := run(t, d)
+			serve(t, d).stop()
+			info, err := os.Stat(d.File)
+			assert.OK(t, err)
 			content := damage(t, d, part)
-			assert.Equal(t, run(t, d), store)
+			assert.OK(t, os.Chtimes(d.File, info.ModTime(), info.ModTime())) // a failing disk leaves the time
 			preview := options(d)
 			preview.DryRun = true
 			assert.OK(t, Accept(t.Context(), preview))
-			conditions, stop := serve(t, d)
-			assert.Equal(t, conditions.Holds(condition.KineUnnoted), true)
-
-			assert.OK(t, Accept(t.Context(), options(d)))
-			stop()
-			assert.Equal(t, conditions.Holds(condition.KineUnnoted), false)
-			wantFinding(t, d, untouched)
-			wantSealed(t, d, true)
-			_, err := Release(t.Context(), options(d))
-			assert.Fails(t, err, "keelson migrate")
+			serve(t, d).put("/new").stop()
+			assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1"), "/1|/2|/3|/new")
 			aside, _ := filepath.Glob(d.File + "-damaged-*[0-9]")
 			if len(aside) != 1 {
 				t.Fatalf("set aside: %q", aside)
@@ -71,7 +64,7 @@ func TestDamagedFileWithoutStore(t *testing.T) {
 	d := kinetest.File(t)
 	d.Fill(t, 3)
 	damage(t, d, "first page")
-	assert.Equal(t, errors.Is(Accept(t.Context(), options(d)), kinetable.ErrDamaged), true)
+	assert.Fails(t, Accept(t.Context(), options(d)), "is missing")
 	_, err := Run(t.Context(), options(d))
 	assert.Equal(t, errors.Is(err, kinetable.ErrDamaged), true)
 }

@@ -29,6 +29,8 @@ type fileFacts struct {
 	damage error
 	// hasLooked is set once look has succeeded.
 	hasLooked bool
+	// lock is the lock file, while the lock is held.
+	lock *os.File
 	// open is kinetable.OpenFile or kinetable.OpenKept.
 	open func(ctx context.Context, path string) (*kinetable.DB, error)
 }
@@ -45,11 +47,15 @@ func (s *tableAndStore) look(ctx context.Context) (err error) {
 		return err
 	}
 	f := &s.facts
-	f.HasStore, f.Record = s.hasStore, s.record.Record
+	f.HasStore, f.Record, f.Moved = s.hasStore, s.record.Record, !s.livesHere()
 	if f.HasNote, err = datadir.Exists(datadir.KineNote.In(s.dataDir())); err != nil {
 		return err
 	}
-	switch err := s.readMarks(ctx); {
+	err = s.readMarks(ctx)
+	for kinetable.IsFull(err) && s.giveUpSpace() {
+		err = s.readMarks(ctx)
+	}
+	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		f.File = statefile.Missing
 	case errors.Is(err, kinetable.ErrDamaged):
@@ -69,6 +75,9 @@ func (s *tableAndStore) readMarks(ctx context.Context) (err error) {
 		return err
 	}
 	if s.table == nil {
+		if err := s.removeStaleWAL(ctx); err != nil {
+			return err
+		}
 		if s.table, err = s.open(ctx, s.File); err != nil {
 			return err
 		}
@@ -78,6 +87,32 @@ func (s *tableAndStore) readMarks(ctx context.Context) (err error) {
 	}
 	s.marks, err = s.table.Marks(ctx)
 	return err
+}
+
+// removeStaleWAL sets the WAL of the store's own file aside, if a copy was put in the place of that file. SQLite would apply the WAL
+// to the copy. A reader that holds the file makes such a WAL outlast even a clean stop.
+func (s *tableAndStore) removeStaleWAL(ctx context.Context) error {
+	r := s.record
+	if r.Settled == 0 || sizeOf(s.File+"-wal") == 0 {
+		return nil
+	}
+	reaches := func(h *kinetable.Header, serial int64) bool {
+		return statefile.Stamp{ID: h.ID, Serial: h.Serial}.Reaches(statefile.Stamp{ID: r.Stamp.ID, Serial: serial})
+	}
+	withWAL, alone := kinetable.PeekHeaders(ctx, s.File)
+	isCopy := alone != nil && !reaches(alone, r.Settled)
+	switch hasOwnWAL := withWAL != nil && !reaches(withWAL, r.Stamp.Serial); {
+	case !isCopy, hasOwnWAL:
+		return nil
+	case s.DryRun:
+		return fmt.Errorf("the file was replaced, and %s-wal does not belong to it. Without --dry-run, that WAL would be set aside", s.File)
+	}
+	aside, err := datedName(s.File+"-wal", replacedSuffix, datadir.Exists)
+	if err != nil {
+		return err
+	}
+	s.Logger.Warn("the WAL does not belong to the file that was put back, and is set aside", "file", aside)
+	return errors.Join(datadir.Remove(s.File+"-shm"), datadir.Rename(s.File+"-wal", aside))
 }
 
 func (s *tableAndStore) closeFile() {
@@ -116,22 +151,43 @@ func (s *tableAndStore) decide(ctx context.Context) (statefile.Decision, error) 
 		var old bool
 		old, err = s.isOldCopy(ctx)
 		f.OldCopy = f.OldCopy || old
-	case f.File == statefile.Kept && s.marks.Top > 0 && f.Continues() && stateOf(s.File).Modified != s.record.Modified:
+	case f.File == statefile.Kept && s.marks.Top > 0 && f.Continues() && statFile(s.File).Modified != s.record.Modified:
 		err = mirror.Verify(ctx, s.File) // kine, or an operator's sqlite3, could write the open file
 	case f.Continues() && (f.File == statefile.Kines || f.File == statefile.Blocked):
 		var l *lineage.Lineage
 		l, err = s.storeLineage(ctx)
 		s.compare(l, 0)
 	}
-	switch {
-	case errors.Is(err, kinetable.ErrChecksum):
-		f.File = statefile.Edited
-	case errors.Is(err, kinetable.ErrDamaged):
-		f.File, s.damage = statefile.Damaged, err
+	return s.decideAfter(err)
+}
+
+// decideFully is decide for a command. It also finds what a start finds only later: damaged rows, and a file that is ahead of the store.
+func (s *tableAndStore) decideFully(ctx context.Context) (statefile.Decision, error) {
+	d, err := s.decide(ctx)
+	if err != nil || d.Action != statefile.CatchUp || s.facts.File != statefile.Kept {
+		return d, err
+	}
+	if err := mirror.Verify(ctx, s.File); err != nil {
+		return s.decideAfter(err)
+	}
+	l, err := s.storeLineage(ctx)
+	if err == nil {
+		s.compare(l, 0)
+	}
+	return statefile.Decide(s.facts), err
+}
+
+// decideAfter decides after a step that may have found the file's rows to be wrong.
+func (s *tableAndStore) decideAfter(err error) (statefile.Decision, error) {
+	switch isOpen := s.marks.Top > 0; {
+	case errors.Is(err, kinetable.ErrChecksum) && isOpen:
+		s.facts.File = statefile.Edited
+	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
+		s.facts.File, s.damage = statefile.Damaged, err
 	case err != nil:
 		return statefile.Decision{}, err
 	}
-	return statefile.Decide(*f), nil
+	return statefile.Decide(s.facts), nil
 }
 
 // compare compares the file's point with a store. Where the lineages cannot tell, the store's revision does, unless it is 0.

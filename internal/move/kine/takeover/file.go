@@ -110,39 +110,6 @@ func resolve(path string) (string, error) {
 	return resolve(filepath.Join(dir, target))
 }
 
-// lockFile takes the takeover lock.
-func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error) {
-	s.store = directory{path: s.dataDir(), logger: s.Logger}
-	lockPath := s.dataDir() + ".lock"
-	_, err = os.Stat(lockPath)
-	isNew := errors.Is(err, fs.ErrNotExist)
-	if isNew && s.DryRun { // nobody holds the lock, and a dry run leaves no file
-		return func() {}, nil
-	}
-	lock, err := owner.OpenFile(lockPath, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, errors.Join(err, s.checkMount())
-	}
-	if isNew {
-		// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
-		_ = owner.Match(lockPath, filepath.Base(s.File)) // only root can do that, and only root needs to
-	}
-	err = s.await(ctx, otherServer, func() (bool, error) {
-		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return false, nil
-		}
-		return true, err
-	})
-	if err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return func() {
-		_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // a forked child of this process may still have the descriptor
-		lock.Close()
-	}, nil
-}
-
 // writeNewFile creates a database with the owner and the mode of kine's file.
 func (s *tableAndStore) writeNewFile(ctx context.Context, path string, prepare func(*kinetable.DB) error) error {
 	if err := owner.WriteFile(path, nil, 0o600); err != nil {
@@ -165,7 +132,7 @@ type fileState struct {
 	Size, Modified int64
 }
 
-func stateOf(path string) fileState {
+func statFile(path string) fileState {
 	info, err := os.Stat(path)
 	if err != nil {
 		return fileState{}
@@ -178,7 +145,7 @@ type directory struct {
 	path   string
 	logger *slog.Logger
 	// publishing is called with the path of a complete draft, before that gets the store's name. Optional.
-	publishing func(draft string) error
+	publishing func(ctx context.Context, draft string) error
 }
 
 func (d directory) name() string { return d.path }
@@ -210,7 +177,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	if d.publishing != nil {
-		if err := d.publishing(work); err != nil {
+		if err := d.publishing(ctx, work); err != nil {
 			return err
 		}
 	}

@@ -80,17 +80,27 @@ func (k *Keeper) Begin(ctx context.Context) (err error) {
 	if s.File, err = resolve(s.File); err != nil { // the program may change its working directory
 		return err
 	}
-	switch err := k.round(ctx, first); {
+	err = k.round(ctx, first)
+	if k.damage.Load() != nil {
+		err = k.round(ctx, first)
+	}
+	for kinetable.IsFull(err) && k.isOpen() && s.giveUpSpace() {
+		err = k.round(ctx, first)
+	}
+	switch {
 	case errors.Is(err, errNotOurs):
 		return s.refusal(statefile.Decide(s.facts).Why)
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case err != nil && (!s.hasLooked || s.facts.File == statefile.Kept && s.marks.Top > 0):
+	case err != nil && (!s.hasLooked || k.isOpen()):
 		return fmt.Errorf("seal %s, so that kine cannot serve it while it lags: %w", s.File, err)
 	}
 	k.begun = true
 	return nil
 }
+
+// isOpen reports whether kine could start on the store's file.
+func (k *Keeper) isOpen() bool { return k.file.facts.File == statefile.Kept && k.file.marks.Top > 0 }
 
 // Run updates the file until ctx ends. A failure stops no server, and Check reports it.
 func (k *Keeper) Run(ctx context.Context) error {
@@ -189,7 +199,7 @@ func (k *Keeper) lockAndKeep(ctx context.Context, step step) error {
 	}
 	defer unlock()
 	// SQLite does not notice that its open file was replaced or overwritten.
-	before := stateOf(s.File)
+	before := statFile(s.File)
 	touched := step != first && before != k.seen
 	if touched {
 		s.closeFile()
@@ -226,7 +236,7 @@ func (k *Keeper) lockAndKeep(ctx context.Context, step step) error {
 
 // noteOwnWrites keeps the round's own update from counting as another program's. stamp is the one from before the round.
 func (k *Keeper) noteOwnWrites(stamp statefile.Stamp) {
-	if now := stateOf(k.file.File); k.file.record.Stamp != stamp && now.Inode == k.seen.Inode {
+	if now := statFile(k.file.File); k.file.record.Stamp != stamp && now.Inode == k.seen.Inode {
 		k.seen = now
 	}
 }
@@ -329,8 +339,8 @@ func (k *Keeper) checkRoom(ix, since *mvcc.Index) error {
 
 // sealOnly seals an open file that has no room for the store's writes.
 func (k *Keeper) sealOnly(ctx context.Context) error {
-	if s := &k.file; s.facts.File == statefile.Kept && s.marks.Top > 0 {
-		return s.update(ctx, (*kinetable.Update).Seal)
+	if k.isOpen() {
+		return k.file.update(ctx, (*kinetable.Update).Seal)
 	}
 	return nil
 }
@@ -343,15 +353,15 @@ func (s *tableAndStore) shrink(ctx context.Context) {
 	}
 }
 
-// finish records a clean stop. From now on the file with its WAL is the data, as under kine.
+// finish records a clean stop.
 func (k *Keeper) finish() error {
 	s := &k.file
 	if s.marks.Top == 0 {
 		return errors.New("the store's last writes are not on its disk")
 	}
 	s.closeFile()
-	s.record.Settled = s.record.Stamp.Serial
-	s.record.Modified = stateOf(s.File).Modified
+	s.record.Stopped = true
+	s.record.Modified = statFile(s.File).Modified
 	return s.record.write(s.dataDir())
 }
 

@@ -49,7 +49,7 @@ func readNoted(path string) (notedFile, error) {
 	const changesAt, schemaAt = 24, 40
 	var header [100]byte
 	_, err = f.ReadAt(header[:], 0)
-	return notedFile{stateOf(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:])}, err
+	return notedFile{statFile(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:])}, err
 }
 
 // dirFingerprint returns a text that changes when the store's directory is copied or put back.

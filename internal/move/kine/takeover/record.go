@@ -17,7 +17,7 @@ import (
 
 // record is the file datadir.KineRecord. It lies beside the store's database, so a restore of the store begins without one.
 //
-// Version 1 has two slots of one block each. A slot has the fields as 64-bit integers, big-endian, and then their CRC-32. Writes take
+// Version 1 has two slots of one block each. A slot has the fields in order, big-endian, and then their CRC-32. Writes take
 // turns between the slots, in place. So an update costs one block, and a torn one leaves the one before.
 type record struct {
 	// Writes counts the writes of the file. The slot with the higher count is valid.

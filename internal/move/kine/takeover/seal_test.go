@@ -36,14 +36,13 @@ func TestKineCannotRead(t *testing.T) {
 	slow.Test(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		wantSealed(t, takenOver(t, d), true)
-		serve(t, d) // killed, so that any unnoted change of the file is reported
 
 		// A downgrade leaves the table as an earlier release does.
 		unseal(t, d, run(t, d))
 		wantSealed(t, d, false)
 		_, err := d.Try(t, insert)
 		assert.Fails(t, err, "keelson kine release")
-		wantFinding(t, d, untouched)
+		run(t, d)
 		wantSealed(t, d, true)
 
 		_, err = Release(t.Context(), options(d))

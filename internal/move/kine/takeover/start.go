@@ -93,6 +93,7 @@ func retire(ctx context.Context, table *kinetable.DB) error {
 
 // makeFromFile makes a new store. An existing one is set aside only when the new one is complete.
 func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) (err error) {
+	s.decision = d
 	if s.hasStore {
 		s.replaced, err = s.storeLineage(ctx)
 	} else {
@@ -109,8 +110,11 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	if d.Action == statefile.Restore {
 		return s.restoreFile(ctx, d)
 	}
-	if s.hasStore && !s.facts.Continues() {
-		s.above = max(highestRevision(s.dataDir()), 1)
+	switch highest := highestRevision(s.dataDir()); {
+	case s.hasStore && !s.facts.Continues():
+		s.above = max(highest, 1)
+	case !s.hasStore && highest > max(s.status.Revision, 1): // a store was set aside here, by Release or just before a crash
+		s.above = highest
 	}
 	if s.facts.File == statefile.Missing {
 		err = s.putNewFile(ctx, "-removed", func(table *kinetable.DB) error { return table.Block(ctx) })
@@ -120,7 +124,6 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	if err != nil {
 		return fmt.Errorf("block kine's table: %w", err)
 	}
-	s.publishing(ctx, d, statefile.Stamp{})
 	if err := s.makeStore(ctx); err != nil {
 		return errors.Join(err, s.leaveToKine(ctx))
 	}
@@ -147,25 +150,24 @@ func (s *tableAndStore) leaveToKine(ctx context.Context) error {
 // replacedSuffix is the time layout of the suffix that a store gets when it gives way to the file.
 const replacedSuffix = "-replaced" + dateSuffix
 
-// publishing sets the last steps before a new store gets its name. from is the stamp of the kept file that it is made from, if any.
-func (s *tableAndStore) publishing(ctx context.Context, d statefile.Decision, from statefile.Stamp) {
-	dir := directory{path: s.dataDir(), logger: s.Logger}
-	dir.publishing = func(draft string) error {
-		if err := s.checkRoomToWork(draft); err != nil {
-			return err
-		}
-		r := record{Record: statefile.Record{Phase: statefile.Made, Stamp: from}, Revision: s.begins}
-		if err := r.write(draft); err != nil || !s.hasStore {
-			return err
-		}
-		aside, err := dir.rename(ctx, replacedSuffix)
-		if err == nil {
-			s.Logger.Warn(s.File+" "+d.Why+", so Keelson continues with what is in that place now. "+
-				"Its previous store is set aside. Delete that when you no longer need it", "store", aside)
-		}
+// beforePublishing has the last steps before a new store gets its name.
+func (s *tableAndStore) beforePublishing(ctx context.Context, draft string) error {
+	if err := s.checkRoomToWork(draft); err != nil {
 		return err
 	}
-	s.store = dir
+	r := record{Record: statefile.Record{Phase: statefile.Made}, Revision: s.begins}
+	if s.decision.Action == statefile.Restore {
+		r.Stamp = s.facts.Stamp
+	}
+	if err := r.write(draft); err != nil || !s.hasStore {
+		return err
+	}
+	aside, err := directory{path: s.dataDir(), logger: s.Logger}.rename(ctx, replacedSuffix)
+	if err == nil {
+		s.Logger.Warn(s.File+" "+s.decision.Why+", so Keelson starts from what is there now. "+
+			"Its previous store is set aside. Delete that when you no longer need it", "store", aside)
+	}
+	return err
 }
 
 // maxRevision leaves room for later raises.
@@ -189,7 +191,6 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 		return err
 	}
 	s.Logger.Info("restoring the store from kine's file, which "+d.Why, "file", s.File, "revision", s.marks.Revision)
-	s.publishing(ctx, d, s.facts.Stamp)
 	err = s.store.create(ctx, func(open opener) error {
 		written, err := writeDraft(ctx, open, func(ctx context.Context, emit func(drivers.Entry) error) error {
 			r := mvcc.NewRestorer(s.begins, emit)
@@ -216,21 +217,27 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 	return err
 }
 
-// inherited returns the users and quotas that the store had before kine wrote the file. kine's writes become a generation of its lineage.
+// inherited returns what a store that is made from kine's rows keeps of earlier ones. A file that was kept has its users and quotas.
+// The lineage goes on too, so that a backup knows the store. kine's writes, or the reset, become one of its generations.
 func (s *tableAndStore) inherited(ctx context.Context) (mirror.Settings, error) {
-	if s.marks.ID == 0 || s.marks.Off != kinetable.NotOff {
-		return mirror.Settings{Metadata: &mvcc.Metadata{AuthRev: 1}}, nil
+	settings := mirror.Settings{Metadata: &mvcc.Metadata{AuthRev: 1}, Lineage: s.replaced}
+	after := s.above
+	if s.marks.ID != 0 && s.marks.Off == kinetable.NotOff {
+		rows, err := s.table.Settings(ctx, s.marks.Header)
+		if err == nil {
+			settings, err = mirror.DecodeSettings(s.marks.Header, rows)
+		}
+		if err != nil {
+			return settings, fmt.Errorf("read the users and quotas in %s (to do without them, drop its table keelson_file): %w", s.File, err)
+		}
+		after = s.marks.Revision
 	}
-	rows, err := s.table.Settings(ctx, s.marks.Header)
-	if err != nil {
-		return mirror.Settings{}, fmt.Errorf("read the users and quotas in %s (to do without them, drop its table keelson_file): %w", s.File, err)
-	}
-	settings, err := mirror.DecodeSettings(s.marks.Header, rows)
 	if l := settings.Lineage; l != nil {
-		tally := lineage.Tally{Revision: max(s.status.Revision, l.Tally.Revision), Settings: l.Tally.Settings}
-		settings.Lineage = l.Begin(rand.Uint64()|1, s.marks.Revision).At(tally)
+		after = max(after, l.Tally.Revision)
+		tally := lineage.Tally{Revision: max(s.status.Revision, after+1), Settings: l.Tally.Settings}
+		settings.Lineage = l.Begin(rand.Uint64()|1, after).At(tally)
 	}
-	return settings, err
+	return settings, nil
 }
 
 // putNewFile makes a file under a temporary name, and gives it the name of kine's file. Whatever is there gets a suffix and the date.

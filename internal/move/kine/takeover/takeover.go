@@ -100,7 +100,7 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 	}
 	switch phase := s.status.Phase; {
 	case s.status.Dropped && !s.hasStore:
-		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
+		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the table or view kine, and the table keelson_takeover", s.store.name())
 	case phase == kinetable.Owned && !s.hasStore:
 		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
@@ -128,7 +128,7 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 }
 
 func (s *tableAndStore) errReplaced() error {
-	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's data, drop the table kine", s.store.name())
+	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's data, drop the table or view kine", s.store.name())
 }
 
 // inDataDir reports whether kine's file lies in the data directory of another store.

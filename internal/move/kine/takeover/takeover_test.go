@@ -13,14 +13,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -65,7 +66,7 @@ func stateOf(t *testing.T, d kinetest.Database) (got state) {
 	return got
 }
 
-func TestStartupStates(t *testing.T) {
+func TestStartupStatesInPostgres(t *testing.T) {
 	slow.Test(t)
 	const free, copying, owned = kinetable.Free, kinetable.Copying, kinetable.Owned
 	for _, c := range []struct {
@@ -84,37 +85,37 @@ func TestStartupStates(t *testing.T) {
 		{"table emptied", state{free, true}, "DELETE FROM kine", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
-				d.Fill(t, 3)
-				block(t, d)
-				if c.store {
-					run(t, d)
-				}
-				d.Query(t, fmt.Sprint("UPDATE keelson_takeover SET phase = ", c.phase))
-				if c.phase == free {
-					at(t, d, func(s *tableAndStore) error { return s.table.Unblock(t.Context()) })
-				}
-				if c.sql != "" {
-					d.Query(t, strings.Replace(c.sql, "DROP TABLE kine", d.DropSealed(), 1))
-				}
+			t.Parallel()
+			d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
+			d.Fill(t, 3)
+			block(t, d)
+			if c.store {
+				run(t, d)
+			}
+			d.Query(t, fmt.Sprint("UPDATE keelson_takeover SET phase = ", c.phase))
+			if c.phase == free {
+				at(t, d, func(s *tableAndStore) error { return s.table.Unblock(t.Context()) })
+			}
+			if c.sql != "" {
+				d.Query(t, strings.Replace(c.sql, "DROP TABLE kine", d.DropSealed(), 1))
+			}
+			assert.Equal(t, stateOf(t, d), c.state)
+			o, log := options(d), new(testlog.Log)
+			o.Logger = log.Logger()
+			_, err := Run(await.Context(t), o)
+			if c.refusal != "" {
+				assert.Fails(t, err, c.refusal)
 				assert.Equal(t, stateOf(t, d), c.state)
-				o, log := options(d), new(testlog.Log)
-				o.Logger = log.Logger()
-				_, err := Run(await.Context(t), o)
-				if c.refusal != "" {
-					assert.Fails(t, err, c.refusal)
-					assert.Equal(t, stateOf(t, d), c.state)
-					_, err = Release(await.Context(t), o) // Release must work, because each of these errors recommends it
-					assert.OK(t, err)
-					assert.Equal(t, stateOf(t, d), state{})
-					return
-				}
+				_, err = Release(await.Context(t), o) // Release must work, because each of these errors recommends it
 				assert.OK(t, err)
-				assert.Equal(t, stateOf(t, d), state{owned, true})
-				assert.Equal(t, log.Has("is copied") != nil, c.store)
-				_, err = d.Try(t, insert)
-				assert.Fails(t, err, "keelson kine release")
-			})
+				assert.Equal(t, stateOf(t, d), state{})
+				return
+			}
+			assert.OK(t, err)
+			assert.Equal(t, stateOf(t, d), state{owned, true})
+			assert.Equal(t, log.Has("is copied") != nil, c.store)
+			_, err = d.Try(t, insert)
+			assert.Fails(t, err, "keelson kine release")
 		})
 	}
 }
@@ -166,7 +167,7 @@ func TestEveryReleaseKeepsItsStore(t *testing.T) {
 			run(t, d)
 			r, err := Release(await.Context(t), options(d))
 			assert.OK(t, err)
-			assert.Equal(t, r, Released{true, 4, r.Store})
+			assert.Equal(t, r, Released{true, 4, r.Store, lacksAll})
 			stores[r.Store] = true
 		}
 		assert.Equal(t, len(stores), 3)
@@ -221,7 +222,11 @@ func TestFailedTakeoverUnblocksTable(t *testing.T) {
 					}
 					return e
 				}}
-				if err := s.takeOver(ctx); !errors.Is(err, errDiffers) && !errors.Is(err, context.Canceled) {
+				start := s.takeOver
+				if d.File != "" {
+					start = s.startOnFile
+				}
+				if err := start(ctx); !errors.Is(err, errDiffers) && !errors.Is(err, context.Canceled) {
 					t.Errorf("%s: got the error %v", fault, err)
 				}
 				return nil
@@ -246,7 +251,7 @@ func TestVerificationComparesCopyWithTable(t *testing.T) {
 		d.Fill(t, 3)
 		at(t, d, func(s *tableAndStore) error {
 			return s.store.create(ctx, func(open opener) error {
-				c := &copier{tableAndStore: s, written: xxhash.New(), state: kinetable.State{Current: 4}}
+				c := &copier{tableAndStore: s, settings: mirror.Settings{Metadata: new(mvcc.Metadata)}, state: kinetable.State{Current: 4}}
 				assert.OK(t, s.table.View(ctx, func(v *kinetable.View) error { return c.write(ctx, v, open) }))
 				d.Query(t, change)
 				if err := s.table.View(ctx, func(v *kinetable.View) error { return c.verifyCopy(ctx, v, open) }); (err == nil) != equal {
@@ -285,10 +290,8 @@ func TestFileLinkedOrRemoved(t *testing.T) {
 	assert.OK(t, os.Symlink(d.File, link.File))
 	assert.Equal(t, run(t, link), store)
 	assert.OK(t, os.Remove(d.File))
-	_, err := Run(await.Context(t), options(d))
-	assert.Fails(t, err, "create an empty")
-	assert.OK(t, os.WriteFile(d.File, nil, 0o600))
-	assert.Equal(t, run(t, d), store)
+	assert.Equal(t, run(t, link), store)
+	assert.Equal(t, setAside(t, d, ".keelson-replaced-*"), 1)
 }
 
 // A takeover must succeed while the program starts child processes. Between fork and exec, each child holds the program's file locks.

@@ -33,7 +33,8 @@ func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) e
 		return err
 	}
 	s.marks = kinetable.Marks{Header: header}
-	r.Phase, r.Stamp.Serial, r.Off, r.Modified = statefile.Keeping, header.Serial, header.Off, 0
+	r.Phase, r.Stamp.Serial, r.Off = statefile.Keeping, header.Serial, header.Off
+	r.Stopped, r.Modified = false, 0
 	r.Revision = max(r.Revision, header.Revision)
 	if header.Off != kinetable.NotOff {
 		r.Phase = statefile.Off
@@ -44,7 +45,7 @@ func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) e
 	if err := r.write(s.dataDir()); err != nil {
 		return err
 	}
-	return errors.Join(unsettled, s.removeNote())
+	return errors.Join(unsettled, s.moveIn(), s.removeNote())
 }
 
 // claim gives the store an ID for its stamps, unless it has one. A copy of the file from before then counts as another store's.
