@@ -15,7 +15,7 @@
 // There are sixteen tables: kube-apiserver on one server and on three, single servers, servers on Postgres, clusters,
 // a store of 4 GB, a Kubernetes control plane, the cost of durable writes, startup with an empty store, objects of real size, continuous
 // backup, a host, the wear of flash, clusters and Postgres across a network, and the move of a running store.
-// Each has its own servers, loads and floors. The table "flash" needs root. Two more tables run only on request: "millions", and
+// Each has its own servers, loads and floors. The two tables of flash need root. Two more tables run only on request: "millions", and
 // "growth", which is written into docs/reference/limits.md.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.

@@ -29,7 +29,7 @@ func Flash(program string) []Load {
 	run := func(ctx context.Context, r *Run) (Figures, error) {
 		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir, "-settle=" + r.time(flashSettle).String(),
 			"-idle=" + r.time(cmp.Or(r.FlashTime, FlashTime)).String(), "-stall=" + flashStall.String()}
-		if r.Spec.Name == server.Kine {
+		if r.Spec.Name == server.Kine || r.Spec.AsKine {
 			args = append(args, "-kine")
 		}
 		if r.Spec.Relaxed {

@@ -25,6 +25,8 @@ const (
 	Move     = "move"
 	Growth   = "growth"
 
+	FlashKine = "flash-kine"
+
 	FarRaft     = "far-raft"
 	FarPostgres = "far-postgres"
 
@@ -222,6 +224,16 @@ func Tables(bin, self string) []Table {
 					"flash.bytes", "flash.flushes", "flash.stop-bytes", "flash.stop-flushes",
 					"flash.kube-apiserver", "flash.kube-controller-manager", "flash.kube-scheduler",
 				},
+			},
+		},
+		{
+			Name: FlashKine, Marker: "bench-flash-kine", Servers: server.FlashKineSpecs(bin), Loads: load.Flash(filepath.Join(bin, "flash-bench")), Slow: true,
+			Floors: []Floor{{Measure: "flash.bytes", Of: server.KeelsonKine, Against: server.Kine, Factor: 1.0 / 3}},
+			Ours:   server.KeelsonKine, Reference: server.Kine, Check: load.CheckLoopDevices,
+			Note: " Each server has an idle control plane, and ext4 on a loop device.",
+			Excerpt: Excerpt{
+				Servers:  []string{server.Kine, server.KeelsonKine, server.KeelsonKineRelaxed, server.KeelsonRelaxed},
+				Measures: []string{"flash.bytes", "flash.flushes", "flash.kube-controller-manager", "flash.kube-scheduler"},
 			},
 		},
 		farRaftTable(bin),

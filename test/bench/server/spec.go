@@ -35,6 +35,9 @@ const (
 	KeelsonBackup  = "keelson-backup"
 	KeelsonRelaxed = "keelson-relaxed"
 
+	KeelsonKine        = "keelson-kine"
+	KeelsonKineRelaxed = "keelson-kine-relaxed"
+
 	KeelsonFromEtcd   = "keelson-from-etcd"
 	KeelsonToPostgres = "keelson-to-postgres"
 )
@@ -64,6 +67,8 @@ type Spec struct {
 	Backup bool
 	// Relaxed means that the load "flash" starts the server with --sync=relaxed.
 	Relaxed bool
+	// AsKine means that the load "flash" starts Keelson with kine's command line.
+	AsKine bool
 	// Source is the server whose store the loads of the table "move" move to this one.
 	Source *Spec
 	// RoundTrip is the network's latency between the processes, and to Postgres. 0: no proxies are used.
@@ -166,6 +171,17 @@ func FlashSpecs(bin string) []Spec {
 		{Name: Kine, Title: "kine 0.17.6", Binary: filepath.Join(bin, "kine")},
 		{Name: Keelson, Title: "Keelson strict", Binary: keelson},
 		{Name: KeelsonRelaxed, Title: "Keelson relaxed", Binary: keelson, Relaxed: true},
+	}
+}
+
+// FlashKineSpecs is like FlashSpecs, for a Keelson that also keeps kine's file current.
+func FlashKineSpecs(bin string) []Spec {
+	keelson := filepath.Join(bin, "keelson")
+	return []Spec{
+		{Name: Kine, Title: "kine 0.17.6", Binary: filepath.Join(bin, "kine")},
+		{Name: KeelsonKine, Title: "keelson kine", Binary: keelson, AsKine: true},
+		{Name: KeelsonKineRelaxed, Title: "keelson kine, relaxed", Binary: keelson, AsKine: true, Relaxed: true},
+		{Name: KeelsonRelaxed, Title: "Keelson relaxed, without the file", Binary: keelson, Relaxed: true},
 	}
 }
 

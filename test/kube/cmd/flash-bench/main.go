@@ -48,7 +48,7 @@ type figures map[string]float64
 func main() {
 	var o options
 	flag.StringVar(&o.server, "server", "", "the storage server's `program`")
-	flag.BoolVar(&o.kine, "kine", false, "the server takes kine's flags instead of etcd's")
+	flag.BoolVar(&o.kine, "kine", false, "the server takes kine's flags instead of etcd's; -server must then be an absolute path")
 	flag.StringVar(&o.dir, "dir", "", "an empty `directory` for the device and the logs")
 	flag.DurationVar(&o.settle, "settle", 90*time.Second, "the pause before the measurement")
 	flag.DurationVar(&o.idle, "idle", 12*time.Minute, "how long the writes are counted")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -13,6 +14,10 @@ import (
 func startServer(ctx context.Context, o options, dir string) (*launch.Server, error) {
 	server := launch.Options{Binary: o.server, Dir: dir, Log: filepath.Join(o.dir, "server.log"), Flags: o.flags}
 	if o.kine {
+		server.Binary = filepath.Join(o.dir, "kine") // under this name, keelson stands in for kine
+		if err := os.Symlink(o.server, server.Binary); err != nil {
+			return nil, err
+		}
 		server.Syntax, server.WorkDir = launch.Kine, dir
 		server.StartTimeout, server.StopTimeout = startTimeout, time.Minute
 	}
