@@ -28,6 +28,7 @@
 //	testcert     CAs, certificates and revocation lists
 //	agetest      a key for encrypted backups
 //	kinetest     databases with kine's table
+//	statedb      what the tools of kine's hosts do to its SQLite file
 //	etcd34       data directories of etcd 3.4
 //
 // Each test binary links the helpers that it imports. So a small helper must not import a large one.
