@@ -33,11 +33,17 @@ type process struct {
 
 // spawn starts a program. It overrides kine's default addresses through the environment, so that the program listens only locally.
 func spawn(t *testing.T, path string, args ...string) *process {
+	return spawnWith(t, nil, path, args...)
+}
+
+// spawnWith is like spawn, with more environment variables.
+func spawnWith(t *testing.T, environ []string, path string, args ...string) *process {
 	dir := shortdir.New(t)
 	socket := "unix://" + dir + "/s"
 	cmd := exec.CommandContext(await.Context(t), path, args...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "KINE_LISTEN_ADDRESS="+socket, "KINE_METRICS_BIND_ADDRESS=127.0.0.1:0")
+	cmd.Env = append(cmd.Env, environ...)
 	return &process{Process: child.Run(t, cmd), t: t, dir: dir, socket: socket}
 }
 
@@ -57,6 +63,12 @@ func (p *process) signal(s syscall.Signal) *process {
 	assert.OK(p.t, p.Signal(s))
 	<-p.Exited()
 	return p
+}
+
+// stop stops the program as a service manager does.
+func (p *process) stop() {
+	p.t.Helper()
+	p.signal(syscall.SIGTERM).exits(0, "")
 }
 
 func (p *process) exits(code int, text string) {

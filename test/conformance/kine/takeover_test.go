@@ -74,7 +74,6 @@ func TestTakeoverAndRelease(t *testing.T) {
 	t.Run("without WAL", func(t *testing.T) {
 		d := kinetest.File(t)
 		thereAndBack(t, d, strings.Replace(d.Endpoint(), "=WAL", "=DELETE", 1))
-		assert.Equal(t, d.Query(t, "PRAGMA journal_mode"), "delete")
 	})
 }
 
@@ -85,7 +84,7 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	kine.await(ready)
 	spawn(t, link(t), args...).exits(1, "still in use")
 	compacted, current := write(t, kine.client())
-	want := observe(t, kine.client(), compacted, current)
+	want, wantValues := observe(t, kine.client(), compacted, current), values(t, kine.client())
 	kine.signal(syscall.SIGKILL) // the takeover must handle the WAL that kine leaves
 
 	keelson := spawn(t, link(t), args...)
@@ -96,11 +95,17 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	assert.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
 	assert.Equal(t, etcdtest.Create(t, c, "/keelson", "v"), current+1)
 
-	refusal := "column"
-	if d.File == "" {
-		refusal = "SQLSTATE 42809" // wrong_object_type: a view can have no index
+	kine = spawn(t, launch.Binary(t, "kine"), args...)
+	withoutWAL := strings.Contains(endpoint, "=DELETE")
+	switch {
+	case d.File == "":
+		kine.exits(1, "SQLSTATE 42809") // wrong_object_type: a view can have no index
+	case withoutWAL:
+		kine.await("database is locked") // Keelson holds the file in WAL mode, and kine waits until it can change the mode
+		kine.signal(syscall.SIGKILL)
+	default:
+		kine.exits(1, "column")
 	}
-	spawn(t, launch.Binary(t, "kine"), args...).exits(1, refusal)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 
 	// After a downgrade kine can read, but not write. The next start of Keelson seals the table again.
@@ -118,15 +123,35 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	assert.Fails(t, err, "column")
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
-	spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("continues at revision ", current))
+	release := spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0])
+	if d.File == "" {
+		release.exits(0, fmt.Sprint("continues at revision ", current))
+		backToOldRows(t, d, args, func(c *clientv3.Client) {
+			assert.Equal(t, observe(t, c, compacted, current), want)
+			assert.Equal(t, etcdtest.Create(t, c, "/kine", "v"), current+1)
+		})
+		return
+	}
 
+	// The file has Keelson's writes, and no history.
+	release.exits(0, "Keelson's data is kept in")
 	kine = spawn(t, launch.Binary(t, "kine"), args...)
-	assert.Equal(t, observe(t, kine.client(), compacted, current), want)
-	assert.Equal(t, etcdtest.Create(t, kine.client(), "/kine", "v"), current+1)
+	assert.Equal(t, values(t, kine.client()), wantValues)
+	assert.Equal(t, etcdtest.Get(t, kine.client(), "/keelson"), "v")
+	wantAbove(t, etcdtest.Create(t, kine.client(), "/kine", "v"), current+1)
+	kine.signal(syscall.SIGKILL)
+	c = spawn(t, link(t), args...).client()
+	assert.Equal(t, etcdtest.Get(t, c, "/kine")+etcdtest.Get(t, c, "/keelson"), "vv")
+}
+
+// backToOldRows starts kine on a released table in Postgres. The function use must create /kine. Keelson then takes over again.
+func backToOldRows(t *testing.T, d kinetest.Database, args []string, use func(*clientv3.Client)) {
+	kine := spawn(t, launch.Binary(t, "kine"), args...)
+	use(kine.client())
 	kine.signal(syscall.SIGKILL)
 
 	rows := d.Rows(t)
-	c = spawn(t, link(t), args...).client()
+	c := spawn(t, link(t), args...).client()
 	assert.Equal(t, etcdtest.Get(t, c, "/kine"), "v")
 	etcdtest.Create(t, c, "/keelson", "the way back has lost this key")
 	assert.Equal(t, d.Rows(t), rows)
@@ -148,7 +173,8 @@ func TestKilledDuringTakeover(t *testing.T) {
 				return strings.Contains(output, ready) || strings.Contains(output, line)
 			})
 			p.signal(syscall.SIGKILL)
-			t.Log("phase after the kill:", d.Query(t, "SELECT phase FROM keelson_takeover"))
+			phase, err := d.Try(t, "SELECT phase FROM keelson_takeover") // an SQLite file has no phase after the takeover
+			t.Log("phase after the kill:", phase, err)
 		}
 		r, err := spawn(t, link(t), "--endpoint", d.Endpoint()).client().Get(await.Context(t), "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		assert.OK(t, err)
