@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
@@ -28,7 +29,11 @@ func kineSQLite(file string) string {
 // startKine starts the real kine, and passes the database argument as --endpoint.
 func startKine(t *testing.T, h *harness, database string) *launch.Server {
 	t.Helper()
-	return storage.Run(t, launch.Options{Binary: "kine", Syntax: launch.Kine, Dir: h.dir, Flags: []string{"--endpoint=" + database}, StopTimeout: time.Minute})
+	return storage.Run(t, kineOptions(h, database))
+}
+
+func kineOptions(h *harness, database string) launch.Options {
+	return launch.Options{Binary: "kine", Syntax: launch.Kine, Dir: h.dir, Flags: []string{"--endpoint=" + database}, StopTimeout: time.Minute}
 }
 
 // TestInPlaceOfKine runs kube-apiserver on kine, then on Keelson with the same command line, and then on kine again.
@@ -36,80 +41,127 @@ func TestInPlaceOfKine(t *testing.T) {
 	t.Run("SQLite", func(t *testing.T) {
 		t.Parallel()
 		h := emptyHarness(t)
-		replaceKine(t, h, kineSQLite(filepath.Join(h.dir, "state.db")))
+		k := newKineHost(t, h, kineSQLite(filepath.Join(h.dir, "state.db")))
+		k.replaceKine(t)
+		onKeelson := h.objects(t, kineNamespace)
+		k.stop(t)
+
+		// A rollback needs no command, and kine has Keelson's writes. The objects keep their resource versions.
+		k.start(t, k.kine)
+		k.wantObjects(t, onKeelson)
+		changes := h.changeMaps(t, "on-kine-again")
+		onKine := h.objects(t, kineNamespace)
+		k.stop(t)
+
+		k.start(t, k.keelson)
+		k.wantObjects(t, onKine)
+		h.watchAcross(t, changes, "on-keelson-again")
 	})
 	t.Run("Postgres", func(t *testing.T) {
 		t.Parallel()
 		place, err := storage.Postgres(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		assert.OK(t, err)
 		database, err := url.Parse(place.URL)
-		if err != nil {
-			t.Fatal(err)
-		}
+		assert.OK(t, err)
 		database.Path = "/" + place.Name // kine creates the database
-		replaceKine(t, emptyHarness(t), database.String())
+		k := newKineHost(t, emptyHarness(t), database.String())
+		onKine, changes := k.replaceKine(t)
+		k.stop(t)
+
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		out, err := exec.CommandContext(ctx, launch.Binary(t, "keelson"), "kine", "release", "--endpoint="+database.String()).CombinedOutput()
+		if err != nil {
+			t.Fatalf("keelson kine release: %v\n%s", err, out)
+		}
+		t.Logf("keelson kine release:\n%s", out)
+
+		// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
+		k.start(t, k.kine)
+		k.wantObjects(t, onKine)
+		k.watchAcross(t, changes, "on-kine-again")
 	})
 }
 
 const kineNamespace = "replaced"
 
-func replaceKine(t *testing.T, h *harness, database string) {
-	k := startKine(t, h, database)
-	h.storage = []server{k}
-	original, keelson, link := k.Binary, filepath.Join(h.binDir, "keelson"), filepath.Join(h.dir, "kine")
-	if err := os.Symlink(keelson, link); err != nil {
-		t.Fatal(err)
+// kineHost is a control plane whose storage server is either kine or Keelson, with one command line.
+type kineHost struct {
+	*harness
+	server *launch.Server
+	// kine is the real binary, and keelson is a link with the same name.
+	kine, keelson string
+}
+
+// newKineHost starts no process. The database argument is the value of --endpoint.
+func newKineHost(t *testing.T, h *harness, database string) *kineHost {
+	t.Helper()
+	k := &kineHost{harness: h, kine: launch.Binary(t, "kine"), keelson: filepath.Join(h.dir, "kine")}
+	assert.OK(t, os.Symlink(launch.Binary(t, "keelson"), k.keelson))
+	k.server = launch.Prepare(t, kineOptions(h, database))
+	h.storage = []server{k.server}
+	return k
+}
+
+func (k *kineHost) startStorage(t *testing.T, binary string) {
+	t.Helper()
+	k.server.Binary = binary
+	assert.OK(t, k.server.Start(t.Context()))
+	if log := k.server.Output(); strings.Contains(log, "Keelson in place of kine") != (binary == k.keelson) {
+		t.Fatalf("%s has started the wrong server:\n%s", binary, log)
 	}
+}
+
+// start starts a storage server and kube-apiserver.
+func (k *kineHost) start(t *testing.T, binary string) {
+	t.Helper()
+	k.startStorage(t, binary)
 	// Turn off the watch cache for config maps, so that the storage server serves the watches. The test starts a watch at a revision
 	// from before kube-apiserver's restart, and the cache would not have such old events.
-	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
-	stop := func() {
-		t.Helper()
-		h.cluster.Stop()
-		if err := k.Stop(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	start := func(binary, want string) {
-		t.Helper()
-		k.Binary = binary
-		if err := k.Start(t.Context()); err != nil {
-			t.Fatalf("restart the storage server: %v", err)
-		}
-		h.startAPI(t, api)
-		if got := h.objects(t, kineNamespace); got != want || !strings.Contains(got, "object-1\n") {
-			t.Fatalf("%s serves\n%s\nwant\n%s", binary, got, want)
-		}
-	}
+	k.startAPI(t, Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}})
+}
 
-	h.startAPI(t, api)
-	h.kubectl(t, "", "create", "namespace", kineNamespace)
-	h.kubectl(t, "", "--namespace="+kineNamespace, "create", "secret", "generic", "cached", "--from-literal=key=value")
-	h.writeObjects(t, kineNamespace)
-	onKine := h.changeMaps(t, "on-kine")
-	objects := h.objects(t, kineNamespace)
-	stop()
+func (k *kineHost) stop(t *testing.T) {
+	t.Helper()
+	k.cluster.Stop()
+	assert.OK(t, k.server.Stop())
+}
 
-	start(link, objects)
-	if log := k.Output(); !strings.Contains(log, "Keelson in place of kine") {
-		t.Fatalf("the link did not start Keelson:\n%s", log)
+func (k *kineHost) fill(t *testing.T) {
+	t.Helper()
+	k.kubectl(t, "", "create", "namespace", kineNamespace)
+	k.createSecret(t, "cached")
+	k.writeObjects(t, kineNamespace)
+}
+
+func (k *kineHost) createSecret(t *testing.T, name string) *corev1.Secret {
+	t.Helper()
+	secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: name}, StringData: map[string]string{"key": "value"}}
+	secret, err := k.kube.CoreV1().Secrets(kineNamespace).Create(t.Context(), secret, metav1.CreateOptions{})
+	assert.OK(t, err)
+	return secret
+}
+
+func (k *kineHost) wantObjects(t *testing.T, want string) {
+	t.Helper()
+	if got := k.objects(t, kineNamespace); got != want || !strings.Contains(got, "object-1\n") {
+		t.Fatalf("%s serves\n%s\nwant\n%s", k.server.Binary, got, want)
 	}
-	h.watchAcross(t, onKine, "on-keelson")
-	stop()
+}
 
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, keelson, "kine", "release", "--endpoint="+database).CombinedOutput()
-	if err != nil {
-		t.Fatalf("keelson kine release: %v\n%s", err, out)
-	}
-	t.Logf("keelson kine release:\n%s", out)
+// replaceKine writes through kine, and then through Keelson, which keeps running. It returns kine's last objects and changes.
+func (k *kineHost) replaceKine(t *testing.T) (objects string, changes []mapChange) {
+	t.Helper()
+	k.start(t, k.kine)
+	k.fill(t)
+	changes = k.changeMaps(t, "on-kine")
+	objects = k.objects(t, kineNamespace)
+	k.stop(t)
 
-	// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
-	start(original, objects)
-	h.watchAcross(t, onKine, "on-kine-again")
+	k.start(t, k.keelson)
+	k.wantObjects(t, objects)
+	k.watchAcross(t, changes, "on-keelson")
+	return objects, changes
 }
 
 // mapChange is a write to a config map, as a watch must report it.
