@@ -18,13 +18,27 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 		tool func(m *machine, copied statedb.File)
 		want string
 	}{
-		"copy put back":     {func(m *machine, copied statedb.File) { m.file.Overwrite(m.t, copied) }, "/r/1 /r/3"},
+		"copy put back": {func(m *machine, copied statedb.File) { m.file.Overwrite(m.t, copied) }, "/r/1 /r/3"},
+		"k0s restore": {func(m *machine, copied statedb.File) {
+			m.file.RemoveDirectory(m.t)
+			m.file.Overwrite(m.t, copied)
+		}, "/r/1 /r/3"},
+		"file removed":      {func(m *machine, _ statedb.File) { m.file.Remove(m.t) }, "/r/3"},
 		"directory removed": {func(m *machine, _ statedb.File) { m.file.RemoveDirectory(m.t) }, "/r/1 /r/2 /r/3"},
 		"kine writes":       {func(m *machine, _ statedb.File) { m.writeWithKine("/r/kine") }, "/r/1 /r/2 /r/3 /r/kine"},
 		"kine only reads": {func(m *machine, _ statedb.File) {
 			kine := m.kine()
 			assert.Equal(m.t, names(m.t, kine.client()), "/r/1 /r/2")
 			kine.stop()
+		}, "/r/1 /r/2 /r/3"},
+		"vCluster restore": {func(m *machine, _ statedb.File) { m.replaceAsVCluster() }, "/r/3"},
+		"vCluster revert": {func(m *machine, _ statedb.File) {
+			revert := m.replaceAsVCluster()
+			keelson := m.keelson()
+			etcdtest.Create(m.t, keelson.client(), "/r/half-restored", "v")
+			keelson.await("the continuous backup has begun a timeline")
+			keelson.signal(syscall.SIGKILL)
+			revert()
 		}, "/r/1 /r/2 /r/3"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -53,4 +67,14 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 			assert.Equal(t, records(t, backUp(newMachine(t, environ...), "/new").client()), want)
 		})
 	}
+}
+
+// replaceAsVCluster does the first part of vCluster's restore, and returns its way back.
+func (m *machine) replaceAsVCluster() (revert func()) {
+	_, revert = m.file.ReplaceAsVCluster(m.t, func() {
+		first := m.keelson()
+		first.await(ready)
+		first.signal(syscall.SIGKILL)
+	})
+	return revert
 }
