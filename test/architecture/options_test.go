@@ -24,7 +24,7 @@ var wiring = map[string]string{
 	"backup/timemachine":   "timemachine.go",
 	"move/kine/kineserver": "server.go variables.go",
 	"move/kine/inplace":    "inplace.go",
-	"move/kine/takeover":   "drop.go",
+	"move/kine/takeover":   "aside.go drop.go",
 }
 
 func TestPartsTakeTheirOwnSettings(t *testing.T) {

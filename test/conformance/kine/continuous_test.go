@@ -1,6 +1,8 @@
 package kine
 
 import (
+	"regexp"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -19,9 +21,15 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 		want string
 	}{
 		"copy put back": {func(m *machine, copied statedb.File) { m.file.Overwrite(m.t, copied) }, "/r/1 /r/3"},
+		// No store is left to show that the operator knows of /r/2. So the backup keeps that write until its loss is accepted.
 		"k0s restore": {func(m *machine, copied statedb.File) {
 			m.file.RemoveDirectory(m.t)
 			m.file.Overwrite(m.t, copied)
+			keelson := m.keelson()
+			keelson.await("buried_writes")
+			remedy := regexp.MustCompile(`keelson (backup accept [^"]*)`).FindStringSubmatch(keelson.Output())
+			keelsonCommand(m.t, strings.Fields(remedy[1])...).exits(0, "")
+			keelson.stop()
 		}, "/r/1 /r/3"},
 		"file removed":      {func(m *machine, _ statedb.File) { m.file.Remove(m.t) }, "/r/3"},
 		"directory removed": {func(m *machine, _ statedb.File) { m.file.RemoveDirectory(m.t) }, "/r/1 /r/2 /r/3"},

@@ -48,7 +48,7 @@ var settingFor = sync.OnceValue(func() map[string]string {
 
 var (
 	// otherCommand matches a command of keelson, to the end of its clause. The flags there are that command's.
-	otherCommand = regexp.MustCompile(`(?m)(^|[ (])keelson [a-z].*?(\. |, or |$)`)
+	otherCommand = regexp.MustCompile(`(?m)\bkeelson [a-z].*?(\. |, or |$)`)
 	// flagWord matches a flag, and the number that follows it as its value.
 	flagWord = regexp.MustCompile(`(^|[ (])--([a-z0-9-]+)( \d\w*)?`)
 )

@@ -26,8 +26,10 @@ func TestReword(t *testing.T) {
 		"With --sync=relaxed, or a client's --endpoints":                       "With --sync=relaxed, or a client's --endpoints",
 
 		// The flags of another command stay.
-		"Run: keelson restore --data-dir=/d --backup-store=a. Start with --backup-store=a": "Run: keelson restore --data-dir=/d --backup-store=a. Start with KEELSON_BACKUP_STORE=a",
-		"run keelson repair with this --data-dir, or start once with --force-new-cluster":  "run keelson repair with this --data-dir, or start once with KEELSON_FORCE_NEW_CLUSTER",
+		"Run: keelson restore --data-dir=/d --backup-store=a. Start with --backup-store=a":  "Run: keelson restore --data-dir=/d --backup-store=a. Start with KEELSON_BACKUP_STORE=a",
+		"Run keelson status, or keelson restore --data-dir=/d. keelson check --data-dir=/d": "Run keelson status, or keelson restore --data-dir=/d. keelson check --data-dir=/d",
+		`with "keelson restore --data-dir=/d"`:                                              `with "keelson restore --data-dir=/d"`,
+		"run keelson repair with this --data-dir, or start once with --force-new-cluster":   "run keelson repair with this --data-dir, or start once with KEELSON_FORCE_NEW_CLUSTER",
 	} {
 		assert.Equal(t, reword(advice), want)
 		assert.Equal(t, reword(want), want) // a condition is reworded again in the log

@@ -6,8 +6,6 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"os"
-	"path/filepath"
-	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
@@ -83,17 +81,4 @@ func overwrite(path string, data []byte, at int64) error {
 		err = f.Datasync()
 	}
 	return errors.Join(err, f.Close())
-}
-
-// highestRevision returns the highest revision that is recorded for a store, or for one that was set aside from its place.
-func highestRevision(dataDir string) (highest int64) {
-	parent := filepath.Dir(dataDir)
-	entries, _ := os.ReadDir(parent) // the caller has just read kine's file there
-	for _, e := range entries {
-		if name := filepath.Base(dataDir); e.Name() == name || strings.HasPrefix(e.Name(), name+"-") {
-			r, _ := readRecord(filepath.Join(parent, e.Name())) // a damaged store must not prevent the restore that replaces it
-			highest = max(highest, r.Revision)
-		}
-	}
-	return highest
 }

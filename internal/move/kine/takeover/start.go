@@ -110,7 +110,7 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	if d.Action == statefile.Restore {
 		return s.restoreFile(ctx, d)
 	}
-	switch highest := highestRevision(s.dataDir()); {
+	switch highest := s.highestRevision(); {
 	case s.hasStore && !s.facts.Continues():
 		s.above = max(highest, 1)
 	case !s.hasStore && highest > max(s.status.Revision, 1): // a store was set aside here, by Release or just before a crash
@@ -148,7 +148,10 @@ func (s *tableAndStore) leaveToKine(ctx context.Context) error {
 }
 
 // replacedSuffix is the time layout of the suffix that a store gets when it gives way to the file.
-const replacedSuffix = "-replaced" + dateSuffix
+const (
+	replacedMark   = "-replaced"
+	replacedSuffix = replacedMark + dateSuffix
+)
 
 // beforePublishing has the last steps before a new store gets its name.
 func (s *tableAndStore) beforePublishing(ctx context.Context, draft string) error {
@@ -184,10 +187,13 @@ func raisedAbove(revisions ...int64) (raised int64, _ error) {
 	return raised, nil
 }
 
-// restoreFile makes the store from a kept file. It changes nothing in the file.
+// restoreFile makes the store from a kept file.
 func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (err error) {
 	start := time.Now()
-	if s.begins, err = raisedAbove(s.marks.Revision, s.marks.Top, s.marks.Seen, highestRevision(s.dataDir())); err != nil {
+	if err := s.completeFile(ctx); err != nil {
+		return err
+	}
+	if s.begins, err = raisedAbove(s.marks.Revision, s.marks.Top, s.marks.Seen, s.highestRevision()); err != nil {
 		return err
 	}
 	s.Logger.Info("restoring the store from kine's file, which "+d.Why, "file", s.File, "revision", s.marks.Revision)

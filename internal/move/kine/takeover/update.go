@@ -91,7 +91,7 @@ func (s *tableAndStore) writeAgain(ctx context.Context, d statefile.Decision) er
 // replaceFile sets kine's file aside, and puts a sealed one without rows in its place. The Keeper then fills it.
 func (s *tableAndStore) replaceFile(ctx context.Context) error {
 	dropped := s.record.Off == kinetable.OffByCommand || s.record.Phase == statefile.Unrecorded && s.facts.File == statefile.Dropped
-	suffix := "-replaced"
+	suffix := replacedMark
 	if s.facts.File == statefile.Damaged {
 		suffix = "-damaged"
 	}
