@@ -15,8 +15,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/keelson-io/keelson/test/kit/device"
 	"github.com/keelson-io/keelson/test/kit/launch"
-	"github.com/keelson-io/keelson/test/kube/device"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 

@@ -124,13 +124,19 @@ func (d *Device) Resume() error {
 // CutPower loses all writes that have not reached the device, and mounts the disk again. The device has no cache of its own to lose.
 //
 // pid is the only process that uses the disk, and gone is closed when it has ended. CutPower kills it while the device stalls, so it
-// never sees a sync succeed that the cut then loses.
+// never sees a sync succeed that the cut then loses. The process may have ended before the call.
 func (d *Device) CutPower(pid int, gone <-chan struct{}) error {
 	if err := d.Stall(); err != nil {
 		return err
 	}
 	copied := filepath.Join(d.dir, "copy.img")
-	err := errors.Join(syscall.Kill(pid, syscall.SIGKILL), run(command{"cp", "--sparse=always", d.image(), copied}), d.Resume())
+	var err error
+	select {
+	case <-gone: // another process may have the pid by now
+	default:
+		err = syscall.Kill(pid, syscall.SIGKILL)
+	}
+	err = errors.Join(err, run(command{"cp", "--sparse=always", d.image(), copied}), d.Resume())
 	if err != nil {
 		return fmt.Errorf("cut the power: %w", err)
 	}
