@@ -1,4 +1,5 @@
-// Package mounts tests takeovers of data that are mounted without their directory. It needs root or user namespaces.
+// Package mounts tests takeovers of data that are mounted without their directory, or lie on a small device.
+// It needs root or user namespaces.
 package mounts
 
 import (
@@ -7,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -19,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcd34"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
@@ -83,12 +86,36 @@ func TestKineFile(t *testing.T) {
 	assert.OK(t, run(d.File))
 	assert.OK(t, log.Has("is a mount point"))
 	assert.Fails(t, takeover.Drop(await.Context(t), takeover.Options{File: d.File, Logger: log.Logger()}), "the only lasting copy")
+	_, err = takeover.Run(await.Context(t), takeover.Options{File: d.File, FileOff: true, Logger: log.Logger()})
+	assert.Fails(t, err, "the only lasting copy")
 
 	// The container was replaced, and the store was lost with it.
 	assert.OK(t, os.RemoveAll(d.File+takeover.Suffix))
 	assert.Fails(t, run(d.File), "Mount the whole directory")
 	_, err = takeover.Release(await.Context(t), takeover.Options{File: d.File, Logger: log.Logger()})
 	assert.OK(t, err)
+}
+
+// TestMountedFileStaysCurrent loses the store with its container. The mounted file still has the writes.
+func TestMountedFileStaysCurrent(t *testing.T) {
+	if !inMountNamespace(t) {
+		return
+	}
+	d := &mountedFile{Database: kinetest.File(t), t: t, value: []byte("v")}
+	d.Fill(t, 3)
+	s, c := d.mustStart("keelson")
+	assert.OK(t, c.Close(), s.Stop())
+	mount(t, d.File)
+	s, c = d.mustStart("keelson")
+	etcdtest.Create(t, c, "/mounted", "v")
+	assert.OK(t, c.Close(), s.Stop())
+
+	assert.OK(t, os.RemoveAll(d.File+takeover.Suffix))
+	if s, c = d.start("keelson"); c != nil || !strings.Contains(s.Output(), "Mount the whole directory") {
+		t.Fatal("Keelson does not refuse to make a store that the next container would lose")
+	}
+	_, c = d.mustStart("kine")
+	assert.Equal(t, etcdtest.Get(t, c, "/mounted"), "v")
 }
 
 // TestPlaceOfStoreIsTaken prepares a volume for the store alone. The takeover cannot rename its work directory to that place.
