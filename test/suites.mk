@@ -98,6 +98,13 @@ test-crash: build ## Kill the server under load for a minute, break its disk, an
 test-damage: build ## Damage the files of stopped and killed servers in some hundred ways. DAMAGE takes flags, as in DAMAGE="-times 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestDamage$$' . $(DAMAGE)
 
+# -parallel: one step waits for the updates of the file.
+test-kine-kills: build $(BIN)/kine ## Kill keelson kine inside each step that changes kine's SQLite file. ASKINE takes flags: ASKINE="-faults 0" tries every system call.
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 4 -run '^TestKills$$' ./askine $(ASKINE)
+
+test-kine-cuts: build $(BIN)/kine ## Like test-kine-kills, but cut the power. Needs root and loop devices.
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 4 -run '^TestPowerCuts$$' ./askine $(ASKINE)
+
 # -parallel: these tests wait more than they compute.
 test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 100 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
