@@ -114,11 +114,12 @@ OLDER_RELEASES = $(filter-out $(lastword $(RELEASED)),$(RELEASED))
 TWO_RELEASES   = $(word $(shell echo $$((0x$$(git rev-parse --short=7 HEAD) % $(words $(OLDER_RELEASES)) + 1))),$(OLDER_RELEASES)) $(lastword $(RELEASED))
 
 # -parallel: the tests of clusters wait more than they compute.
-test-versions: build released $(BIN)/keelson-d69cb284 postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
+test-versions: build released $(BIN)/keelson-d69cb284 $(BIN)/kine postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
 	cd test/crash && for version in $(if $(and $(ONLY_TWO),$(OLDER_RELEASES)),$(TWO_RELEASES),$(RELEASED)); do \
 		echo "with $$version:"; \
 		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
 		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
+		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' ./askine -released $(BIN)/keelson-$$version || exit; \
 	done
 	cd test/crash && $(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestReleasedFollowers$$' . -released $(BIN)/keelson-d69cb284
 
