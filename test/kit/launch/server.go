@@ -38,16 +38,18 @@ func New(o Options) (_ *Server, err error) {
 	if o.Binary, err = Find(cmp.Or(o.Binary, "keelson")); err != nil {
 		return nil, err
 	}
-	client, clientErr := ports.Free()
-	peer, peerErr := ports.Free()
-	if err := errors.Join(clientErr, peerErr); err != nil {
-		return nil, err
+	if o.Endpoint == "" || o.PeerURL == "" { // a port stays reserved until the process ends
+		client, clientErr := ports.Free()
+		peer, peerErr := ports.Free()
+		if err := errors.Join(clientErr, peerErr); err != nil {
+			return nil, err
+		}
+		o.Endpoint = cmp.Or(o.Endpoint, ports.At(client))
+		o.PeerURL = cmp.Or(o.PeerURL, "http://"+ports.At(peer))
 	}
 	o.Name = cmp.Or(o.Name, "default")
 	o.DataDir = cmp.Or(o.DataDir, filepath.Join(o.Dir, "data"))
 	o.Log = cmp.Or(o.Log, filepath.Join(o.Dir, "server.log"))
-	o.Endpoint = cmp.Or(o.Endpoint, ports.At(client))
-	o.PeerURL = cmp.Or(o.PeerURL, "http://"+ports.At(peer))
 	o.StartTimeout = cmp.Or(o.StartTimeout, await.Limit)
 	o.StopTimeout = cmp.Or(o.StopTimeout, 20*time.Second)
 	o.Flags = slices.Clone(o.Flags) // several servers may be made from one Options
