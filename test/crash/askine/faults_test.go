@@ -170,7 +170,8 @@ func (o outcome) checkSetAside(s *site) {
 		t.Fatal("the previous store is gone")
 	}
 	old := &site{t: t, ledger: o.replaced.clone()}
-	v := &server{Server: launch.Run(t, launch.Options{DataDir: stores[0]}), site: old}
+	v := old.prepareWith(launch.Options{DataDir: stores[0]})
+	assert.OK(t, v.Start(t.Context()))
 	v.connect()
 	v.check().kill()
 }

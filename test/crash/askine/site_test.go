@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 const (
@@ -175,7 +176,25 @@ func (s *site) prepare(binary string, env ...string) *server {
 	link := filepath.Join(s.t.TempDir(), "kine") // Keelson runs as kine under this name
 	assert.OK(s.t, os.Symlink(launch.Binary(s.t, binary), link))
 	o := launch.Options{Binary: link, Syntax: launch.Kine, Flags: []string{s.endpoint()}, Env: env, StopTimeout: await.Limit}
+	return s.prepareWith(o)
+}
+
+func (s *site) prepareWith(o launch.Options) *server {
+	o.Endpoint, o.PeerURL = borrowAddress(s.t), "http://"+borrowAddress(s.t)
 	return &server{Server: launch.Prepare(s.t, o), site: s}
+}
+
+// spareAddresses has the addresses of tests that have ended. A long run would otherwise reserve all the machine's ports.
+var spareAddresses = make(chan string, 1000)
+
+func borrowAddress(t *testing.T) (address string) {
+	select {
+	case address = <-spareAddresses:
+	default:
+		address = ports.Address(t)
+	}
+	t.Cleanup(func() { spareAddresses <- address })
+	return address
 }
 
 // tryStart returns false if the server refuses to start.
