@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // A step is what a fault interrupts.
@@ -44,6 +45,8 @@ var steps = []step{
 	{"restore without a store", storeLost, (*round).start},
 	{"reset", fileRemoved, (*round).start},
 	{"takeover of new writes", kineHasWritten, (*round).start},
+	{"accept an old copy", accepting(fileReplaced), (*round).accept},
+	{"accept kine's writes", accepting(kineHasWritten), (*round).accept},
 }
 
 func underKine(s *site) outcome {
@@ -95,6 +98,15 @@ func kineHasWritten(s *site) outcome {
 	replaced := s.clone()
 	s.serve(kine).write(20).stop()
 	return outcome{replaced: &replaced}
+}
+
+// accepting prepares a file that would replace the store, for an operator who wants the store.
+func accepting(prepare func(*site) outcome) func(*site) outcome {
+	return func(s *site) outcome {
+		store, file := prepare(s).replaced, s.clone()
+		s.ledger = store.clone()
+		return outcome{ignored: &file}
+	}
 }
 
 // A round is one run of a step, in a process that has a trap.
@@ -170,6 +182,13 @@ func (r *round) stop() {
 	r.startWithLoad()
 	r.trap.arm(matters)
 	assert.OK(r.site.t, r.Signal(syscall.SIGTERM))
+	r.awaitExit()
+}
+
+func (r *round) accept() {
+	r.Syntax, r.Flags = launch.Verbatim, []string{"accept", r.site.endpoint()}
+	r.trap.arm(matters)
+	assert.OK(r.site.t, r.Launch())
 	r.awaitExit()
 }
 
