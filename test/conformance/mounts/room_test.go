@@ -33,15 +33,15 @@ type mountedFile struct {
 	value []byte
 }
 
-// onSmallDevice writes a file of about 20 MiB to a file system of its own. All rows are live keys.
-func onSmallDevice(t *testing.T) *mountedFile {
-	const keys, valueBytes = 5000, 3800 // each value fills a page
+// onSmallDevice writes a file of about so many bytes to a file system of its own. All rows are live keys.
+func onSmallDevice(t *testing.T, bytes int64) *mountedFile {
+	const valueBytes, rowBytes = 3800, 4200 // each value fills a page
 	d := &mountedFile{Database: kinetest.File(t), t: t, value: random(valueBytes)}
 	assert.OK(t, unix.Mount("tmpfs", d.dir(), "tmpfs", 0, "size=64m"))
 	t.Cleanup(func() { assert.OK(t, unix.Unmount(d.dir(), unix.MNT_DETACH)) })
 	assert.OK(t, kinetable.Fill(await.Context(t), kinetable.SQLite, d.File, func(add func(*kinetable.Change) error) error {
 		err := add(&kinetable.Change{ID: 1, Name: kinetable.CompactName, Created: true})
-		for i := int64(1); i <= keys && err == nil; i++ {
+		for i := int64(1); i <= bytes/rowBytes && err == nil; i++ {
 			err = add(&kinetable.Change{ID: i + 1, Name: fmt.Sprint("/", i), Created: true, Value: d.value})
 		}
 		return err
@@ -125,11 +125,22 @@ var neededSpace = regexp.MustCompile(`needs about (\d+) MiB of free space`)
 
 // TestJustEnoughRoomForTheCopy has a device on which the store fits, but cannot work.
 func TestJustEnoughRoomForTheCopy(t *testing.T) {
-	if !inMountNamespace(t) {
-		return
+	if inMountNamespace(t) {
+		refuseAndGrow(t, 20*mib)
 	}
-	d := onSmallDevice(t)
-	d.leaveFree(21 * mib)
+}
+
+// TestRoomForASmallFile has a store that is smaller than one segment of its Raft log.
+func TestRoomForASmallFile(t *testing.T) {
+	if inMountNamespace(t) {
+		refuseAndGrow(t, 4*mib)
+	}
+}
+
+// refuseAndGrow begins with little more free space than the file has. It then frees as much as the refusal names.
+func refuseAndGrow(t *testing.T, fileBytes int) {
+	d := onSmallDevice(t, int64(fileBytes))
+	d.leaveFree(fileBytes + mib)
 	s, c := d.start("keelson")
 	if c != nil {
 		t.Fatal("Keelson has taken the table over")
