@@ -159,3 +159,24 @@ func refuseAndGrow(t *testing.T, fileBytes int) {
 	d.wantWorking(s, c)
 	d.wantKine("/after-the-stop")
 }
+
+// Other files have filled the disk. Keelson must start all the same, after a clean stop and after a kill, so that keys can be deleted.
+func TestStartOnFullDisk(t *testing.T) {
+	if !inMountNamespace(t) {
+		return
+	}
+	d := onSmallDevice(t, mib)
+	s, c := d.mustStart("keelson")
+	for i, stop := range []func(*launch.Server) error{(*launch.Server).Stop, (*launch.Server).Kill} {
+		assert.OK(t, c.Close(), stop(s))
+		d.leaveFree(0)
+		s, c = d.mustStart("keelson")
+		deleted, err := c.Delete(await.Context(t), fmt.Sprint("/", i+2))
+		assert.OK(t, err)
+		assert.Equal(t, deleted.Deleted, 1)
+	}
+	assert.OK(t, c.Close(), s.Kill())
+	if _, c := d.start("kine"); c != nil {
+		t.Error("kine starts on a file that lags")
+	}
+}

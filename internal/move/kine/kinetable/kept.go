@@ -46,7 +46,9 @@ type Off int64
 // These values are stored.
 const (
 	NotOff Off = iota
+	// OffByCommand lasts.
 	OffByCommand
+	// OffByVariable lasts only while the server's variable says so. A file that is yet to be written again has this reason too.
 	OffByVariable
 )
 

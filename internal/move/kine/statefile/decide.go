@@ -129,9 +129,11 @@ func besideKeeper(f Facts) Decision {
 
 // besideNewStore decides after a start that has made a store, and has failed before it served. That store has nothing of its own.
 func besideNewStore(f Facts) Decision {
-	// A Blocked file is taken over again, because it may be another one than the store was made from.
-	if f.File == Retired && f.Record.Stamp == (Stamp{}) {
+	switch {
+	case f.File == Retired && f.Record.Stamp == (Stamp{}):
 		return Decision{Action: Rewrite}
+	case f.File == Blocked: // it may be another file than the one that the store was made from
+		return Decision{TakeOver, "was being taken over when a start was interrupted"}
 	}
 	return besideKeeper(f)
 }

@@ -35,7 +35,7 @@ const (
 	Blocked
 	// Retired has at most the rows from before a takeover. Releases up to 0.5 leave such a file.
 	Retired
-	// Dropped has no rows, because the copy is turned off.
+	// Dropped has no rows, because the copy is turned off, or is yet to be written again.
 	Dropped
 	// Kept has a store's keys as they were at its stamp.
 	Kept
@@ -68,7 +68,7 @@ type Record struct {
 type Phase int64
 
 const (
-	// Unrecorded is a store without a record. A restore, an earlier release or the command accept has left it.
+	// Unrecorded is a store without a record. A restore or an earlier release has left it.
 	Unrecorded Phase = iota
 	// Made is a store that was just made from the file, and has served nobody. Stamp is that of a Kept file, or zero.
 	Made

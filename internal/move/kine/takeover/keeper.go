@@ -49,7 +49,7 @@ type Keeper struct {
 	roundBegan atomic.Pointer[time.Time]
 }
 
-// foundDamage holds for the file with a stamp's ID. The file that replaces it gets another ID.
+// foundDamage holds for the file with a stamp's ID, until that is replaced.
 type foundDamage struct {
 	id    uint64
 	cause error

@@ -1,18 +1,22 @@
 package takeover
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file keeps a takeover, and the copy in kine's file, from taking the space that the store needs (rule FS2 of package mounts).
 
 const (
-	// workingBytes is what a store needs beside its database and its reserve, at most: two segments of the Raft log.
+	// workingBytes is what a store needs beside its database and its reserve: two segments of the Raft log.
 	workingBytes = 16 << 20
 	// smallUpdate is not worth holding back.
 	smallUpdate = 1 << 20
@@ -35,22 +39,39 @@ func hasRoom(dataDir string, bytes int64) bool {
 
 // checkRoomToWork returns an error unless a new store can take writes, and can write its live keys into kine's file.
 func (s *tableAndStore) checkRoomToWork(draft string) error {
-	store := sizeOf(datadir.Database.In(draft))
-	need := min(store, workingBytes)
-	if !s.FileOff {
-		need += s.liveBytes
-	}
-	if s.liveBytes == 0 || hasRoom(draft, need) {
+	if s.liveBytes == 0 || hasRoom(draft, s.roomToWork(s.liveBytes)) {
 		return nil
 	}
-	const mib = 1 << 20
-	return fmt.Errorf("the disk of %s has room for a copy, but too little to work. The data stays with kine. Keelson needs about %d MiB of free space",
-		s.File, (store+store/3+need)/mib+1)
+	return s.errNoRoom(sizeOf(datadir.Database.In(draft)), s.liveBytes)
 }
 
-// checkRoomToUpdate returns an error if the file must not get so many bytes. They pass through its WAL, and reused of them fit into it.
+func (s *tableAndStore) roomToWork(live int64) int64 {
+	if s.FileOff {
+		return workingBytes
+	}
+	return workingBytes + updateBytes(live, sizeOf(s.File))
+}
+
+// explainFull says how much space a takeover needs whose copy has filled the disk. It takes all of kine's rows for live keys.
+func (s *tableAndStore) explainFull(err error) error {
+	if !errors.Is(err, drivers.ErrNoSpace) && !kinetable.IsFull(err) {
+		return err
+	}
+	return s.errNoRoom(sizeOf(s.File), mirror.Bytes(0, sizeOf(s.File)))
+}
+
+func (s *tableAndStore) errNoRoom(store, live int64) error {
+	const mib = 1 << 20
+	return fmt.Errorf("the disk of %s has too little room for a copy and for work. The data stays with kine. Keelson needs about %d MiB of free space",
+		s.File, (store+store/3+s.roomToWork(live))/mib+1)
+}
+
+// updateBytes returns the space that an update needs. Its bytes pass through the WAL, and so many of them fit into the file as it is.
+func updateBytes(bytes, reused int64) int64 { return bytes + max(bytes-reused, 0) }
+
+// checkRoomToUpdate returns an error if the file must not get so many bytes. The arguments are those of updateBytes.
 func (s *tableAndStore) checkRoomToUpdate(bytes, reused int64) error {
-	if bytes+sizeOf(s.File+"-wal") < smallUpdate || hasRoom(s.dataDir(), bytes+max(bytes-reused, 0)) {
+	if bytes+sizeOf(s.File+"-wal") < smallUpdate || hasRoom(s.dataDir(), updateBytes(bytes, reused)) {
 		return nil
 	}
 	return mounts.ErrReserve

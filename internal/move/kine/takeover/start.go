@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
@@ -111,9 +112,10 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 		return s.restoreFile(ctx, d)
 	}
 	switch highest := s.highestRevision(); {
-	case s.hasStore && !s.facts.Continues():
+	case s.facts.Continues():
+	case s.record.Phase == statefile.Keeping:
 		s.above = max(highest, 1)
-	case !s.hasStore && highest > max(s.status.Revision, 1): // a store was set aside here, by Release or just before a crash
+	case highest > max(s.status.Revision, 1): // a store was set aside here, by Release or by an interrupted start
 		s.above = highest
 	}
 	if s.facts.File == statefile.Missing {
@@ -125,7 +127,7 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 		return fmt.Errorf("block kine's table: %w", err)
 	}
 	if err := s.makeStore(ctx); err != nil {
-		return errors.Join(err, s.leaveToKine(ctx))
+		return errors.Join(s.explainFull(err), s.leaveToKine(ctx))
 	}
 	if err := s.table.Own(ctx); err != nil {
 		return err
@@ -258,16 +260,31 @@ func (s *tableAndStore) putNewFile(ctx context.Context, suffix string, prepare f
 		return err
 	}
 	s.closeFile()
-	for _, ending := range []string{"-wal", "-shm", "-journal", ""} { // SQLite would apply an old journal to the new file
+	for _, ending := range []string{"-wal", "-shm", "-journal"} { // SQLite would apply an old journal to the new file
 		if err := datadir.Rename(s.File+ending, aside+ending); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
 	if s.facts.File != statefile.Missing {
+		// With a link there is no moment without a file, which would be a reset. Some file systems have no links.
+		if disk.LinkFile(s.File, aside) != nil {
+			if err := s.moveWithoutLink(aside); err != nil {
+				return err
+			}
+		}
 		s.Logger.Warn("kine's file is set aside. It has values, so delete it when you no longer need them", "file", aside)
 	}
 	if err := datadir.Rename(work, s.File); err != nil {
 		return err
 	}
 	return s.look(ctx)
+}
+
+// moveWithoutLink first makes the store one that does not give way to a missing file. It keeps its stamp.
+func (s *tableAndStore) moveWithoutLink(aside string) error {
+	s.record.Phase = statefile.Claimed
+	if err := s.record.write(s.dataDir()); err != nil {
+		return err
+	}
+	return datadir.Rename(s.File, aside)
 }

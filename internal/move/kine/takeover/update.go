@@ -72,7 +72,7 @@ func (s *tableAndStore) settle(ctx context.Context) error {
 	return r.write(s.dataDir())
 }
 
-// forget makes the store one that knows nothing of kine's file, as after a restore.
+// forget makes the store one that knows nothing of kine's file.
 func (s *tableAndStore) forget() error {
 	if err := s.removeNote(); err != nil {
 		return err
@@ -88,22 +88,24 @@ func (s *tableAndStore) writeAgain(ctx context.Context, d statefile.Decision) er
 	return s.replaceFile(ctx)
 }
 
-// replaceFile sets kine's file aside, and puts a sealed one without rows in its place. The Keeper then fills it.
+// replaceFile sets kine's file aside, and puts one without rows in its place. That has the store's next stamp, so the Keeper fills it
+// unless the rows were dropped for good. A crash leaves either file, with the meaning that it has.
 func (s *tableAndStore) replaceFile(ctx context.Context) error {
-	dropped := s.record.Off == kinetable.OffByCommand || s.record.Phase == statefile.Unrecorded && s.facts.File == statefile.Dropped
+	why := kinetable.OffByVariable
+	if s.record.Off == kinetable.OffByCommand || s.record.Stamp.Serial == 0 && s.facts.File == statefile.Dropped {
+		why = kinetable.OffByCommand
+	}
 	suffix := replacedMark
 	if s.facts.File == statefile.Damaged {
 		suffix = "-damaged"
 	}
-	if err := s.forget(); err != nil { // first, or a crash without the file would be a reset
+	if err := s.claim(); err != nil {
 		return err
 	}
 	return s.putNewFile(ctx, suffix, func(table *kinetable.DB) error {
-		if dropped {
-			if err := table.Drop(ctx); err != nil {
-				return err
-			}
-		}
-		return retire(ctx, table)
+		return table.Update(ctx, kinetable.Marks{}, func(u *kinetable.Update) error {
+			u.ID, u.Serial = s.record.Stamp.ID, max(s.record.Stamp.Serial, s.marks.Serial)+1
+			return u.TurnOff(why)
+		})
 	})
 }
