@@ -159,7 +159,7 @@ mutants: tools ## Change conditions, boundaries and returned errors in the code 
 	GO=$(GO) $(GO) run ./test/mutants -tags $(TAGS) $(MUTANTS) $(MUTATED)
 
 .PHONY: bench
-bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 130 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 145 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -tags $(TAGS) -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench ./cmd/apiserver-bench
 	$(BUILD_CACHER_BENCH)

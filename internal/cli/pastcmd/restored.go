@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -69,6 +71,9 @@ func describeDestination(o *config.Options) string {
 
 // nextSteps says how to start the restored server.
 func nextSteps(o *config.Options) string {
+	if strings.HasSuffix(filepath.Clean(o.DataDir), datadir.KineSuffix) { // a plain server would not keep kine's file current
+		return "\nThen start keelson kine, or the program that embeds it, with its usual flags.\n"
+	}
 	return fmt.Sprintf("%s\nThen start the server with its usual flags. These flags match the restore:\n  %s\n", peersNote(o), strings.Join(serverCommand(o), " \\\n    "))
 }
 

@@ -124,8 +124,11 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// takenOver is the data directory that a takeover makes in the directory of kine.
-const takenOver = "state.db.keelson"
+// KineSuffix is appended to the path of kine's file to get that of the data directory which a takeover makes.
+const KineSuffix = ".keelson"
+
+// takenOver is that directory for kine's usual file.
+const takenOver = "state.db" + KineSuffix
 
 // Locate returns the data directory of the store under dir, and the path of its database. The data directory is dir itself, or the one
 // that a takeover of kine's data has made there.

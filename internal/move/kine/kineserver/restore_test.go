@@ -74,3 +74,16 @@ func TestRestoreIfEmpty(t *testing.T) {
 		finds(own, "v ") // kine's own data are data
 	})
 }
+
+func TestAdviceForADamagedStore(t *testing.T) {
+	d := kinetest.File(t)
+	c, _, stop := serve(t, "--endpoint", d.Endpoint())
+	etcdtest.Create(t, c, "/a", "v")
+	stop()
+	dir := d.File + takeover.Suffix
+	assert.OK(t, os.WriteFile(dir+"/member/keelson.db", make([]byte, 8192), 0o600))
+	assert.Fails(t, command(t, d, "--listen-address=127.0.0.1:0", "--metrics-bind-address=0"), "move "+dir+" away")
+	assert.OK(t, os.Rename(dir, dir+"-damaged"))
+	c, _, _ = serve(t, "--endpoint", d.Endpoint())
+	assert.Equal(t, etcdtest.Get(t, c, "/a"), "v")
+}

@@ -120,8 +120,12 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	}
 	o.RestoreIfEmpty = false // the takeover has done it
 	s, err := inplace.Start(ctx, table, o, host)
-	if err != nil && c.Shared() {
+	switch {
+	case err == nil:
+	case c.Shared():
 		err = fmt.Errorf("%w (kine's table stays blocked: see keelson kine --help)", err)
+	case table.File != "":
+		err = takeover.ExplainStart(ctx, table, err)
 	}
 	return s, err
 }

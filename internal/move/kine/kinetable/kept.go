@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
 	"syscall"
 
 	sqlite3 "github.com/mattn/go-sqlite3"
@@ -173,22 +174,47 @@ func readHeader(ctx context.Context, q querier) (h Header, err error) {
 	return h, err
 }
 
-// Settle moves the updates from the WAL into the main file, so that a plain copy has them. It waits for no reader, and reports whether
-// it has moved all. It then empties the WAL, which SQLite would otherwise apply to a copy that is put back after a crash.
-func (d *DB) Settle(ctx context.Context) (settled bool, err error) {
+// Settled says how far Settle has got.
+type Settled int
+
+const (
+	// Unsettled means that the main file lacks updates, because a reader still needs its old pages.
+	Unsettled Settled = iota
+	// InMainFile means that the main file has all updates.
+	InMainFile
+	// Spent also means that the next writer begins the WAL anew, with another salt.
+	Spent
+)
+
+// largeWAL is the size from which Settle gives the space of the WAL back. Doing so after each update would write two thirds more.
+const largeWAL = 1 << 20
+
+// Settle moves the updates from the WAL into the main file, so that a plain copy has them. It waits for no reader.
+func (d *DB) Settle(ctx context.Context) (Settled, error) {
 	conn, err := d.db.Conn(ctx)
 	if err != nil {
-		return false, err
+		return Unsettled, err
 	}
 	defer conn.Close()
 	if err := exec(ctx, conn, `PRAGMA busy_timeout = 0`); err != nil {
-		return false, err
+		return Unsettled, err
+	}
+	checkpoint := `PRAGMA wal_checkpoint(RESTART)`
+	if info, err := os.Stat(d.path + "-wal"); err == nil && info.Size() > largeWAL {
+		checkpoint = `PRAGMA wal_checkpoint(TRUNCATE)`
 	}
 	var busy bool
 	var frames, moved int64
-	err = conn.QueryRowContext(ctx, `PRAGMA wal_checkpoint(TRUNCATE)`).Scan(&busy, &frames, &moved)
-	err = errors.Join(err, exec(context.WithoutCancel(ctx), conn, fmt.Sprint(`PRAGMA busy_timeout = `, keptBusyMillis)))
-	return err == nil && (!busy || frames > 0 && moved == frames), wrapDamage(err, d.path)
+	err = conn.QueryRowContext(ctx, checkpoint).Scan(&busy, &frames, &moved)
+	switch err = errors.Join(err, exec(context.WithoutCancel(ctx), conn, fmt.Sprint(`PRAGMA busy_timeout = `, keptBusyMillis))); {
+	case err != nil:
+		return Unsettled, wrapDamage(err, d.path)
+	case !busy:
+		return Spent, nil
+	case frames > 0 && moved == frames:
+		return InMainFile, nil
+	}
+	return Unsettled, nil
 }
 
 // Shrink returns the file's free pages to the disk, if they are most of it. They also hold old values.

@@ -53,6 +53,8 @@ func Decide(f Facts) Decision {
 	switch {
 	case !f.HasStore:
 		return withoutStore(f)
+	case f.File == Damaged && f.UsedSince:
+		return Decision{Refuse, "is damaged, and it is a copy, or kine has used it since Keelson"}
 	case f.File == Damaged:
 		return Decision{Replace, damaged}
 	case f.File == Edited:

@@ -31,7 +31,7 @@ func parseStamp(text string) (s Stamp, settled int64) {
 func parseFacts(t *testing.T, words []string) (f Facts) {
 	flags := map[string]*bool{
 		"note": &f.HasNote, "old-copy": &f.OldCopy, "moved": &f.Moved, "stopped": &f.Record.Stopped,
-		"file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead,
+		"used-since": &f.UsedSince, "file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead,
 	}
 	for _, word := range words {
 		switch name, stamp, _ := strings.Cut(word, ":"); {

@@ -7,10 +7,12 @@ type Facts struct {
 	Stamp Stamp
 	// OldCopy is set if the note of an earlier release proves that a Retired or Dropped file was put back or written.
 	OldCopy bool
+	// UsedSince is set if the header of a Damaged file shows that it is not as the store has left it at a clean stop.
+	UsedSince bool
 
 	HasStore bool
 	Record   Record
-	// Moved is set if the store has not kept the file in this place. It is a copy of a store's directory, or the lock file was removed.
+	// Moved is set if the store has not kept the file in this place. It is a copy of only the store's directory.
 	Moved bool
 	// HasNote is set if an earlier release has noted kine's file in the store.
 	HasNote bool

@@ -25,6 +25,9 @@ func (s *tableAndStore) acceptFile(ctx context.Context) error {
 	case err != nil, d.Action == statefile.CatchUp, d.Action == statefile.Rewrite:
 		return err
 	}
+	if err := s.checkKineStopped(ctx); err != nil {
+		return err
+	}
 	if s.DryRun {
 		s.Logger.Warn(s.File + " would be set aside, and written again from the store")
 		return nil
@@ -86,8 +89,10 @@ func (s *tableAndStore) checkServed(ctx context.Context) (statefile.Decision, er
 	switch {
 	case errors.Is(err, drivers.ErrLocked):
 		return d, fmt.Errorf("stop Keelson first: %w", err)
-	case err != nil, d.Action.Serves():
+	case err != nil:
 		return d, err
+	case d.Action.Serves():
+		return d, s.checkKineStopped(ctx)
 	case d.Action == statefile.Refuse:
 		return d, s.refusal(d.Why)
 	}
@@ -121,7 +126,7 @@ func (s *tableAndStore) dropFile(ctx context.Context) error {
 // turnOff removes all rows from the file, and then their bytes. revision is that of the store.
 func (s *tableAndStore) turnOff(ctx context.Context, why kinetable.Off, revision int64) error {
 	err := s.update(ctx, func(u *kinetable.Update) error {
-		u.Revision = revision
+		u.Revision = max(u.Revision, revision)
 		return u.TurnOff(why)
 	})
 	if err != nil {
@@ -155,4 +160,20 @@ func (s *tableAndStore) downgradeFile(ctx context.Context) error {
 		}
 	}
 	return s.table.Unseal(ctx)
+}
+
+// ExplainStart adds to the error of a server's start what kine's file offers now.
+func ExplainStart(ctx context.Context, o Options, failure error) error {
+	o.IfThere, o.DryRun = true, true
+	isDamage := errors.Is(failure, drivers.ErrCorrupt) || errors.Is(failure, drivers.ErrForeign)
+	_ = o.withLock(ctx, func(s *tableAndStore) error { // without the advice, the error is still true
+		switch {
+		case isDamage && s.facts.File == statefile.Kept:
+			failure = fmt.Errorf("%w. You can also move %s away: the next start then restores the store from %s", failure, s.dataDir(), s.File)
+		case s.facts.File == statefile.Retired && s.record.Phase == statefile.Made:
+			failure = fmt.Errorf("%w. kine's table stays blocked. To go back to kine, run: %s", failure, s.command("release"))
+		}
+		return nil
+	})
+	return failure
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -92,7 +93,7 @@ func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) (int6
 
 // errDropped refuses Release after Drop.
 func (s *tableAndStore) errDropped() error {
-	from, to := "dir:"+s.store.name(), "kine+sqlite:NEW.db"
+	from, to := condition.Command("dir:"+s.store.name()), "kine+sqlite:NEW.db"
 	if s.File == "" {
 		from, to = "'postgres://…?datastore-name="+s.store.name()+"'", "kine+postgres://…/NEW"
 	}

@@ -29,8 +29,6 @@ type fileFacts struct {
 	damage error
 	// hasLooked is set once look has succeeded.
 	hasLooked bool
-	// lock is the lock file, while the lock is held.
-	lock *os.File
 	// open is kinetable.OpenFile or kinetable.OpenKept.
 	open func(ctx context.Context, path string) (*kinetable.DB, error)
 }
@@ -89,32 +87,6 @@ func (s *tableAndStore) readMarks(ctx context.Context) (err error) {
 	return err
 }
 
-// removeStaleWAL sets the WAL of the store's own file aside, if a copy was put in the place of that file. SQLite would apply the WAL
-// to the copy. A reader that holds the file makes such a WAL outlast even a clean stop.
-func (s *tableAndStore) removeStaleWAL(ctx context.Context) error {
-	r := s.record
-	if r.Settled == 0 || sizeOf(s.File+"-wal") == 0 {
-		return nil
-	}
-	reaches := func(h *kinetable.Header, serial int64) bool {
-		return statefile.Stamp{ID: h.ID, Serial: h.Serial}.Reaches(statefile.Stamp{ID: r.Stamp.ID, Serial: serial})
-	}
-	withWAL, alone := kinetable.PeekHeaders(ctx, s.File)
-	isCopy := alone != nil && !reaches(alone, r.Settled)
-	switch hasOwnWAL := withWAL != nil && !reaches(withWAL, r.Stamp.Serial); {
-	case !isCopy, hasOwnWAL:
-		return nil
-	case s.DryRun:
-		return fmt.Errorf("the file was replaced, and %s-wal does not belong to it. Without --dry-run, that WAL would be set aside", s.File)
-	}
-	aside, err := datedName(s.File+"-wal", replacedSuffix, datadir.Exists)
-	if err != nil {
-		return err
-	}
-	s.Logger.Warn("the WAL does not belong to the file that was put back, and is set aside", "file", aside)
-	return errors.Join(datadir.Remove(s.File+"-shm"), datadir.Rename(s.File+"-wal", aside))
-}
-
 func (s *tableAndStore) closeFile() {
 	if s.table != nil {
 		s.table.Close()
@@ -151,14 +123,19 @@ func (s *tableAndStore) decide(ctx context.Context) (statefile.Decision, error) 
 		var old bool
 		old, err = s.isOldCopy(ctx)
 		f.OldCopy = f.OldCopy || old
-	case f.File == statefile.Kept && s.marks.Top > 0 && f.Continues() && statFile(s.File).Modified != s.record.Modified:
-		err = mirror.Verify(ctx, s.File) // kine, or an operator's sqlite3, could write the open file
+	case f.File == statefile.Kept && f.Continues() && s.mayBeTouched():
+		err = mirror.Verify(ctx, s.File)
 	case f.Continues() && (f.File == statefile.Kines || f.File == statefile.Blocked):
 		var l *lineage.Lineage
 		l, err = s.storeLineage(ctx)
 		s.compare(l, 0)
 	}
 	return s.decideAfter(err)
+}
+
+// mayBeTouched reports whether another program may have written or copied the store's file. Any program can write an open one.
+func (s *tableAndStore) mayBeTouched() bool {
+	return statFile(s.File) != s.record.File || s.marks.Top > 0 && sizeOf(s.File+"-wal") > 0
 }
 
 // decideFully is decide for a command. It also finds what a start finds only later: damaged rows, and a file that is ahead of the store.
@@ -187,6 +164,10 @@ func (s *tableAndStore) decideAfter(err error) (statefile.Decision, error) {
 	case err != nil:
 		return statefile.Decision{}, err
 	}
+	if s.facts.File == statefile.Damaged && s.record.Stopped {
+		header, err := readNoted(s.File)
+		s.facts.UsedSince = err == nil && header.Schema != s.record.Schema
+	}
 	return statefile.Decide(s.facts), nil
 }
 
@@ -205,7 +186,7 @@ func (s *tableAndStore) compare(l *lineage.Lineage, revision int64) {
 }
 
 // storeLineage reads the lineage of the stopped store. It is nil if it is unknown, or if the store is damaged.
-// It fails if a server runs on the store.
+// It fails if a server runs on the store. It also sets hadAuth.
 func (s *tableAndStore) storeLineage(ctx context.Context) (*lineage.Lineage, error) {
 	unlock, err := directory{path: s.dataDir(), logger: slog.New(slog.DiscardHandler)}.lock(ctx)
 	if err != nil {
@@ -222,6 +203,10 @@ func (s *tableAndStore) storeLineage(ctx context.Context) (*lineage.Lineage, err
 		for i := range entries {
 			if err := reader.Add(&entries[i]); err != nil {
 				return err
+			}
+			if entries[i].Kind == mvcc.KindAuth {
+				b := mvcc.NewIndex().Edit(false)
+				s.hadAuth = b.Load(entries[i:i+1]) == nil && b.Index(drivers.End{}).AuthEnabled()
 			}
 		}
 		return nil
@@ -246,6 +231,7 @@ func (s *tableAndStore) refusal(why string) error {
 		if !s.hasStore {
 			return fmt.Errorf("%s: %w", s.File, s.damage)
 		}
+		useFile = "To use the file's data, repair it or put an intact copy in its place, and start again"
 	case statefile.Missing, statefile.Empty:
 		useFile = "To begin with an empty store, run: " + s.command("release")
 	case statefile.Dropped:

@@ -22,7 +22,7 @@ import (
 )
 
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
-const Suffix = ".keelson"
+const Suffix = datadir.KineSuffix
 
 // FileVariable turns the copy in kine's SQLite file off, if its value is "off".
 const FileVariable = "KEELSON_KINE_FILE"

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
@@ -92,6 +93,8 @@ func (k *Keeper) Begin(ctx context.Context) (err error) {
 		return s.refusal(statefile.Decide(s.facts).Why)
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case errors.Is(err, errNotRaised):
+		return err
 	case err != nil && (!s.hasLooked || k.isOpen()):
 		return fmt.Errorf("seal %s, so that kine cannot serve it while it lags: %w", s.File, err)
 	}
@@ -147,7 +150,7 @@ func (k *Keeper) Close() {
 	}
 	switch err := k.round(context.Background(), last); {
 	case errors.Is(err, errNotOurs):
-		s.Logger.Warn(s.File + " " + statefile.Decide(s.facts).Why + ". It stays as it is, for the next start")
+		s.Logger.Warn(s.putBack(statefile.Decide(s.facts)).Text)
 	case err != nil:
 		s.Logger.Warn("kine cannot start on its file until Keelson has started and stopped again", "file", s.File, "error", err)
 	case s.marks.Top > 0 && k.written.AuthEnabled():
@@ -218,13 +221,18 @@ func (k *Keeper) lockAndKeep(ctx context.Context, step step) error {
 	switch {
 	case !d.Action.Serves():
 		s.closeFile()
-		return errNotOurs
+		return errors.Join(errNotOurs, s.disownFile())
 	case s.facts.File == statefile.Damaged && touched:
 		s.closeFile()
 		return fmt.Errorf("another program may still be writing it: %w", s.damage)
 	case d.Action == statefile.Replace, s.facts.File == statefile.Missing:
 		k.damage.Store(nil)
 		if err := s.writeAgain(ctx, d); err != nil {
+			return err
+		}
+	}
+	if step == first {
+		if err := k.passRevisions(ctx); err != nil {
 			return err
 		}
 	}
@@ -265,25 +273,34 @@ func (k *Keeper) keepOff(ctx context.Context, step step, why kinetable.Off) erro
 	if isOff {
 		return s.update(ctx, func(u *kinetable.Update) error { return mirror.Describe(u, ix) })
 	}
-	if err := k.skipSeen(ctx, step); err != nil {
-		return err
-	}
 	return s.turnOff(ctx, why, ix.Rev)
 }
 
-// skipSeen passes the revisions that kine, or its host, has given out without a write.
-func (k *Keeper) skipSeen(ctx context.Context, step step) error {
-	if seen := k.file.marks.Seen; step == first && seen > k.store.Index().Rev && seen < maxRevision {
-		_, err := k.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), &mvcc.Skip{To: seen}, 0)
-		return err
+// passRevisions keeps the store from giving out a revision that the file shows to be used (rule B6 of internal/lineage).
+func (k *Keeper) passRevisions(ctx context.Context) (err error) {
+	s := &k.file
+	ctx = sqllog.WithCaller(ctx, mvcc.ServerItself)
+	ix := k.store.Index()
+	s.compare(ix.Lineage(), ix.Rev) // the file may be a new one by now
+	switch {
+	case s.facts.File == statefile.Dropped && s.marks.ID != 0 && s.facts.FileAhead && s.marks.Revision >= ix.Raised():
+		s.Logger.Warn("the store lacks writes that kine's file has had, so the revision is raised, and all clients list again", "file_revision", s.marks.Revision)
+		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.Unattended, Above: s.marks.Revision}, 0)
+	case s.marks.Seen > ix.Rev && s.marks.Seen < maxRevision:
+		_, err = k.store.Do(ctx, &mvcc.Skip{To: s.marks.Seen}, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", errNotRaised, err)
 	}
 	return nil
 }
 
+var errNotRaised = errors.New("raise the revision above that of kine's file")
+
 // keep brings the file up to the store's durable state.
 func (k *Keeper) keep(ctx context.Context, step step) error {
 	s := &k.file
-	if err := errors.Join(k.skipSeen(ctx, step), s.settle(ctx)); err != nil {
+	if err := s.settle(ctx); err != nil {
 		return err
 	}
 	source := mirror.Source{Index: func() *mvcc.Index { return k.store.Durability().Index }, Values: k.store.PastValues}
@@ -348,8 +365,10 @@ func (k *Keeper) sealOnly(ctx context.Context) error {
 // shrink frees the space of kine's history. It needs a temporary file, and the file works without it.
 func (s *tableAndStore) shrink(ctx context.Context) {
 	err := s.table.Shrink(ctx)
-	if _, unsettled := s.table.Settle(ctx); errors.Join(err, unsettled) != nil {
-		s.Logger.Warn("kine's file keeps the space of its old rows", "file", s.File, "error", errors.Join(err, unsettled))
+	settled, unsettled := s.table.Settle(ctx)
+	s.noteSettled(settled)
+	if err = errors.Join(err, unsettled, s.record.write(s.dataDir())); err != nil {
+		s.Logger.Warn("kine's file may keep the space of its old rows", "file", s.File, "error", err)
 	}
 }
 
@@ -360,13 +379,22 @@ func (k *Keeper) finish() error {
 		return errors.New("the store's last writes are not on its disk")
 	}
 	s.closeFile()
-	s.record.Stopped = true
-	s.record.Modified = statFile(s.File).Modified
+	header, err := readNoted(s.File)
+	if err != nil {
+		return err
+	}
+	s.record.Stopped, s.record.File, s.record.Schema = true, statFile(s.File), header.Schema
 	return s.record.write(s.dataDir())
 }
 
 // putBack is the condition of a running server whose file is no longer its own.
 func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
+	if !s.hasStore {
+		return condition.Condition{
+			Name: condition.KinePutBack, Text: s.dataDir() + " was removed. The server still serves its data, which will be lost when it stops",
+			Remedy: "To keep the data, save it now with keelson snapshot save, and restore it into that directory after the stop",
+		}
+	}
 	next := "will be refused"
 	switch d.Action {
 	case statefile.Reset:
@@ -376,7 +404,7 @@ func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
 	}
 	return condition.Condition{
 		Name:   condition.KinePutBack,
-		Text:   fmt.Sprintf("%s %s. The server still serves the data in %s, and no longer updates the file. The next start %s", s.File, d.Why, s.dataDir(), next),
+		Text:   fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, s.dataDir(), next),
 		Remedy: "If that is what you want, restart the server. To keep the current data, run: " + s.command("accept"),
 	}
 }

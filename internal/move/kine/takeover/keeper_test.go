@@ -289,7 +289,7 @@ func TestReaderHoldsTheFile(t *testing.T) {
 	defer hold()()
 	s.put("/c")
 	crashed := kinetest.File(t)
-	shell(t, "", fmt.Sprintf("cp %s %s; cp -r %[1]s.keelson* %[3]s", d.File, crashed.File, filepath.Dir(crashed.File)))
+	shell(t, "", fmt.Sprintf("cp %s %s; cp -r %[1]s.keelson* %[4]s/.state* %[3]s", d.File, crashed.File, filepath.Dir(crashed.File), filepath.Dir(d.File)))
 	_, err := tryServe(t, options(crashed))
 	assert.Fails(t, err, "lost its file -wal")
 
@@ -297,7 +297,7 @@ func TestReaderHoldsTheFile(t *testing.T) {
 	s.stop()
 	for file, want := range map[string]string{"old": "/a", "state.db": "/a /b /c"} {
 		restored := kinetest.File(t)
-		inDir(t, d, fmt.Sprintf("test -s state.db-wal; cp -r state.db* %s; cp %s %s", filepath.Dir(restored.File), file, restored.File))
+		inDir(t, d, fmt.Sprintf("test -s state.db-wal; cp -r . %s; cp %s %s", filepath.Dir(restored.File), file, restored.File))
 		assert.Equal(t, serve(t, restored).keys(), want)
 	}
 }
@@ -384,6 +384,23 @@ func TestTurnedOff(t *testing.T) {
 	serveOff().stop()
 	serve(t, d).put("/c").stop()
 	assert.Equal(t, d.Rows(t), "")
+
+	inDir(t, d, ": >state.db")
+	serve(t, d).stop()
+	assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine WHERE id > 1"), "3")
+}
+
+// Even a file without keys shows that its store has gone back.
+func TestOlderStoreBesideEmptiedFile(t *testing.T) {
+	t.Parallel()
+	d, revision := history(t, false)
+	assert.OK(t, Drop(t.Context(), options(d)))
+	inDir(t, d, "rm -r state.db.keelson; mv old.keelson state.db.keelson")
+	s := serve(t, d)
+	raised := s.store.Index().Compact
+	assert.Equal(t, raised > revision, true)
+	s.stop()
+	assert.Equal(t, serve(t, d).store.Index().Rev, raised)
 }
 
 func TestFileOff(t *testing.T) {

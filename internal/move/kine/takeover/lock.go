@@ -2,8 +2,8 @@ package takeover
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,19 +11,18 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// The lock file lies beside kine's file and the store, so a copy of only one of them lacks it. It has three jobs:
+// Two small files lie beside kine's file and the store, so that a copy of only one of those lacks them:
 //
-//   - Its flock is the takeover lock.
-//   - Its first bytes name the store that keeps the file in this place: the version 1 as one byte, and the ID of the store's stamps.
-//   - The rest is spare space. SQLite needs some to open and seal the file, and a server must start on a full disk too.
+//   - The lock file has the takeover lock. Its content is spare space: SQLite needs some to open and seal the file, and a server must
+//     start on a full disk too.
+//   - The place file, version 1, has the ID of the store that keeps the file here, in hexadecimal. It is hidden, because operators
+//     remove kine's file and its WAL with "rm state.db*".
 
-const (
-	placeVersion = 1
-	// spareBytes is given up in steps, because the store may take one before SQLite does.
-	spareBytes, spareStep = 1 << 20, 256 << 10
-)
+// spareBytes is given up in steps, because the store may take one before SQLite does.
+const spareBytes, spareStep = 1 << 20, 256 << 10
 
 func (s *tableAndStore) lockPath() string { return s.dataDir() + ".lock" }
 
@@ -53,43 +52,42 @@ func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	s.lock = lock
 	return func() {
-		s.lock = nil
 		_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // a forked child of this process may still have the descriptor
 		lock.Close()
 	}, nil
 }
 
-func placeOf(id uint64) [9]byte {
-	return [9]byte(binary.BigEndian.AppendUint64([]byte{placeVersion}, id))
+func (s *tableAndStore) placePath() string {
+	return filepath.Join(filepath.Dir(s.File), "."+filepath.Base(s.dataDir())+".place-v1")
 }
 
-// livesHere reports whether the lock file names the store.
+func (s *tableAndStore) placeText() string { return fmt.Sprintf("%016x\n", s.record.Stamp.ID) }
+
+// livesHere reports whether the place file names the store.
 func (s *tableAndStore) livesHere() bool {
-	var place [9]byte
-	_, err := s.lock.ReadAt(place[:], 0) // fails in a dry run without a lock file
-	return err == nil && place == placeOf(s.record.Stamp.ID)
+	text, err := os.ReadFile(s.placePath())
+	return err == nil && string(text) == s.placeText()
 }
 
-// moveIn makes the lock file name the store, and renews its spare space if the disk has room.
+// moveIn makes the place file name the store, and renews the spare space if the disk has room.
 func (s *tableAndStore) moveIn() error {
-	f := disk.Of(s.lock)
 	if sizeOf(s.lockPath()) < spareBytes && hasRoom(s.dataDir(), workingBytes) {
-		_ = f.Allocate(spareBytes) // a file system may not support that
+		if f, err := disk.OpenFile(s.lockPath(), os.O_RDWR, 0); err == nil {
+			_ = f.Allocate(spareBytes) // a file system may not support that
+			f.Close()
+		}
 	}
 	if s.livesHere() {
 		return nil
 	}
-	place := placeOf(s.record.Stamp.ID)
-	if _, err := f.WriteAt(place[:], 0); err != nil {
-		return err
-	}
-	return f.Sync()
+	err := datadir.WriteFile(s.placePath(), []byte(s.placeText()))
+	_ = owner.Match(s.placePath(), filepath.Base(s.File)) // as for the lock file
+	return err
 }
 
 // giveUpSpace frees a part of the spare space, and reports whether there was any.
 func (s *tableAndStore) giveUpSpace() bool {
 	size := sizeOf(s.lockPath())
-	return size > slotBytes && os.Truncate(s.lockPath(), max(size-spareStep, slotBytes)) == nil
+	return size > 0 && os.Truncate(s.lockPath(), max(size-spareStep, 0)) == nil
 }

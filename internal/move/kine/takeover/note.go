@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -10,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
@@ -48,7 +50,9 @@ func readNoted(path string) (notedFile, error) {
 	defer f.Close()
 	const changesAt, schemaAt = 24, 40
 	var header [100]byte
-	_, err = f.ReadAt(header[:], 0)
+	if _, err = f.ReadAt(header[:], 0); err == nil && !bytes.HasPrefix(header[:], []byte("SQLite format 3\x00")) {
+		err = kinetable.ErrDamaged
+	}
 	return notedFile{statFile(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:])}, err
 }
 

@@ -24,8 +24,12 @@ type record struct {
 	Off kinetable.Off
 	// Revision is one that the store has reached.
 	Revision int64
-	// Modified is the time of kine's file after a clean stop, or 0. While the file has that time, a start need not verify its rows.
-	Modified int64
+	// File is kine's file as the last update has left it. It only saves work, and tells this file from a copy with the same stamp.
+	File fileState
+	// Spent is the salt of a WAL that has nothing which the main file lacks, or 0.
+	Spent uint64
+	// Schema is the number of changes of the file's schema, after a clean stop.
+	Schema uint32
 }
 
 const slotBytes, slots = 4096, 2

@@ -67,14 +67,23 @@ func (s *tableAndStore) serveStore(ctx context.Context, d statefile.Decision, mi
 	}
 	// If one of these steps fails, the Keeper tries again, and reports a condition.
 	switch {
-	case d.Action == statefile.CatchUp && s.marks.KineRan:
-		return s.table.Unused(ctx)
+	case d.Action == statefile.CatchUp:
+		return s.checkKineStopped(ctx)
 	case d.Action == statefile.Replace, s.facts.File == statefile.Missing:
 		s.warnUnnoted(s.writeAgain(ctx, d))
-	case d.Action == statefile.Rewrite:
+	case d.Action == statefile.Rewrite && s.facts.File != statefile.Empty:
 		s.warnUnnoted(retire(ctx, s.table))
 	}
 	return nil
+}
+
+// checkKineStopped returns an error if kine has used the file since Keelson, and some program still has it open.
+func (s *tableAndStore) checkKineStopped(ctx context.Context) error {
+	kineRan := s.marks.KineRan || s.marks.ID == 0 && s.status.Exists
+	if !kineRan || s.status.Phase != kinetable.Free || s.facts.File == statefile.Damaged {
+		return nil
+	}
+	return s.table.Unused(ctx)
 }
 
 // retire keeps kine away from a file whose rows are not the store's.
@@ -103,10 +112,8 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	if err != nil {
 		return err
 	}
-	if s.facts.File == statefile.Kines || s.facts.File == statefile.Empty && s.status.Exists || s.marks.KineRan && s.status.Phase == kinetable.Free {
-		if err := s.table.Unused(ctx); err != nil {
-			return err
-		}
+	if err := s.checkKineStopped(ctx); err != nil {
+		return err
 	}
 	if d.Action == statefile.Restore {
 		return s.restoreFile(ctx, d)
@@ -172,6 +179,9 @@ func (s *tableAndStore) beforePublishing(ctx context.Context, draft string) erro
 		s.Logger.Warn(s.File+" "+s.decision.Why+", so Keelson starts from what is there now. "+
 			"Its previous store is set aside. Delete that when you no longer need it", "store", aside)
 	}
+	if err == nil && s.hadAuth && !s.hasAuth {
+		s.Logger.Warn("authentication is off now, although the previous store had it on. Every client can read and write all keys")
+	}
 	return err
 }
 
@@ -209,6 +219,7 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 			if err := r.Add(&mvcc.Row{Main: s.begins}); err != nil {
 				return err
 			}
+			s.hasAuth = settings.AuthEnabled
 			return settings.Finish(r, s.begins, s.replaced)
 		})
 		if err != nil {

@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"database/sql"
 	"fmt"
 	"os"
 	"os/exec"
@@ -67,16 +68,17 @@ func TestStartAfterChange(t *testing.T) {
 		{script: ":", keys: "/a /b"},
 		{script: "mkdir x; cp -r state.db* x; rm -r state.db*; mv x/* .", keys: "/a /b"},
 		{script: "cp old state.db", keys: "/a", raised: true, aside: ".keelson-replaced-*"},
+		{script: "rm state.db* || :; cp old state.db", keys: "/a", raised: true},
 		{script: "rm -r state.db.keelson", keys: "/a /b", raised: true},
 		{script: "rm state.db", keys: "", raised: true, aside: ".keelson-replaced-*"},
 		{script: "echo damage >state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
 		{script: "truncate -s 8192 state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
-		{script: oldStore + unrecorded, keys: "/a", aside: "-replaced-*[0-9]"},
+		{script: oldStore + unrecorded, keys: "/a", raised: true, aside: "-replaced-*[0-9]"},
 		{script: "rm state.db" + unrecorded, keys: "/a /b"},
 		{script: "cp old state.db" + unrecorded, keys: "/a /b"},
-		{script: "rm state.db state.db.keelson.lock", refusal: "is missing", keys: "/a /b", released: ""},
+		{script: "rm state.db .state.db.keelson.place-v1", refusal: "is missing", keys: "/a /b", released: ""},
 		{script: ": >state.db", refusal: "is empty", keys: "/a /b", released: ""},
-		{script: oldStore, refusal: "has writes that the store lacks", keys: "/a", released: "/a /b"},
+		{script: oldStore, refusal: "has writes that the store lacks", keys: "/a", raised: true, released: "/a /b"},
 		{script: "echo >state.db.keelson/member/kine-record-v1", refusal: "may have been replaced", keys: "/a /b", released: "/a /b"},
 		{script: "sed 's,/a,/x,' old >state.db", refusal: "differ from their checksum", keys: "/a /b", released: "/x"},
 	} {
@@ -180,6 +182,11 @@ func TestKineRunsInBetween(t *testing.T) {
 	assert.Equal(t, fmt.Sprint(now.AuthEnabled(), now.Quotas(), now.Metadata().Users), fmt.Sprint(true, ix.Quotas(), ix.Metadata().Users))
 	assert.Equal(t, lineage.Compare(ix.Lineage(), now.Lineage()), lineage.Behind)
 	assert.Equal(t, setAside(t, d, ".keelson-replaced-*"), 1)
+	assert.Equal(t, s.log.Has("authentication is off") == nil, false)
+
+	s.stop()
+	inDir(t, d, "rm state.db")
+	assert.OK(t, serve(t, d).log.Has("authentication is off"))
 }
 
 func TestOpenFileIsChanged(t *testing.T) {
@@ -191,9 +198,15 @@ func TestOpenFileIsChanged(t *testing.T) {
 	s.stop()
 
 	inDir(t, d, "sleep 0.02") // the time of a file has a coarse clock
-	d.Query(t, "DELETE FROM kine WHERE name = '/a'")
-	_, err := tryServe(t, options(d))
-	assert.Fails(t, err, "was changed by a program other than kine")
+	editor, err := sql.Open("sqlite3", d.File)
+	assert.OK(t, err)
+	_, err = editor.Exec("DELETE FROM kine WHERE name = '/a'")
+	assert.OK(t, err)
+	for range 2 { // the edit is first in the WAL, and then in the main file
+		_, err = tryServe(t, options(d))
+		assert.Fails(t, err, "was changed by a program other than kine")
+		assert.OK(t, editor.Close())
+	}
 	_, err = Release(t.Context(), options(d))
 	assert.OK(t, err)
 	assert.Equal(t, serve(t, d).keys(), "/b")
@@ -232,6 +245,19 @@ func TestRecordIsTorn(t *testing.T) {
 	assert.Equal(t, serve(t, d).keys(), "/a /b")
 }
 
+func TestCommandsNoticeKine(t *testing.T) {
+	t.Parallel()
+	d, _ := history(t, false)
+	asKine(t, d)
+	kine, err := sql.Open("sqlite3", d.File)
+	assert.OK(t, err)
+	defer kine.Close()
+	assert.OK(t, kine.Ping())
+	assert.Fails(t, Drop(t.Context(), options(d)), "still in use")
+	asKine(t, d, "/kine")
+	assert.Fails(t, Accept(t.Context(), options(d)), "still in use")
+}
+
 func TestLaterFormat(t *testing.T) {
 	t.Parallel()
 	d, _ := history(t, false)
@@ -247,6 +273,47 @@ func TestCommandsKeepANewerFile(t *testing.T) {
 	inDir(t, d, "rm -r state.db.keelson; mv old.keelson state.db.keelson")
 	assert.Fails(t, UnsealBeside(t.Context(), d.File+Suffix, options(d).Logger), "has writes that the store lacks")
 	assert.Fails(t, Drop(t.Context(), options(d)), "has writes that the store lacks")
+}
+
+// A killed server leaves a WAL. Its pages fit no copy, not even one of the same moment.
+func TestSpentWALIsNotApplied(t *testing.T) {
+	t.Parallel()
+	d := takenOver(t, kinetest.File(t))
+	s := serve(t, d).put("/a")
+	d.Query(t, "VACUUM INTO '"+filepath.Dir(d.File)+"/old'")
+	s.put("/b")
+	d.Query(t, "VACUUM INTO '"+filepath.Dir(d.File)+"/new'")
+	for file, want := range map[string]string{"old": "/1 /2 /3 /a", "new": "/1 /2 /3 /a /b", "state.db": "/1 /2 /3 /a /b"} {
+		killed := kinetest.File(t)
+		inDir(t, d, fmt.Sprintf("test -s state.db-wal; cp -r . %s; cp %s %s", filepath.Dir(killed.File), file, killed.File))
+		assert.Equal(t, serve(t, killed).keys(), want)
+		assert.Equal(t, setAside(t, killed, "-*[0-9]"), 0)
+	}
+}
+
+// The store has gone on without a file. Its later writes do not belong into a restore.
+func TestRestoreAfterReset(t *testing.T) {
+	t.Parallel()
+	d := kinetest.File(t)
+	s := serve(t, d).put("/a")
+	inDir(t, d, "mv state.db old")
+	s.do(&pb.PutRequest{Key: []byte("/later")})
+	s.stop()
+	serve(t, d).stop()
+	inDir(t, d, "mv old state.db")
+	assert.Equal(t, serve(t, d).keys(), "/a")
+}
+
+// A damaged file may have kine's writes, or be a restore. The store must not be served as if nothing had happened.
+func TestDamagedAfterKine(t *testing.T) {
+	t.Parallel()
+	d, _ := history(t, false)
+	asKine(t, d, "/kine")
+	inDir(t, d, "truncate -s 8192 state.db")
+	_, err := tryServe(t, options(d))
+	assert.Fails(t, err, "kine has used it since")
+	assert.OK(t, Accept(t.Context(), options(d)))
+	assert.Equal(t, serve(t, d).keys(), "/a /b")
 }
 
 // A backup knows the store by its lineage, so that must go on.

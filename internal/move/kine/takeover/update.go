@@ -34,14 +34,12 @@ func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) e
 	}
 	s.marks = kinetable.Marks{Header: header}
 	r.Phase, r.Stamp.Serial, r.Off = statefile.Keeping, header.Serial, header.Off
-	r.Stopped, r.Modified = false, 0
+	r.Stopped = false
 	r.Revision = max(r.Revision, header.Revision)
 	if header.Off != kinetable.NotOff {
 		r.Phase = statefile.Off
 	}
-	if settled {
-		r.Settled = header.Serial
-	}
+	s.noteSettled(settled)
 	if err := r.write(s.dataDir()); err != nil {
 		return err
 	}
@@ -61,15 +59,24 @@ func (s *tableAndStore) claim() error {
 // settle finishes a checkpoint that a reader has held up.
 func (s *tableAndStore) settle(ctx context.Context) error {
 	r := &s.record
-	if r.Settled >= r.Stamp.Serial {
+	if r.Settled >= r.Stamp.Serial || s.facts.Stamp != r.Stamp {
 		return nil
 	}
 	settled, err := s.table.Settle(ctx)
-	if !settled {
+	if settled == kinetable.Unsettled {
 		return err
 	}
-	r.Settled = r.Stamp.Serial
+	s.noteSettled(settled)
 	return r.write(s.dataDir())
+}
+
+// disownFile records that the store's last writes do not belong to any file: see completeFile.
+func (s *tableAndStore) disownFile() error {
+	if !s.hasStore || s.record.File == (fileState{}) {
+		return nil
+	}
+	s.record.File = fileState{}
+	return s.record.write(s.dataDir())
 }
 
 // forget makes the store one that knows nothing of kine's file.
@@ -83,7 +90,11 @@ func (s *tableAndStore) forget() error {
 // writeAgain is replaceFile for a start or a running server, with a warning.
 func (s *tableAndStore) writeAgain(ctx context.Context, d statefile.Decision) error {
 	if d.Why != "" {
-		s.Logger.Warn(s.File+" "+d.Why+", so it is written again from the store", "store", s.dataDir(), "damage", s.damage)
+		log := s.Logger.With("store", s.dataDir())
+		if s.damage != nil {
+			log = log.With("damage", s.damage)
+		}
+		log.Warn(s.File + " " + d.Why + ", so it is written again from the store")
 	}
 	return s.replaceFile(ctx)
 }
@@ -105,6 +116,11 @@ func (s *tableAndStore) replaceFile(ctx context.Context) error {
 	return s.putNewFile(ctx, suffix, func(table *kinetable.DB) error {
 		return table.Update(ctx, kinetable.Marks{}, func(u *kinetable.Update) error {
 			u.ID, u.Serial = s.record.Stamp.ID, max(s.record.Stamp.Serial, s.marks.Serial)+1
+			// The next start raises the revision if the store lacks what the old file has.
+			u.Revision = max(s.marks.Revision, s.status.Revision)
+			if !s.marks.Written {
+				u.Point = s.marks.Point
+			}
 			return u.TurnOff(why)
 		})
 	})
