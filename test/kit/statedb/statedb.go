@@ -97,7 +97,9 @@ func Copy(_ context.Context, from, to File) error {
 	if err != nil {
 		return err
 	}
-	if wal, err := os.Stat(string(from) + "-wal"); err == nil && wal.Size() > 0 {
+	// SQLite's WAL index has the number of frames in the WAL, and the number of those that the main file has.
+	const framesAt, movedAt = 16, 96
+	if index, _ := os.ReadFile(string(from) + "-shm"); len(index) >= movedAt+4 && !bytes.Equal(index[framesAt:][:4], index[movedAt:][:4]) {
 		return errChanging
 	}
 	if again, err := os.ReadFile(string(from)); err != nil || !bytes.Equal(again, data) {
