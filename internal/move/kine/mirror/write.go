@@ -155,13 +155,8 @@ func (w *writer) differences(since *mvcc.Index) (iter.Seq[mvcc.Difference], erro
 }
 
 func (w *writer) apply(ctx context.Context, d mvcc.Difference) error {
-	if d.Before != nil {
-		if err := w.update.Delete(revisionOf(d.Before)); err != nil {
-			return err
-		}
-	}
 	if d.After == nil {
-		return nil
+		return w.update.Delete(revisionOf(d.Before))
 	}
 	w.waiting = append(w.waiting, d)
 	w.waitingBytes += int(d.After.Size)
@@ -194,7 +189,7 @@ func (w *writer) put(ctx context.Context, keys []mvcc.Difference) error {
 		return w.put(ctx, keys[len(keys)/2:])
 	case scrubbed && w.hasChanged(keys[0]):
 		w.incomplete = true
-		return nil
+		return w.deleteBefore(keys[0])
 	case err != nil:
 		return err
 	}
@@ -205,11 +200,19 @@ func (w *writer) put(ctx context.Context, keys []mvcc.Difference) error {
 		if l := w.index.Lease(v.Lease); l != nil {
 			k.Lease.TTL = l.TTL
 		}
-		if err := w.update.Put(k); err != nil {
+		// Each row takes the place of its predecessor at once. The last page then stays about as full, and SQLite moves few rows.
+		if err := errors.Join(w.deleteBefore(d), w.update.Put(k)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (w *writer) deleteBefore(d mvcc.Difference) error {
+	if d.Before == nil {
+		return nil
+	}
+	return w.update.Delete(revisionOf(d.Before))
 }
 
 // hasChanged reports whether the source has a later state of a key than this pass.

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// keepInterval is the time between two rounds. A copy may be ten seconds old, and a round needs some of them.
-	keepInterval = 8 * time.Second
+	// keepInterval is the time between two rounds. A copy may be ten seconds old, and a round needs time too.
+	keepInterval = 9 * time.Second
 	// lateAfter is how long a round may take before a condition says so.
 	lateAfter = 30 * time.Second
 	// offInterval is the time between two stamps in a file that is turned off. They show an old copy of it after a crash.
@@ -89,13 +89,14 @@ func (k *Keeper) Begin(ctx context.Context) (err error) {
 		err = k.round(ctx, first)
 	}
 	switch {
+	case err == nil: // even if a stop has begun, so that Close opens the file again
 	case errors.Is(err, errNotOurs):
 		return s.refusal(statefile.Decide(s.facts).Why)
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, errNotRaised):
 		return err
-	case err != nil && (!s.hasLooked || k.isOpen()):
+	case !s.hasLooked, k.isOpen():
 		return fmt.Errorf("seal %s, so that kine cannot serve it while it lags: %w", s.File, err)
 	}
 	k.begun = true
@@ -155,24 +156,6 @@ func (k *Keeper) Close() {
 		s.Logger.Warn("kine cannot start on its file until Keelson has started and stopped again", "file", s.File, "error", err)
 	case s.marks.Top > 0 && k.written.AuthEnabled():
 		s.Logger.Warn("kine can start on its file now. kine has no users, and would show all keys to every client", "file", s.File)
-	}
-}
-
-// Check returns the conditions of the file.
-func (k *Keeper) Check(context.Context) []condition.Condition {
-	if began := k.roundBegan.Load(); began != nil && time.Since(*began) > lateAfter {
-		return []condition.Condition{k.notCurrent(fmt.Errorf("an update has taken more than %v", lateAfter))}
-	}
-	if c := k.trouble.Load(); c != nil {
-		return []condition.Condition{*c}
-	}
-	return nil
-}
-
-func (k *Keeper) notCurrent(err error) condition.Condition {
-	return condition.Condition{
-		Name: condition.KineUnnoted, Text: fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err),
-		Remedy: "Check the free space on the disk, and the permissions of that file and of the store next to it. The server tries again",
 	}
 }
 
@@ -249,33 +232,6 @@ func (k *Keeper) noteOwnWrites(stamp statefile.Stamp) {
 	}
 }
 
-// off returns the reason for keeping no keys in the file.
-func (k *Keeper) off() kinetable.Off {
-	switch s := &k.file; {
-	case s.facts.File == statefile.Dropped && s.marks.Off != kinetable.OffByVariable:
-		return kinetable.OffByCommand
-	case s.FileOff:
-		return kinetable.OffByVariable
-	}
-	return kinetable.NotOff
-}
-
-// keepOff empties the file. Afterwards it only renews the stamp.
-func (k *Keeper) keepOff(ctx context.Context, step step, why kinetable.Off) error {
-	s := &k.file
-	ix := k.store.Durability().Index
-	isOff := s.marks.Off == why && s.record.Phase == statefile.Off && s.status.Sealed
-	if isOff && step == later && (time.Since(k.stamped) < offInterval || ix.Rev == s.marks.Revision) {
-		return nil
-	}
-	k.stamped = time.Now()
-	k.written = nil
-	if isOff {
-		return s.update(ctx, func(u *kinetable.Update) error { return mirror.Describe(u, ix) })
-	}
-	return s.turnOff(ctx, why, ix.Rev)
-}
-
 // passRevisions keeps the store from giving out a revision that the file shows to be used (rule B6 of internal/lineage).
 func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 	s := &k.file
@@ -296,115 +252,3 @@ func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 }
 
 var errNotRaised = errors.New("raise the revision above that of kine's file")
-
-// keep brings the file up to the store's durable state.
-func (k *Keeper) keep(ctx context.Context, step step) error {
-	s := &k.file
-	if err := s.settle(ctx); err != nil {
-		return err
-	}
-	source := mirror.Source{Index: func() *mvcc.Index { return k.store.Durability().Index }, Values: k.store.PastValues}
-	isKept := s.facts.File == statefile.Kept
-	since := k.written
-	if !isKept || s.marks.Header != k.header {
-		since = nil
-	}
-	if step == later && since != nil && s.record.Stamp == s.facts.Stamp && mirror.IsCurrent(s.marks.Header, source.Index(), since) {
-		return nil
-	}
-	if err := k.checkRoom(source.Index(), since); err != nil {
-		k.written = nil // it may take long, and an old index holds memory
-		return errors.Join(err, k.sealOnly(ctx))
-	}
-	var written *mvcc.Index
-	err := s.update(ctx, func(u *kinetable.Update) (err error) {
-		begin := u.Clear
-		if isKept {
-			begin = u.Seal
-		}
-		if err := begin(); err != nil {
-			return err
-		}
-		if written, err = mirror.Write(ctx, u, source, since); err != nil {
-			return err
-		}
-		if step == last && written.Rev == k.store.Index().Rev {
-			return u.Open()
-		}
-		return nil
-	})
-	if k.written = nil; err != nil {
-		return err
-	}
-	k.written, k.header = written, s.marks.Header
-	switch {
-	case step == last:
-		return k.finish()
-	case !isKept && hasRoom(s.dataDir(), 2*mirror.Lacking(written, nil, 0)):
-		s.shrink(ctx)
-	}
-	return nil
-}
-
-func (k *Keeper) checkRoom(ix, since *mvcc.Index) error {
-	s := &k.file
-	if s.facts.File == statefile.Kept {
-		return s.checkRoomToUpdate(mirror.Lacking(ix, since, s.marks.Revision), 0)
-	}
-	return s.checkRoomToUpdate(mirror.Lacking(ix, nil, 0), sizeOf(s.File))
-}
-
-// sealOnly seals an open file that has no room for the store's writes.
-func (k *Keeper) sealOnly(ctx context.Context) error {
-	if k.isOpen() {
-		return k.file.update(ctx, (*kinetable.Update).Seal)
-	}
-	return nil
-}
-
-// shrink frees the space of kine's history. It needs a temporary file, and the file works without it.
-func (s *tableAndStore) shrink(ctx context.Context) {
-	err := s.table.Shrink(ctx)
-	settled, unsettled := s.table.Settle(ctx)
-	s.noteSettled(settled)
-	if err = errors.Join(err, unsettled, s.record.write(s.dataDir())); err != nil {
-		s.Logger.Warn("kine's file may keep the space of its old rows", "file", s.File, "error", err)
-	}
-}
-
-// finish records a clean stop.
-func (k *Keeper) finish() error {
-	s := &k.file
-	if s.marks.Top == 0 {
-		return errors.New("the store's last writes are not on its disk")
-	}
-	s.closeFile()
-	header, err := readNoted(s.File)
-	if err != nil {
-		return err
-	}
-	s.record.Stopped, s.record.File, s.record.Schema = true, statFile(s.File), header.Schema
-	return s.record.write(s.dataDir())
-}
-
-// putBack is the condition of a running server whose file is no longer its own.
-func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
-	if !s.hasStore {
-		return condition.Condition{
-			Name: condition.KinePutBack, Text: s.dataDir() + " was removed. The server still serves its data, which will be lost when it stops",
-			Remedy: "To keep the data, save it now with keelson snapshot save, and restore it into that directory after the stop",
-		}
-	}
-	next := "will be refused"
-	switch d.Action {
-	case statefile.Reset:
-		next = "will begin with an empty store"
-	case statefile.Restore, statefile.TakeOver:
-		next = "will restore that file"
-	}
-	return condition.Condition{
-		Name:   condition.KinePutBack,
-		Text:   fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, s.dataDir(), next),
-		Remedy: "If that is what you want, restart the server. To keep the current data, run: " + s.command("accept"),
-	}
-}
