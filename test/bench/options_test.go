@@ -10,7 +10,7 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse([]string{"-all"})
-	if err != nil || !o.complete || len(o.tables) != 16 ||
+	if err != nil || !o.complete || len(o.tables) != 17 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
@@ -74,8 +74,8 @@ func TestKeelsonFlagReplacesBinary(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 24 {
-		t.Errorf("%d servers are replaced, want 24", replaced)
+	if replaced != 27 {
+		t.Errorf("%d servers are replaced, want 27", replaced)
 	}
 }
 

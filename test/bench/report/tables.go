@@ -228,7 +228,7 @@ func Tables(bin, self string) []Table {
 		},
 		{
 			Name: FlashKine, Marker: "bench-flash-kine", Servers: server.FlashKineSpecs(bin), Loads: load.Flash(filepath.Join(bin, "flash-bench")), Slow: true,
-			Floors: []Floor{{Measure: "flash.bytes", Of: server.KeelsonKine, Against: server.Kine, Factor: 0.33}},
+			Floors: []Floor{{Measure: "flash.bytes", Of: server.KeelsonKine, Against: server.Kine, Factor: 1.0 / 3}},
 			Ours:   server.KeelsonKine, Reference: server.Kine, Check: load.CheckLoopDevices,
 			Note: " Each server has an idle control plane, and ext4 on a loop device.",
 			Excerpt: Excerpt{
