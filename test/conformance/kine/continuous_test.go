@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/statedb"
 )
 
@@ -43,8 +44,8 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 		"vCluster revert": {func(m *machine, _ statedb.File) {
 			revert := m.replaceAsVCluster()
 			keelson := m.keelson()
-			etcdtest.Create(m.t, keelson.client(), "/r/half-restored", "v")
-			keelson.await("the continuous backup has begun a timeline")
+			place := strings.TrimPrefix(m.environ[0], "KEELSON_BACKUP_TO=")
+			nt.AwaitBackup(m.t, place, etcdtest.Create(m.t, keelson.client(), "/r/half-restored", "v"))
 			keelson.signal(syscall.SIGKILL)
 			revert()
 		}, "/r/1 /r/2 /r/3"},
@@ -56,7 +57,7 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 			backUp := func(m *machine, key string) *process {
 				t.Helper()
 				keelson := m.keelson()
-				etcdtest.Create(t, keelson.client(), key, "v")
+				nt.AwaitBackup(t, place, etcdtest.Create(t, keelson.client(), key, "v"))
 				keelsonCommand(t, "backup", "verify", "--from="+place, "--endpoints="+keelson.socket, "--max-lag=30s").exits(0, "")
 				keelson.awaitHealthy()
 				return keelson
