@@ -154,7 +154,7 @@ func (u *Update) Open() error {
 	return u.run(insert, u.Top, GapName(u.Top), 0, 1, 0) // unless a key has that id
 }
 
-// Seal undoes Open, and whatever a kine that has written no key has done since. It does nothing to a sealed file.
+// Seal undoes Open. It also removes the indexes and the health key that a start of kine adds. It does nothing to a sealed file.
 func (u *Update) Seal() error {
 	if u.Top == 0 {
 		return nil

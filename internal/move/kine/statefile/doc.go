@@ -9,7 +9,7 @@
 // # Rules
 //
 //	SF1  The record is never ahead of the file, not even after a power cut. So a file that is behind the record is a copy that was put back.
-//	SF2  Only a store that has itself kept the file current, in this place, gives way to it. It is set aside, and never deleted.
+//	SF2  A store gives way to the file only if it has kept that file current in this place. The store is set aside, and never deleted.
 //	SF3  A file with writes that the store lacks is never overwritten. It wins, or it is set aside, or the start is refused.
 //	SF4  Where two histories lead to the same facts, and each needs the other side's data, the start is refused.
 //	SF5  A file without the keys, such as one that 0.5 has sealed, restores nothing. A copy of one is refused.
