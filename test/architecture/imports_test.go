@@ -19,7 +19,7 @@ const module = "github.com/keelson-io/keelson/"
 var helpers = []string{
 	"internal/backup/agekeys", "internal/backup/standing", "internal/damage", "internal/host/fair", "internal/lineage", "internal/lineage/headroom",
 	"internal/node/budget", "internal/node/datadir", "internal/node/datastore/pgclient", "internal/node/origin",
-	"internal/status/condition", "internal/status/nameplate",
+	"internal/status/condition", "internal/status/nameplate", "internal/status/remedy",
 }
 
 var helperFolders = []string{"internal/base", "internal/kube", "internal/testing"}

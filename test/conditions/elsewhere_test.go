@@ -49,7 +49,7 @@ func demanded(t *testing.T, source string) (names []condition.Name) {
 		if text(first) == "slow.Test(t)" && len(f.Body.List) > 1 {
 			first = f.Body.List[1]
 		}
-		if !strings.HasPrefix(text(first), "sighting.Demand(") {
+		if !strings.HasPrefix(text(first), "sighting.Demand(") && !strings.HasPrefix(text(first), "operator.Demand(") {
 			continue
 		}
 		for _, argument := range first.(*ast.ExprStmt).X.(*ast.CallExpr).Args[1:] {

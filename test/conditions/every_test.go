@@ -68,7 +68,7 @@ func TestEveryCondition(t *testing.T) {
 	t.Parallel()
 	others := elsewhere(t)
 	for _, kind := range condition.Kinds {
-		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil {
+		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil || situations[kind.Name] != nil {
 			continue
 		}
 		t.Run(string(kind.Name), func(t *testing.T) {

@@ -32,6 +32,8 @@ type server struct {
 	clock, metrics string
 	conn           *grpc.ClientConn
 	ahead          time.Duration
+	// fellows are all servers of the test that a plan may name. It is empty if there is only this one.
+	fellows []*server
 }
 
 func newServer(t *testing.T) *server {
@@ -55,6 +57,7 @@ func cluster(t *testing.T, count int) (all []*server) {
 		peers = append(peers, s.Name+"="+s.PeerURL)
 	}
 	for _, s := range all {
+		s.fellows = all
 		s.start("--initial-cluster=" + strings.Join(peers, ","))
 	}
 	for _, s := range all {

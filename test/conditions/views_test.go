@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // status is the JSON of "keelson status", as a script knows it.
@@ -39,6 +40,7 @@ type entry struct {
 	Severity              condition.Severity
 	Since                 time.Time
 	Text, Remedy, Command string
+	Plan                  remedy.Plan
 }
 
 func (st status) find(name condition.Name) *entry {

@@ -4,6 +4,7 @@
 //	await        waits for a condition
 //	testlog      collects a server's log
 //	sighting     proves that a test has seen a server report a condition
+//	operator     carries out the plan of a condition
 //
 //	simtime      simulated time
 //	bubble       simulated time, and a network in memory

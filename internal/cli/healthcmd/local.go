@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file has what the machine knows about a server that does not answer.
@@ -58,7 +59,7 @@ func (s *storeStatus) addLocal(server *local.Server, flags []string) {
 	for _, c := range all {
 		e := health.Entry{
 			Name: condition.Name(c.Name), Severity: condition.Severity(c.Severity), Since: c.Since,
-			Servers: []string{server.Name}, Text: c.Text, Remedy: c.Remedy, Command: c.Command,
+			Servers: []string{server.Name}, Text: c.Text, Remedy: c.Remedy, Command: c.Command, Plan: remedy.Decode(c.Plan, c.Remedy, c.Command),
 		}
 		if e.Severity == condition.Advice {
 			continue

@@ -101,6 +101,7 @@ func newStatus(overviews []*usagepb.OverviewResponse, servers []top.Server, flag
 func (s *storeStatus) addConditions(entries []health.Entry, flags []string) {
 	for _, e := range entries {
 		line := conditionLine{Entry: e}
+		line.Plan = e.Plan.Connected(flags)
 		if len(e.Command) > 0 {
 			line.Line = top.ShellLine(slices.Concat(e.Command, flags))
 		}

@@ -50,8 +50,10 @@ func (p *Process) show(text nameplate.Text) error {
 		text.Settings.Backup.Store = archive.StoreID(id).String()
 	}
 	for _, c := range p.conditions.All() {
+		remedy, command := c.Released()
 		text.Conditions = append(text.Conditions, nameplate.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text, Remedy: c.Remedy, Command: c.Command,
+			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text,
+			Remedy: remedy, Command: command, Plan: c.Plan.Encode(),
 		})
 	}
 	return p.plate.Show(text)

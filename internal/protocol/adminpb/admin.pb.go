@@ -1065,7 +1065,9 @@ type StoreCondition struct {
 	// command lacks the flags that lead to the host.
 	Command []string `protobuf:"bytes,7,rep,name=command,proto3" json:"command,omitempty"`
 	// store is empty for a condition of the host.
-	Store         string `protobuf:"bytes,8,opt,name=store,proto3" json:"store,omitempty"`
+	Store string `protobuf:"bytes,8,opt,name=store,proto3" json:"store,omitempty"`
+	// plan is as in usage.proto's Condition.
+	Plan          []byte `protobuf:"bytes,9,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1154,6 +1156,13 @@ func (x *StoreCondition) GetStore() string {
 		return x.Store
 	}
 	return ""
+}
+
+func (x *StoreCondition) GetPlan() []byte {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
 }
 
 type StoreCertificate struct {
@@ -1487,7 +1496,7 @@ const file_admin_proto_rawDesc = "" +
 	"conditions\x18\x12 \x03(\v2\x1a.keelson.v1.StoreConditionR\n" +
 	"conditions\x122\n" +
 	"\x06advice\x18\x13 \x03(\v2\x1a.keelson.v1.StoreConditionR\x06advice\x12/\n" +
-	"\bpromises\x18\x14 \x03(\v2\x13.keelson.v1.PromiseR\bpromises\"\xca\x01\n" +
+	"\bpromises\x18\x14 \x03(\v2\x13.keelson.v1.PromiseR\bpromises\"\xde\x01\n" +
 	"\x0eStoreCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -1496,7 +1505,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x05since\x18\x05 \x01(\x03R\x05since\x12\x16\n" +
 	"\x06action\x18\x06 \x01(\tR\x06action\x12\x18\n" +
 	"\acommand\x18\a \x03(\tR\acommand\x12\x14\n" +
-	"\x05store\x18\b \x01(\tR\x05store\"^\n" +
+	"\x05store\x18\b \x01(\tR\x05store\x12\x12\n" +
+	"\x04plan\x18\t \x01(\fR\x04plan\"^\n" +
 	"\x10StoreCertificate\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\tR\asubject\x12\x18\n" +
 	"\aexpires\x18\x02 \x01(\x03R\aexpires\x12\x16\n" +

@@ -312,7 +312,10 @@ type OverviewResponse struct {
 	// lineage is the binary form of package lineage. It is empty if the lineage is unknown.
 	Lineage []byte `protobuf:"bytes,25,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	// promises is this server's part of the evidence, if prove_ms was set. Releases up to d69cb284 have none.
-	Promises      []*Promise `protobuf:"bytes,26,rep,name=promises,proto3" json:"promises,omitempty"`
+	Promises []*Promise `protobuf:"bytes,26,rep,name=promises,proto3" json:"promises,omitempty"`
+	// view is what the server knows of its machine and of the others, in the JSON of package picture. It is set with the promises, unless
+	// the caller is restricted. Releases up to 65f42a83 have none.
+	View          []byte `protobuf:"bytes,27,opt,name=view,proto3" json:"view,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -529,6 +532,13 @@ func (x *OverviewResponse) GetPromises() []*Promise {
 	return nil
 }
 
+func (x *OverviewResponse) GetView() []byte {
+	if x != nil {
+		return x.View
+	}
+	return nil
+}
+
 // Promise is something that an operator relies on. docs/every-day/status.md lists the names and the states.
 type Promise struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -701,7 +711,9 @@ type Condition struct {
 	// command has the words of a remedy. The client adds the flags with which it has reached the server.
 	Command [][]byte `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
 	// reason tells the causes of one condition apart. Most conditions have none. See internal/base/reason.
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	// plan is the remedy as data, in the JSON of package remedy. The fields remedy and command follow from it. Releases up to 65f42a83 have none.
+	Plan          []byte `protobuf:"bytes,8,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -783,6 +795,13 @@ func (x *Condition) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *Condition) GetPlan() []byte {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
 }
 
 type Disk struct {
@@ -2337,7 +2356,7 @@ const file_usage_proto_rawDesc = "" +
 	"restricted\"F\n" +
 	"\x0fOverviewRequest\x12\x19\n" +
 	"\bprove_ms\x18\x01 \x01(\x03R\aproveMs\x12\x18\n" +
-	"\apassive\x18\x02 \x01(\bR\apassive\"\xd9\b\n" +
+	"\apassive\x18\x02 \x01(\bR\apassive\"\xed\b\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +
@@ -2371,7 +2390,8 @@ const file_usage_proto_rawDesc = "" +
 	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\x121\n" +
 	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\x12\x18\n" +
 	"\alineage\x18\x19 \x01(\fR\alineage\x12/\n" +
-	"\bpromises\x18\x1a \x03(\v2\x13.keelson.v1.PromiseR\bpromises\"\xb4\x01\n" +
+	"\bpromises\x18\x1a \x03(\v2\x13.keelson.v1.PromiseR\bpromises\x12\x12\n" +
+	"\x04view\x18\x1b \x01(\fR\x04view\"\xb4\x01\n" +
 	"\aPromise\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
@@ -2388,7 +2408,7 @@ const file_usage_proto_rawDesc = "" +
 	"intervalMs\x12\x1f\n" +
 	"\vunsynced_ms\x18\x03 \x01(\x03R\n" +
 	"unsyncedMs\x12!\n" +
-	"\fstrict_until\x18\x04 \x01(\tR\vstrictUntil\"\xbd\x01\n" +
+	"\fstrict_until\x18\x04 \x01(\tR\vstrictUntil\"\xd1\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\"\n" +
@@ -2396,7 +2416,8 @@ const file_usage_proto_rawDesc = "" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x18\n" +
 	"\acommand\x18\x06 \x03(\fR\acommand\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"F\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12\x12\n" +
+	"\x04plan\x18\b \x01(\fR\x04plan\"F\n" +
 	"\x04Disk\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1f\n" +

@@ -16,7 +16,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -29,6 +28,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Condition is a state that needs an operator.
@@ -36,6 +36,8 @@ type Condition struct {
 	Name Name
 	// Text is one sentence that says what is wrong. It has no values or secrets.
 	Text string
+	// Plan says how to end the condition.
+	Plan remedy.Plan
 	// Remedy says how to end the condition. Like Text, it has no last full stop.
 	Remedy string
 	// Command is the remedy as the words of a client's command, if it is one. A view adds the flags with which it has reached the server.
@@ -49,6 +51,29 @@ type Condition struct {
 	Causes []Name
 	// Since is set by List.Set.
 	Since time.Time
+
+	here string // the name of the reporting server, which a List sets
+}
+
+// Released returns the remedy in the two fields of the released formats.
+func (c Condition) Released() (text string, command []string) {
+	if c.Plan == nil {
+		return c.Remedy, c.Command
+	}
+	return c.Plan.Released(c.here)
+}
+
+// Locate tells the list how its server is run, which completes each plan. It must be called before the list is used.
+func (l *List) Locate(site remedy.Site) { l.site = site }
+
+func (l *List) located(c Condition) Condition {
+	c.here = l.site.Name
+	if c.Plan == nil {
+		return c
+	}
+	c.Plan = c.Plan.At(l.site)
+	c.Remedy, c.Command = c.Released()
+	return c
 }
 
 // Error returns the sentence and the remedy. So a server that waits or refuses can give the condition as its reason.
@@ -56,6 +81,9 @@ func (c Condition) Error() string { return c.Text + ". " + c.FullRemedy() }
 
 // FullRemedy returns the remedy with its command.
 func (c Condition) FullRemedy() string {
+	if c.Plan != nil && !c.Plan.Quoted() {
+		return c.Plan.Line(c.here)
+	}
 	if len(c.Command) == 0 {
 		return c.Remedy
 	}
@@ -78,23 +106,14 @@ func Words[To, From string | []byte](from []From) (to []To) {
 	return to
 }
 
-var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
-
 // Command joins words into a line for a shell.
-func Command(words ...string) string {
-	words = slices.Clone(words)
-	for i, word := range words {
-		if !bareWord.MatchString(word) {
-			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(words, " ")
-}
+func Command(words ...string) string { return remedy.Words(words).String() }
 
 // List has the conditions that hold. It is safe for concurrent use. A nil List ignores all changes, and stays empty.
 type List struct {
 	logger  *slog.Logger
 	machine machine.Machine
+	site    remedy.Site
 	reword  func(string) string // may be nil
 
 	mu      sync.Mutex
@@ -143,7 +162,7 @@ func (l *List) set(part *Part, c Condition) {
 	if l == nil {
 		return
 	}
-	c = l.reworded(c)
+	c = l.reworded(l.located(c))
 	l.mu.Lock()
 	h := l.held[c.Name]
 	if h == nil {

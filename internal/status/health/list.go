@@ -11,15 +11,17 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Messages converts conditions for an overview.
 func Messages(conditions []condition.Condition) (all []*usagepb.Condition) {
 	for _, c := range conditions {
+		text, command := c.Released()
 		all = append(all, &usagepb.Condition{
 			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), SinceUnixMs: max(c.Since.UnixMilli(), 0),
-			Text: strings.ToValidUTF8(c.Text, "\ufffd"), Remedy: strings.ToValidUTF8(c.Remedy, "\ufffd"),
-			Command: condition.Words[[]byte](c.Command), Reason: string(c.Reason),
+			Text: strings.ToValidUTF8(c.Text, "\ufffd"), Remedy: strings.ToValidUTF8(text, "\ufffd"),
+			Command: condition.Words[[]byte](command), Reason: string(c.Reason), Plan: c.Plan.Encode(),
 		})
 	}
 	return all
@@ -41,6 +43,8 @@ type Entry struct {
 	Remedy  string    `json:"remedy"`
 	// Command lacks the flags of the connection.
 	Command []string `json:"-"`
+	// Plan is the remedy as data. Remedy and Command follow from it.
+	Plan remedy.Plan `json:"plan"`
 }
 
 // ServerName returns the name of a server, or its ID if it has not started yet.
@@ -74,6 +78,7 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 			if !e.Since.IsZero() && (all[i].Since.IsZero() || e.Since.Before(all[i].Since)) {
 				all[i].Since = e.Since
 			}
+			all[i].Plan, _ = all[i].Plan.Merge(e.Plan)
 			all[i].Servers = append(all[i].Servers, ServerName(o.GetResponder().GetName(), o.GetResponder().GetMemberId()))
 			slices.Sort(all[i].Servers)
 		}
@@ -86,6 +91,7 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 
 func entryOf(m *usagepb.Condition) Entry {
 	e := Entry{Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text, Remedy: m.Remedy, Command: condition.Words[string](m.Command)}
+	e.Plan = remedy.Decode(m.Plan, e.Remedy, e.Command)
 	if m.SinceUnixMs > 0 {
 		e.Since = time.UnixMilli(m.SinceUnixMs).UTC()
 	}

@@ -110,6 +110,8 @@ type Condition struct {
 	Text     string    `json:"text"`
 	Remedy   string    `json:"remedy"`
 	Command  []string  `json:"command,omitempty"`
+	// Plan is for remedy.Decode.
+	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
 // Plate is a server's nameplate. The zero value shows nothing. It is safe for concurrent use.

@@ -1,0 +1,200 @@
+package remedy
+
+import "cmp"
+
+// Action is the kind of a step. It is sent and stored, so its value must not change.
+type Action string
+
+// Each action has a function of its name below, which says what its target and its value are.
+const (
+	ActionRun     Action = "run"
+	ActionStart   Action = "start"
+	ActionStop    Action = "stop"
+	ActionRestart Action = "restart"
+	ActionSet     Action = "set"
+	ActionUnset   Action = "unset"
+	ActionUpgrade Action = "upgrade"
+
+	ActionCorrect  Action = "correct"
+	ActionPutBack  Action = "put_back"
+	ActionMoveAway Action = "move_away"
+	ActionRenew    Action = "renew"
+	ActionPermit   Action = "permit"
+
+	ActionFreeSpace   Action = "free_space"
+	ActionRepairDisk  Action = "repair_disk"
+	ActionFasterDisk  Action = "faster_disk"
+	ActionMount       Action = "mount"
+	ActionRepairPlace Action = "repair_place"
+
+	ActionOpen     Action = "open"
+	ActionAssign   Action = "assign"
+	ActionSetClock Action = "set_clock"
+
+	ActionStartOther  Action = "start_other"
+	ActionStopOther   Action = "stop_other"
+	ActionSetDatabase Action = "set_database"
+
+	ActionDeleteKeys Action = "delete_keys"
+	ActionRedirect   Action = "redirect"
+	ActionTell       Action = "tell"
+
+	ActionWait   Action = "wait"
+	ActionFollow Action = "follow"
+	ActionQuote  Action = "quote"
+)
+
+// action has what all steps of one action have in common.
+type action struct {
+	// local is set if the step is done on a server's machine.
+	local bool
+	// phrase is an imperative that begins with a small letter. The gaps are {target}, {value}, {setting} and {on}.
+	phrase string
+}
+
+var actions = map[Action]action{
+	ActionRun:     {true, "{target}"},
+	ActionStart:   {true, "start the server{on}"},
+	ActionStop:    {true, "stop the server{on}"},
+	ActionRestart: {true, "restart the server{on}"},
+	ActionSet:     {true, "set {setting}{on}"},
+	ActionUnset:   {true, "remove {setting}{on}"},
+	ActionUpgrade: {true, "install the same version of Keelson{on} as on the other machines"},
+
+	ActionCorrect:  {true, "correct {target}{on}"},
+	ActionPutBack:  {true, "put {target} back{on}"},
+	ActionMoveAway: {true, "move {target} away{on}"},
+	ActionRenew:    {true, "replace {target}{on} with {value}"},
+	ActionPermit:   {true, "let the server's user read and write {target}{on}"},
+
+	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
+	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
+	ActionFasterDisk:  {true, "move {target}{on} to a faster disk, or to one that nothing else uses"},
+	ActionMount:       {true, "mount {value} at {target}{on}"},
+	ActionRepairPlace: {true, "make {target} writable again{on}"},
+
+	ActionOpen:     {true, "allow connections from {value} to {target}{on}"},
+	ActionAssign:   {true, "assign the address {target} again{on}"},
+	ActionSetClock: {true, "set the clock{on}"},
+
+	ActionStartOther:  {false, "start {target}"},
+	ActionStopOther:   {false, "stop {target}"},
+	ActionSetDatabase: {false, "set {target} = {value} in Postgres, and reload its configuration"},
+
+	ActionDeleteKeys: {false, "delete keys under {target}"},
+	ActionRedirect:   {false, "point {target} at {value}"},
+	ActionTell:       {false, "tell {target}"},
+
+	ActionWait:   {false, "wait until {target}"},
+	ActionFollow: {false, "first follow the remedy of {target}"},
+	ActionQuote:  {false, "{target}"},
+}
+
+// Run returns a step that runs a command on a server's machine. The purpose follows "To", as in "discard this member's data".
+func Run(purpose string, words ...string) Step {
+	return Step{Action: ActionRun, Target: purpose, Words: words}
+}
+
+// Call is like Run, for a command that connects to the store. The words lack the flags of the connection.
+func Call(purpose string, words ...string) Step {
+	return Step{Action: ActionRun, Target: purpose, Words: words, Connects: true}
+}
+
+// Start returns a step that starts a server of this store.
+func Start() Step { return Step{Action: ActionStart} }
+
+// Stop returns a step that stops a server of this store.
+func Stop() Step { return Step{Action: ActionStop} }
+
+// Restart returns a step that restarts a server of this store.
+func Restart() Step { return Step{Action: ActionRestart} }
+
+// Set returns a step that changes a server's setting, which is named without dashes. A value in capitals, such as DIR, is the
+// operator's choice.
+func Set(setting, value string) Step { return Step{Action: ActionSet, Target: setting, Value: value} }
+
+// Unset returns a step that removes a server's setting.
+func Unset(setting string) Step { return Step{Action: ActionUnset, Target: setting} }
+
+// Upgrade returns a step that gives a machine the release of the others.
+func Upgrade() Step { return Step{Action: ActionUpgrade} }
+
+// Correct returns a step that edits a file. The condition's text says what is wrong with it.
+func Correct(path string) Step { return Step{Action: ActionCorrect, Target: path} }
+
+// PutBack returns a step that puts back a file or a directory as it was.
+func PutBack(path string) Step { return Step{Action: ActionPutBack, Target: path} }
+
+// MoveAway returns a step that renames a file or a directory, so that it is kept but not used.
+func MoveAway(path string) Step { return Step{Action: ActionMoveAway, Target: path} }
+
+// Renew returns a step that replaces a certificate. with describes the new one, or is "" for any valid one.
+func Renew(path, with string) Step {
+	return Step{Action: ActionRenew, Target: path, Value: cmp.Or(with, "a renewed certificate")}
+}
+
+// Permit returns a step that corrects the owner or the mode of a path.
+func Permit(path string) Step { return Step{Action: ActionPermit, Target: path} }
+
+// FreeSpace returns a step that makes room on the disk of a path.
+func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }
+
+// RepairDisk returns a step for a disk that hangs, or returns errors.
+func RepairDisk(path string) Step { return Step{Action: ActionRepairDisk, Target: path} }
+
+// FasterDisk returns a step for a slow disk.
+func FasterDisk(path string) Step { return Step{Action: ActionFasterDisk, Target: path} }
+
+// Mount returns a step that mounts something at a path, such as "the shared directory".
+func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
+
+// RepairPlace returns a step for the directory or bucket of a backup or a witness.
+func RepairPlace(name string) Step { return Step{Action: ActionRepairPlace, Target: name} }
+
+// Open returns a step that lets connections reach an address. from names those that are kept out.
+func Open(address, from string) Step { return Step{Action: ActionOpen, Target: address, Value: from} }
+
+// Assign returns a step that gives a machine its IP address back.
+func Assign(ip string) Step { return Step{Action: ActionAssign, Target: ip} }
+
+// SetClock returns a step that sets a machine's clock to the real time.
+func SetClock() Step { return Step{Action: ActionSetClock} }
+
+// StartOther returns a step that starts something outside of this store, such as Database.
+func StartOther(what string) Step { return Step{Action: ActionStartOther, Target: what} }
+
+// StopOther returns a step that stops something outside of this store, such as "the old source".
+func StopOther(what string) Step { return Step{Action: ActionStopOther, Target: what} }
+
+// Database is the target of StartOther for the store's database.
+const Database = "the database"
+
+// SetDatabase returns a step that changes a parameter of Postgres.
+func SetDatabase(parameter, value string) Step {
+	return Step{Action: ActionSetDatabase, Target: parameter, Value: value}
+}
+
+// DeleteKeys returns a step in which the operator chooses keys under a prefix, and deletes them.
+func DeleteKeys(prefix string) Step { return Step{Action: ActionDeleteKeys, Target: prefix} }
+
+// Redirect returns a step that gives clients other endpoints.
+func Redirect(clients, to string) Step {
+	return Step{Action: ActionRedirect, Target: clients, Value: to}
+}
+
+// Tell returns a step for a problem that only somebody else can end.
+func Tell(whom string) Step { return Step{Action: ActionTell, Target: whom} }
+
+// Wait returns a step for a problem that ends by itself.
+func Wait(until string) Step { return Step{Action: ActionWait, Target: until} }
+
+// Follow returns a step that points to the condition which causes this one.
+func Follow[Name ~string](cause Name) Step { return Step{Action: ActionFollow, Target: string(cause)} }
+
+// Quote returns the plan for the released fields of a condition: its text, and its command for a client (RM4).
+func Quote(text string, command []string) Plan {
+	if text == "" && len(command) == 0 {
+		return nil
+	}
+	return Do(Step{Action: ActionQuote, Target: text, Words: command, Connects: len(command) > 0})
+}

@@ -1,0 +1,156 @@
+// Package remedy describes what an operator must do, as data. All text of a remedy is rendered from a [Plan].
+//
+//	RM1  A step has one typed action, and says on which machines it is done. Its note is a fact, and never an instruction.
+//	RM2  The first way of a plan is the recommended one. A way that gives up data says so in Loses.
+//	RM3  No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
+//	RM4  Only the remedy of an older release is text without steps: see [Quote].
+//
+// The package knows nothing of the rest of the project. A Plan is a value: no function changes its argument.
+package remedy
+
+import (
+	"reflect"
+	"slices"
+)
+
+// Plan lists the ways to end a problem.
+type Plan []Way
+
+// Way is a list of steps that ends a problem by itself.
+type Way struct {
+	// If says when this way is the right one, as in "c is lost for good". It is empty if the way is right in any case.
+	If    string `json:"if,omitempty"`
+	Steps []Step `json:"steps"`
+	// Loses names what the way gives up for good, as in "the writes after revision 7".
+	Loses string `json:"loses,omitempty"`
+}
+
+// Step is one thing to do. The functions in actions.go make steps.
+type Step struct {
+	// Machines has the names of the servers on whose machines the step is done, or AllServers. Plan.At fills in the reporting server.
+	// It stays empty for a step that can be done from anywhere.
+	Machines []string `json:"machines,omitempty"`
+	Action   Action   `json:"action"`
+	// Target and Value depend on the action.
+	Target string `json:"target,omitempty"`
+	Value  string `json:"value,omitempty"`
+	// File is the file of settings for Set and Unset. It is empty if the server takes flags.
+	File string `json:"file,omitempty"`
+	// Words is the command that does the step, if there is one.
+	Words Words `json:"words,omitempty"`
+	// Connects is set if the command is a client's. Plan.Connected adds the flags with which the reader has reached the store.
+	Connects bool `json:"connects,omitempty"`
+	// Note is a sentence without its full stop.
+	Note string `json:"note,omitempty"`
+}
+
+// AllServers stands for every server of the store, in Step.Machines.
+const AllServers = "*"
+
+// Do returns a plan with one way.
+func Do(steps ...Step) Plan { return Plan{{Steps: steps}} }
+
+// If returns a plan with one way, which is right only in one case.
+func If(clause string, steps ...Step) Plan { return Plan{{If: clause, Steps: steps}} }
+
+// OrIf returns the plan with one more way.
+func (p Plan) OrIf(clause string, steps ...Step) Plan { return p.Or(If(clause, steps...)) }
+
+// Or returns the ways of both plans.
+func (p Plan) Or(other Plan) Plan { return slices.Concat(p, other) }
+
+// Losing returns the plan with a loss for its last way.
+func (p Plan) Losing(what string) Plan {
+	p = slices.Clone(p)
+	p[len(p)-1].Loses = what
+	return p
+}
+
+// On returns the step for these machines.
+func (s Step) On(machines ...string) Step {
+	s.Machines = machines
+	return s
+}
+
+// Noting returns the step with a note.
+func (s Step) Noting(fact string) Step {
+	s.Note = fact
+	return s
+}
+
+// Steps returns the steps of all ways.
+func (p Plan) Steps() (all []Step) {
+	for _, way := range p {
+		all = append(all, way.Steps...)
+	}
+	return all
+}
+
+// Map returns the plan with each step replaced by the result of f.
+func (p Plan) Map(f func(Step) Step) Plan {
+	p = slices.Clone(p)
+	for i := range p {
+		p[i].Steps = slices.Clone(p[i].Steps)
+		for j, s := range p[i].Steps {
+			p[i].Steps[j] = f(s)
+		}
+	}
+	return p
+}
+
+// Connected returns the plan with flags added to the commands of clients.
+func (p Plan) Connected(flags []string) Plan {
+	return p.Map(func(s Step) Step {
+		if s.Connects {
+			s.Words = slices.Concat(s.Words, flags)
+		}
+		return s
+	})
+}
+
+// Merge returns one plan for the machines of both, if the plans differ in nothing else. Otherwise it returns p and false.
+func (p Plan) Merge(other Plan) (Plan, bool) {
+	anywhere := func(s Step) Step { return s.On() }
+	if !reflect.DeepEqual(p.Map(anywhere), other.Map(anywhere)) {
+		return p, false
+	}
+	rest := other.Steps()
+	return p.Map(func(s Step) Step {
+		machines := slices.Concat(s.Machines, rest[0].Machines)
+		rest = rest[1:]
+		slices.Sort(machines)
+		return s.On(slices.Compact(machines)...)
+	}), true
+}
+
+// Site says how the server on a machine is run.
+type Site struct {
+	Name string
+	// File is the server's file of settings, or "" if it takes flags or variables.
+	File string
+	// Service is the server's unit in systemd, or "".
+	Service string
+	// Alike is set if the other servers are run in the same way, as they are after keelson init and keelson join with the package.
+	Alike bool
+}
+
+// At returns the plan of a server that runs at a site. It fills in the machine, the file of settings, and the commands of systemd.
+func (p Plan) At(site Site) Plan {
+	return p.Map(func(s Step) Step {
+		if len(s.Machines) == 0 && !s.Connects && actions[s.Action].local && site.Name != "" {
+			s.Machines = []string{site.Name}
+		}
+		if own := len(s.Machines) == 0 || slices.Equal(s.Machines, []string{site.Name}); !own && !site.Alike {
+			return s
+		}
+		switch s.Action {
+		case ActionStart, ActionStop, ActionRestart:
+			if site.Service != "" {
+				s.Words = Words{"systemctl", string(s.Action), site.Service}
+			}
+		case ActionSet, ActionUnset:
+			s.File = site.File
+		}
+		return s
+	})
+}

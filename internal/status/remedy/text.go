@@ -1,0 +1,198 @@
+package remedy
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Paragraph is some sentences, and the command to which the last one leads. The sentences lack their last punctuation mark.
+type Paragraph struct {
+	Sentences string
+	// Command is a line for a shell, or "".
+	Command string
+	// Opens is set for the first paragraph of a way.
+	Opens bool
+}
+
+// Paragraphs renders the plan for a reader on the machine here, which therefore is not named. here may be "".
+func (p Plan) Paragraphs(here string) []Paragraph { return p.render(here, -1) }
+
+// render leaves out the command of one step of the first way, unless bare is -1.
+func (p Plan) render(here string, bare int) (all []Paragraph) {
+	for w, way := range p {
+		open := Paragraph{Opens: true}
+		add := func(sentence string) {
+			if open.Sentences != "" {
+				open.Sentences += ". "
+			}
+			open.Sentences += Capital(sentence)
+		}
+		for i, s := range way.Steps {
+			if w == 0 && i == bare {
+				s.Words = nil
+			}
+			add(way.lead(w, i) + s.phrase(here, way.lead(w, i) != ""))
+			if len(s.Words) > 0 {
+				open.Command = s.Words.String()
+				all = append(all, open)
+				open = Paragraph{}
+			}
+			if s.Note != "" {
+				add(s.Note)
+			}
+		}
+		if way.Loses != "" {
+			add("this loses " + way.Loses)
+		}
+		if open.Sentences != "" {
+			all = append(all, open)
+		}
+	}
+	return all
+}
+
+// lead returns the words before a step.
+func (w Way) lead(way, step int) string {
+	switch {
+	case step > 0:
+		return "then "
+	case w.If != "":
+		return "if " + w.If + ", "
+	case way > 0:
+		return "or "
+	}
+	return ""
+}
+
+// phrase returns the step's imperative. It ends with "run" if a command follows that the imperative does not explain.
+func (s Step) phrase(here string, afterLead bool) string {
+	machines := s.machinesFor(here)
+	on := ""
+	if machines != "" {
+		on = " on " + machines
+	}
+	if s.Action == ActionRun {
+		if machines != "" {
+			on = "log in to " + machines + " and "
+		}
+		switch {
+		case len(s.Words) == 0:
+			return s.Target
+		case afterLead:
+			return s.Target + ". " + Capital(on+"run")
+		}
+		return "to " + s.Target + ", " + on + "run"
+	}
+	if s.Action == ActionRestart && (len(s.Machines) > 1 || slices.Contains(s.Machines, AllServers)) {
+		on += ", one at a time"
+	}
+	return strings.NewReplacer("{target}", s.Target, "{value}", s.Value, "{setting}", s.setting(), "{on}", on).Replace(actions[s.Action].phrase)
+}
+
+func (s Step) machinesFor(here string) string {
+	switch {
+	case slices.Contains(s.Machines, AllServers):
+		return "each machine"
+	case slices.Equal(s.Machines, []string{here}):
+		return ""
+	}
+	return List(s.Machines)
+}
+
+func (s Step) setting() string {
+	switch {
+	case s.Action == ActionUnset && s.File != "":
+		return s.Target + " from " + s.File
+	case s.File != "":
+		return `"` + s.Target + ": " + s.Value + `" in ` + s.File
+	case s.Value == "", s.Value == "true":
+		return "--" + s.Target
+	}
+	return "--" + s.Target + "=" + s.Value
+}
+
+// String returns the plan on one line, with all its commands and without the last full stop. It is for a log or an error.
+func (p Plan) String() string { return p.Line("") }
+
+// Line is like String, for a reader on the machine here.
+func (p Plan) Line(here string) string { return join(p.Paragraphs(here)) }
+
+// Released returns the fields "remedy" and "command" of the released formats. The command is the first one of the first way that
+// connects to the store. The text has all other commands.
+func (p Plan) Released(here string) (text string, command []string) {
+	bare := -1
+	if len(p) > 0 {
+		bare = slices.IndexFunc(p[0].Steps, func(s Step) bool { return s.Connects })
+	}
+	if bare >= 0 {
+		command = p[0].Steps[bare].Words
+	}
+	return join(p.render(here, bare)), command
+}
+
+func join(all []Paragraph) string {
+	var parts []string
+	for _, p := range all {
+		if p.Command != "" {
+			p.Sentences += ": " + p.Command
+		}
+		parts = append(parts, p.Sentences)
+	}
+	return strings.Join(parts, ". ")
+}
+
+// Screen returns the plan for a terminal: each way begins a line, and each command stands on a line of its own. wrap breaks prose
+// into lines, and may be nil.
+func (p Plan) Screen(here string, wrap func(string) []string) (lines []string) {
+	for _, paragraph := range p.Paragraphs(here) {
+		prose := paragraph.Sentences + "."
+		if paragraph.Command != "" {
+			prose = paragraph.Sentences + ":"
+		}
+		if wrap == nil {
+			lines = append(lines, prose)
+		} else {
+			lines = append(lines, wrap(prose)...)
+		}
+		if paragraph.Command != "" {
+			lines = append(lines, "  "+paragraph.Command)
+		}
+	}
+	return lines
+}
+
+// Capital returns a sentence with a capital letter. The name of a program stays as it is.
+func Capital(text string) string {
+	if text == "" || strings.HasPrefix(text, "keelson ") || strings.HasPrefix(text, "kine") {
+		return text
+	}
+	first, size := utf8.DecodeRuneInString(text)
+	return string(unicode.ToUpper(first)) + text[size:]
+}
+
+// List returns names as in "a, b and c".
+func List(names []string) string {
+	if last := len(names) - 1; last > 0 {
+		return strings.Join(names[:last], ", ") + " and " + names[last]
+	}
+	return strings.Join(names, "")
+}
+
+// Words are those of a command. A word need not be UTF-8, because it may be a key.
+type Words []string
+
+var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+
+// String joins the words into a line for a shell.
+func (w Words) String() string {
+	words := slices.Clone(w)
+	for i, word := range words {
+		if !bareWord.MatchString(word) {
+			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(words, " ")
+}
