@@ -134,16 +134,12 @@ const (
 	customersRoom = "Reclaim the space of old versions. If the live keys fill the store, delete some first, or ask the provider for a larger quota"
 )
 
-// customersRemedies lists the conditions that a customer sees in full, since they say nothing of the host. "" keeps the store's remedy.
+// customersRemedies replaces the remedies that a customer cannot follow.
 var customersRemedies = map[condition.Name]string{
 	condition.NoSpace:      customersRoom,
 	condition.NearlyFull:   customersRoom,
 	condition.FullSoon:     "Find the client that writes the most and slow it down, or ask the provider for a larger quota",
 	condition.NoCompaction: "Compact the store now, and then regularly",
-	condition.AtQuota:      "",
-	condition.OldBytes:     "",
-	condition.FreeSpace:    "",
-	condition.DamagedValue: "", // see damageForCustomer
 }
 
 // forCustomer returns an interceptor that takes the host's affairs out of a store's overview.
@@ -176,8 +172,8 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 				Name: condition.Name(m.Name), Since: time.UnixMilli(m.SinceUnixMs), Text: m.Text, Remedy: m.Remedy,
 				Command: condition.Words[string](m.Command), Reason: reason.Reason(m.Reason),
 			}
-			switch remedy, own := customersRemedies[c.Name]; {
-			case !own:
+			switch remedy := customersRemedies[c.Name]; {
+			case !c.Name.Kind().ForCustomer:
 				c = health.Withhold(c, askProvider)
 			case o.GetResponder().GetRestricted(): // the store has not withheld what the host has added
 				c = health.Withhold(c, askRoot)
@@ -202,7 +198,6 @@ func (h *Host) unseenBy(store string) []condition.Condition {
 		return nil
 	}
 	return slices.DeleteFunc(append(t.watch.conditions(), expiryOf(e).conditions(store)...), func(c condition.Condition) bool {
-		_, measured := customersRemedies[c.Name]
-		return measured && c.Name != condition.NoCompaction && c.Name != condition.DamagedValue
+		return c.Name.Kind().ForCustomer && c.Name != condition.NoCompaction && c.Name != condition.DamagedValue
 	})
 }

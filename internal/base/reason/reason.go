@@ -22,6 +22,8 @@ const (
 	NoSoundCopy Reason = "NO_SOUND_COPY"
 	// RaftLogCut says that a Raft log has lost writes. Unlike on Postgres, the store goes on serving.
 	RaftLogCut Reason = "RAFT_LOG_CUT"
+	// OnlyCopy says that a store's files are gone, so only the running server still has the data.
+	OnlyCopy Reason = "ONLY_COPY"
 )
 
 // Errorf returns a gRPC error that carries the reason.

@@ -115,26 +115,9 @@ func (r *Reach) extend(other *Reach) *Reach {
 	return both
 }
 
-// brokenBy has the conditions that break a promise, whichever part reports them. A Proof may name others.
-var brokenBy = map[Promise][]Name{
-	Serves: {
-		DiskFull, NoSpace, Corrupt, DamagedValue, AwaitsPartner, NoLeader, StoreFailed, DamagedEntry, ServerKeyMissing, RivalCluster,
-		Superseded, DamagedMember, WrongVolume, CatalogWentBack, SourceUnusable, Fenced, CAMissing,
-	},
-	Restart: {DiskFull, StorageFailing, CertificateUnusable, RestartUnsafe, KinePutBack, DamagedEntry, DamagedMember, WrongVolume},
-	Failover: {
-		DiskFull, StorageFailing, Corrupt, DamagedValue, AwaitsPartner, NoLeader, MemberAway, OneDisk, NoFailover, WitnessFailing,
-		RivalCluster, Superseded, DamagedMember, WrongVolume,
-	},
-	Restore: {
-		BackupFailing, BackupLate, BackupLost, BuriedWrites, BackupRival, BackupUnencrypted, BackupNotShared, BuriedSnapshot, SnapshotsUnencrypted,
-		BackupBehind, CatalogUnsaved, NewerCatalog, SeveralStores,
-	},
-}
-
 // Despite returns the evidence for p while these conditions hold (PR1).
 func (p Promise) Despite(e Evidence, holding []Condition) Evidence {
-	against := slices.DeleteFunc(slices.Clone(holding), func(c Condition) bool { return !slices.Contains(brokenBy[p], c.Name) })
+	against := slices.DeleteFunc(slices.Clone(holding), func(c Condition) bool { return !slices.Contains(c.Name.Kind().Breaks, p) })
 	if len(against) == 0 || e.State == NotSetUp {
 		return e
 	}

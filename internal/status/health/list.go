@@ -103,7 +103,7 @@ func (e Entry) same(other Entry) bool {
 }
 
 // rank puts causes before their effects, as condition.Kinds does.
-func (e Entry) rank() int { return slices.Index(condition.Kinds, e.Name.Kind()) }
+func (e Entry) rank() int { return e.Name.Rank() }
 
 // Well reports whether there is nothing but advice.
 func Well(entries []Entry) bool {

@@ -17,9 +17,6 @@ import (
 
 // This file shows the servers' conditions as findings.
 
-// releasedKinds has the kinds that scripts know under another name than the condition's.
-var releasedKinds = map[condition.Name]string{condition.BackupLate: "old_backup", condition.BackupFailing: "old_backup"}
-
 func (e *evidence) conditions() []health.Entry {
 	var overviews []*usagepb.OverviewResponse
 	for _, a := range e.answers {
@@ -45,7 +42,7 @@ func (e *evidence) addConditions(entries []health.Entry) {
 }
 
 func (e *evidence) findingOf(c health.Entry) Finding {
-	f := Finding{Kind: cmp.Or(releasedKinds[c.Name], string(c.Name)), Condition: c.Name, Severity: c.Severity}
+	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity}
 	remedy := health.Sentence(c.Remedy)
 	switch inside := reason.LastCommand.FindStringSubmatch(c.Remedy); {
 	case c.Name == condition.FullSoon: // its command is this one

@@ -22,27 +22,12 @@ type verdicts struct {
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
-	by [bases]struct {
+	by [condition.Bases]struct {
 		number int64
 		found  []condition.Condition
 	}
 	standbyAt int64 // the last time at which this server was not in charge of the backups
 	ended     bool
-}
-
-// basis is the measure that a condition needs.
-type basis int
-
-const (
-	byState basis = iota
-	bySize
-	byOldVersions
-	bases
-)
-
-var basisOf = map[condition.Name]basis{
-	condition.NearlyFull: bySize, condition.FullSoon: bySize, condition.FreeSpace: bySize,
-	condition.NoCompaction: byOldVersions, condition.OldBytes: byOldVersions,
 }
 
 // unmeasured says what an overview lacks.
@@ -54,18 +39,19 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	if v.ended {
 		return
 	}
-	var found [bases][]condition.Condition
+	var found [condition.Bases][]condition.Condition
 	takingOver := v.takingOver(o)
 	for _, c := range health.Judge(o) {
 		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
 			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
 		}
 		if c.Name != condition.BackupLate || !takingOver {
-			found[basisOf[c.Name]] = append(found[basisOf[c.Name]], c)
+			basis := c.Name.Kind().Basis
+			found[basis] = append(found[basis], c)
 		}
 	}
 	var all []condition.Condition
-	for b, lacking := range [bases]bool{bySize: lacks.size, byOldVersions: lacks.old} {
+	for b, lacking := range [condition.Bases]bool{condition.BySize: lacks.size, condition.ByOldVersions: lacks.old} {
 		if !lacking && number > v.by[b].number {
 			v.by[b].number, v.by[b].found = number, found[b]
 		}
