@@ -36,6 +36,8 @@ type Step struct {
 	Value  string `json:"value,omitempty"`
 	// File is the file of settings for Set and Unset. It is empty if the server takes flags.
 	File string `json:"file,omitempty"`
+	// Spelled is the flag or variable for Set and Unset, if it is not the flag that Target names: see Site.Spellings.
+	Spelled string `json:"spelled,omitempty"`
 	// Words is the command that does the step, if there is one.
 	Words Words `json:"words,omitempty"`
 	// Connects is set if the command is a client's. Plan.Connected adds the flags with which the reader has reached the store.
@@ -132,6 +134,9 @@ type Site struct {
 	Service string
 	// Alike is set if the other servers are run in the same way, as they are after keelson init and keelson join with the package.
 	Alike bool
+	// Spellings is set if the server is not run by keelson serve. It has the flag or variable that stands for each setting, such as
+	// --listen-address or KEELSON_BACKUP_TO. It holds for all servers of the store.
+	Spellings map[string]string
 }
 
 // At returns the plan of a server that runs at a site. It fills in the machine, the file of settings, and the commands of systemd.
@@ -139,6 +144,9 @@ func (p Plan) At(site Site) Plan {
 	return p.Map(func(s Step) Step {
 		if len(s.Machines) == 0 && !s.Connects && actions[s.Action].local && site.Name != "" {
 			s.Machines = []string{site.Name}
+		}
+		if s.Action == ActionSet || s.Action == ActionUnset {
+			s.Spelled = site.Spellings[s.Target]
 		}
 		if own := len(s.Machines) == 0 || slices.Equal(s.Machines, []string{site.Name}); !own && !site.Alike {
 			return s

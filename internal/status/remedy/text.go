@@ -104,6 +104,10 @@ func (s Step) machinesFor(here string) string {
 
 func (s Step) setting() string {
 	switch {
+	case s.Spelled != "" && s.Value != "":
+		return s.Spelled + "=" + s.Value
+	case s.Spelled != "":
+		return s.Spelled
 	case s.Action == ActionUnset && s.File != "":
 		return s.Target + " from " + s.File
 	case s.File != "":
