@@ -27,17 +27,21 @@ const (
 	ActionMount       Action = "mount"
 	ActionRepairPlace Action = "repair_place"
 
-	ActionOpen     Action = "open"
-	ActionAssign   Action = "assign"
-	ActionSetClock Action = "set_clock"
+	ActionOpen       Action = "open"
+	ActionAssign     Action = "assign"
+	ActionSetClock   Action = "set_clock"
+	ActionResolve    Action = "resolve"
+	ActionRaiseLimit Action = "raise_limit"
 
 	ActionStartOther  Action = "start_other"
 	ActionStopOther   Action = "stop_other"
 	ActionSetDatabase Action = "set_database"
+	ActionExecute     Action = "execute"
 
 	ActionDeleteKeys Action = "delete_keys"
 	ActionRedirect   Action = "redirect"
 	ActionTell       Action = "tell"
+	ActionThrottle   Action = "throttle"
 
 	ActionWait   Action = "wait"
 	ActionFollow Action = "follow"
@@ -73,17 +77,21 @@ var actions = map[Action]action{
 	ActionMount:       {true, "mount {value} at {target}{on}"},
 	ActionRepairPlace: {true, "make {target} writable again{on}"},
 
-	ActionOpen:     {true, "allow connections from {value} to {target}{on}"},
-	ActionAssign:   {true, "assign the address {target} again{on}"},
-	ActionSetClock: {true, "set the clock{on}"},
+	ActionOpen:       {true, "allow connections from {value} to {target}{on}"},
+	ActionAssign:     {true, "assign the address {target} again{on}"},
+	ActionSetClock:   {true, "set the clock{on}"},
+	ActionResolve:    {false, "make DNS resolve {target} to {value}"},
+	ActionRaiseLimit: {true, "raise the server's limit of open files{on}"},
 
 	ActionStartOther:  {false, "start {target}"},
 	ActionStopOther:   {false, "stop {target}"},
 	ActionSetDatabase: {false, "set {target} = {value} in Postgres, and reload its configuration"},
+	ActionExecute:     {false, "as the administrator of Postgres, execute {target}"},
 
 	ActionDeleteKeys: {false, "delete keys under {target}"},
 	ActionRedirect:   {false, "point {target} at {value}"},
 	ActionTell:       {false, "tell {target}"},
+	ActionThrottle:   {false, "slow {target} down"},
 
 	ActionWait:   {false, "wait until {target}"},
 	ActionFollow: {false, "first follow the remedy of {target}"},
@@ -160,19 +168,28 @@ func Assign(ip string) Step { return Step{Action: ActionAssign, Target: ip} }
 // SetClock returns a step that sets a machine's clock to the real time.
 func SetClock() Step { return Step{Action: ActionSetClock} }
 
+// Resolve returns a step that creates or corrects the DNS record of a host name.
+func Resolve(name, to string) Step { return Step{Action: ActionResolve, Target: name, Value: to} }
+
+// RaiseLimit returns a step that lets a server open more files from its next start on.
+func RaiseLimit() Step { return Step{Action: ActionRaiseLimit} }
+
 // StartOther returns a step that starts something outside of this store, such as Database.
 func StartOther(what string) Step { return Step{Action: ActionStartOther, Target: what} }
 
 // StopOther returns a step that stops something outside of this store, such as "the old source".
 func StopOther(what string) Step { return Step{Action: ActionStopOther, Target: what} }
 
-// Database is the target of StartOther for the store's database.
+// Database is the target of a step for the store's database, which is on no server's machine.
 const Database = "the database"
 
 // SetDatabase returns a step that changes a parameter of Postgres.
 func SetDatabase(parameter, value string) Step {
 	return Step{Action: ActionSetDatabase, Target: parameter, Value: value}
 }
+
+// Execute returns a step that runs an SQL statement in the store's database.
+func Execute(statement string) Step { return Step{Action: ActionExecute, Target: statement} }
 
 // DeleteKeys returns a step in which the operator chooses keys under a prefix, and deletes them.
 func DeleteKeys(prefix string) Step { return Step{Action: ActionDeleteKeys, Target: prefix} }
@@ -184,6 +201,9 @@ func Redirect(clients, to string) Step {
 
 // Tell returns a step for a problem that only somebody else can end.
 func Tell(whom string) Step { return Step{Action: ActionTell, Target: whom} }
+
+// Throttle returns a step that makes a client write less.
+func Throttle(client string) Step { return Step{Action: ActionThrottle, Target: client} }
 
 // Wait returns a step for a problem that ends by itself.
 func Wait(until string) Step { return Step{Action: ActionWait, Target: until} }

@@ -142,7 +142,7 @@ type Site struct {
 // At returns the plan of a server that runs at a site. It fills in the machine, the file of settings, and the commands of systemd.
 func (p Plan) At(site Site) Plan {
 	return p.Map(func(s Step) Step {
-		if len(s.Machines) == 0 && !s.Connects && actions[s.Action].local && site.Name != "" {
+		if len(s.Machines) == 0 && !s.Connects && actions[s.Action].local && s.Target != Database && site.Name != "" {
 			s.Machines = []string{site.Name}
 		}
 		if s.Action == ActionSet || s.Action == ActionUnset {
