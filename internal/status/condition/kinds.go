@@ -83,6 +83,11 @@ var Kinds = []Kind{
 		Cure:    "[Fix the disk, the database or the file](../emergencies/damaged.md#if-the-disk-fails). Read the remedy in `keelson status` before you restart the server",
 	},
 	{
+		Name: DatabaseUnsafe, Severity: Warning, OfStore: true,
+		Meaning: "Postgres runs with `fsync` or `full_page_writes` off. A power failure can then lose acknowledged writes, or corrupt the database",
+		Cure:    "[Turn the setting on](postgres.md#database-settings), and reload the configuration of Postgres",
+	},
+	{
 		Name: NoSpace, Severity: Critical, OfStore: true, Breaks: []Promise{Serves}, ForCustomer: true,
 		Meaning: "The store has reached its quota, and the NOSPACE alarm blocks writes",
 		Cure:    "Run `keelson reclaim`, which compacts, defragments and disarms the alarm. If current keys fill the store, first delete some or raise the quota",
@@ -173,8 +178,13 @@ var Kinds = []Kind{
 		Cure:    "Remove the setting, or add a second member. To add one, run `keelson member invite` if the cluster was set up by `keelson init`, or `keelson member resize 2` if it uses `--peers`",
 	},
 	{
+		Name: BackupUnmounted, Severity: Warning, Breaks: []Promise{Restore},
+		Meaning: "The disk or share of the backup directory is not mounted, so backups fail or go to the disk below the mount point",
+		Cure:    "[Mount it, and move the backups that were written meanwhile](backups.md#if-the-backup-disk-is-not-mounted)",
+	},
+	{
 		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
-		Meaning: "The last backup attempt failed, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
+		Meaning: "The last backup attempt failed, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
 		Cure:    "Fix the backup directory or bucket: check its mount, free space, permissions and credentials. The server retries automatically",
 	},
 	{
@@ -186,6 +196,11 @@ var Kinds = []Kind{
 		Name: NoBackup, Severity: Advice, OfStore: true,
 		Meaning: "No backup is configured for this server",
 		Cure:    "[Set up a backup](../every-day/backups.md). If the server was set up by `keelson init`, the settings go into its `keelson.yaml`",
+	},
+	{
+		Name: BackupSameDisk, Severity: Advice,
+		Meaning: "The backup directory is on the same disk as the data, so losing that disk loses both",
+		Cure:    "Set `--backup-to` to a bucket, or to a directory on another disk",
 	},
 	{
 		Name: CertificateExpiring, Severity: Warning,

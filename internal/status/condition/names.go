@@ -66,9 +66,12 @@ const (
 	NewerBackup          Name = "newer_backup"
 	BackupInUse          Name = "backup_in_use"
 	SeveralStores        Name = "several_stores"
+	BackupUnmounted      Name = "backup_unmounted"
+	BackupSameDisk       Name = "backup_same_disk"
 	Superseded           Name = "superseded"
 	DamagedMember        Name = "damaged_member"
 	WrongVolume          Name = "wrong_volume"
 	WritesLost           Name = "writes_lost"
+	DatabaseUnsafe       Name = "database_unsafe"
 	CatalogWentBack      Name = "catalog_went_back"
 )
