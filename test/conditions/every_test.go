@@ -41,8 +41,6 @@ var scenes = map[condition.Name]scene{
 	condition.CertificateUnusable:  certificateUnusable,
 	condition.URLUnusable:          urlUnusable,
 	condition.RestartUnsafe:        restartUnsafe,
-	condition.KinePutBack:          kinePutBack,
-	condition.KineUnnoted:          kineUnnoted,
 	condition.CheckHangs:           checkHangs,
 	condition.NoBackup:             noBackup,
 	condition.BackupFailing:        backupFailing,
@@ -55,13 +53,6 @@ var scenes = map[condition.Name]scene{
 	condition.SeveralStores:        severalStores,
 	condition.BuriedSnapshot:       buriedSnapshot,
 	condition.SnapshotsUnencrypted: snapshotsUnencrypted,
-	condition.Standby:              standby,
-	condition.StandbyBehind:        standbyBehind,
-	condition.SourceUnusable:       sourceUnusable,
-	condition.SourceChanged:        sourceChanged,
-	condition.OldSource:            oldSource,
-	condition.SourceUnfenced:       sourceUnfenced,
-	condition.Fenced:               fenced,
 }
 
 func TestEveryCondition(t *testing.T) {

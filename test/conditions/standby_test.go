@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // following returns a standby that has a whole copy, and its source.
@@ -44,32 +47,58 @@ func (s *server) disarm() {
 	}
 }
 
-func standby(t *testing.T) (*server, cure) {
-	s, source := following(t)
-	return s, func(string) {
-		s.cutOver()
-		source.stop()
+// moving returns the hands of an operator who moves a store from its source. This test's clients need no redirection.
+func moving(s, source *server) operator.Hands {
+	return operator.Hands{
+		remedy.ActionRedirect:   func(remedy.Step, string) {},
+		remedy.ActionStopOther:  operator.Only(s.t, "all members of the source", source.stop),
+		remedy.ActionStartOther: operator.Only(s.t, "the source", func() { source.start() }),
+		remedy.ActionRun: func(step remedy.Step, _ string) {
+			// The test has just written to the source, and the machine may be busy.
+			line := step.Words.String() + " --yes --ignore-clients --max-pause=30s"
+			paste(s.t, "until "+line+"; do sleep 0.5; done")
+		},
 	}
 }
 
-// standbyBehind has no place for the snapshot of its source.
-func standbyBehind(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.Standby, func(t *testing.T) situation {
+	s, source := following(t)
+	return situation{server: s, hands: moving(s, source)}
+})
+
+// The standby has no place for the snapshot of its source.
+var _ = bringsAbout(condition.StandbyBehind, func(t *testing.T) situation {
 	source, dir := newServer(t), t.TempDir()
 	s := newServer(t).start("--standby-of="+source.URL(), "--snapshot-dir="+dir)
 	s.awaitStatus(func(st status) bool { return st.has(condition.SourceUnusable) })
 	assert.OK(t, errors.Join(os.RemoveAll(dir), os.WriteFile(dir, nil, 0o600)))
 	source.start().ready()
 	assert.OK(t, s.AwaitLog(await.Context(t), "cannot keep its copy up to date"))
-	return s, func(string) { assert.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) }
+	s.awaitText(condition.StandbyBehind, "has failed")
+	repair := operator.Only(t, dir, func() { assert.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) })
+	return situation{server: s, hands: operator.Hands{remedy.ActionRepairPlace: repair}}
+})
+
+// awaitText waits until a condition has the cause that the test has brought about.
+func (s *server) awaitText(name condition.Name, text string) {
+	s.t.Helper()
+	s.awaitStatus(func(st status) bool { return st.has(name) && strings.Contains(st.find(name).Text, text) })
 }
 
-func sourceUnusable(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.SourceUnusable, sourceDown, sourceFlagMissing)
+
+func sourceDown(t *testing.T) situation {
 	s, source := following(t)
 	source.Kill()
-	return s, func(string) { source.start() }
+	return situation{server: s, hands: moving(s, source)}
 }
 
-func sourceChanged(t *testing.T) (*server, cure) {
+func sourceFlagMissing(t *testing.T) situation {
+	s, source := following(t)
+	return situation{server: s.start(), choices: map[string]string{"URLS": source.URL()}}
+}
+
+var _ = bringsAbout(condition.SourceChanged, func(t *testing.T) situation {
 	s, source := following(t)
 	source.stop()
 	old := t.TempDir()
@@ -84,31 +113,40 @@ func sourceChanged(t *testing.T) (*server, cure) {
 	source.stop()
 	source.DataDir = old
 	source.start()
-	return s, func(string) {
-		source.stop()
-		s.cutOver("--accept-loss")
-		s.start()
-	}
-}
+	return situation{server: s, way: 1, hands: moving(s, source)}
+})
 
-func oldSource(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.OldSource, oldSourceRuns, oldSourceUnfenced)
+
+func oldSourceRuns(t *testing.T) situation {
 	s, source := following(t)
 	s.cutOver()
-	return s, func(string) { source.stop() }
+	return situation{server: s, hands: moving(s, source)}
 }
 
-func sourceUnfenced(t *testing.T) (*server, cure) {
+func oldSourceUnfenced(t *testing.T) situation {
+	s, source := following(t)
+	source.Kill()
+	s.cutOver("--accept-loss")
+	return situation{server: s, hands: moving(s, source)}
+}
+
+var _ = bringsAbout(condition.SourceUnfenced, func(t *testing.T) situation {
 	s, source := following(t)
 	s.cutOver()
 	source.disarm()
-	return s, func(string) { source.stop() }
-}
+	return situation{server: s, hands: moving(s, source)}
+})
 
-func fenced(t *testing.T) (*server, cure) {
+// The standby has taken over, and is then lost for good.
+var _ = bringsAbout(condition.Fenced, func(t *testing.T) situation {
 	s, source := following(t)
 	s.cutOver()
-	return source, func(string) {
-		s.stop()
-		source.disarm()
-	}
-}
+	return situation{server: source, way: 2, hands: operator.Hands{
+		remedy.ActionStopOther: func(remedy.Step, string) { s.stop() },
+		remedy.ActionRun: func(step remedy.Step, _ string) { // these tests have no etcdctl
+			assert.Equal(t, step.Words.String(), "etcdctl alarm disarm --endpoints="+source.URL())
+			source.disarm()
+		},
+	}}
+})

@@ -58,8 +58,7 @@ func (ss *servers) unfit(ctx context.Context) (obstacles []string, _ error) {
 func conditionsAgainst(entries []health.Entry) (obstacles []string) {
 	for _, e := range entries {
 		if e.Severity != condition.Advice && !slices.Contains(tolerated, e.Name) {
-			c := condition.Condition{Text: e.Text, Remedy: e.Remedy, Command: e.Command}
-			obstacles = append(obstacles, fmt.Sprintf("The standby has the condition %s on %s: %s", e.Name, strings.Join(e.Servers, ", "), c.Error()))
+			obstacles = append(obstacles, fmt.Sprintf("The standby has the condition %s on %s: %s. %s", e.Name, strings.Join(e.Servers, ", "), e.Text, e.Plan))
 		}
 	}
 	return obstacles

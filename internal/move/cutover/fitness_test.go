@@ -8,6 +8,7 @@ import (
 	spb "github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 func TestUnfitStandby(t *testing.T) {
@@ -15,7 +16,7 @@ func TestUnfitStandby(t *testing.T) {
 		return func(f *fake) {
 			f.opts.IgnoreClients = true
 			for _, name := range names {
-				f.servers[2].conditions = append(f.servers[2].conditions, condition.Condition{Name: name, Text: "it is bad", Remedy: "Fix it"})
+				f.servers[2].conditions = append(f.servers[2].conditions, condition.Condition{Name: name, Text: "it is bad", Plan: remedy.Quote("Fix it", nil)})
 			}
 		}
 	}

@@ -117,7 +117,7 @@ func (ss *servers) list(ctx context.Context) error {
 	ss.rival = ""
 	for _, e := range health.Join(overviews...) {
 		if e.Name == condition.SourceUnfenced {
-			ss.rival = "The store is the owner already, but " + e.Text + ". " + e.Remedy
+			ss.rival = "The store is the owner already, but " + e.Text + ". " + e.Plan.String()
 		}
 	}
 	for _, f := range found {

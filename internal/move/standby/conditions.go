@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -20,10 +21,6 @@ const (
 	farBehind = 10 * time.Second
 	// askTimeout limits what a check asks the source.
 	askTimeout = 800 * time.Millisecond
-
-	divergedRemedy = "To continue with the standby's copy, run keelson cutover --accept-loss. To continue with the source as it is now, " +
-		"point the clients at the source, and start a new standby. This copy may be the only one with the lost writes, " +
-		"so first save it with keelson snapshot save --local --lost-quorum FILE"
 )
 
 // Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.
@@ -51,10 +48,7 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 	record := ix.Standby()
 	switch {
 	case s.source == nil && record.Active():
-		return []condition.Condition{{
-			Name: condition.SourceUnusable, Text: errNoFlag.Error(),
-			Remedy: "Restart the server with --standby-of. If the source is lost for good, run keelson cutover --accept-loss",
-		}}
+		return []condition.Condition{{Name: condition.SourceUnusable, Text: errNoFlag.Error(), Plan: noFlagPlan()}}
 	case s.source == nil:
 		return nil
 	case record.Phase == mvcc.Owner && ix.Fenced():
@@ -62,46 +56,32 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 	case record.Phase == mvcc.Owner:
 		return s.checkOldSource(ctx, record)
 	}
-	source, copied := s.checkSource(), s.checkCopy(ix)
+	source, copied := s.checkSource(ix), s.checkCopy(ix)
 	if source != nil && copied.Name == condition.Standby {
-		copied.Remedy, copied.Command = "Follow the remedy of source_unusable first", nil
+		copied.Plan = remedy.Do(remedy.Follow(condition.SourceUnusable))
 	}
 	return append(source, copied)
 }
 
-func (s *Standby) checkSource() []condition.Condition {
+func (s *Standby) checkSource(ix *mvcc.Index) []condition.Condition {
 	c := condition.Condition{Name: condition.SourceUnusable}
-	switch _, trouble := s.source.state(); {
+	switch l, trouble := s.source.state(); {
 	case trouble != nil:
-		c.Text, c.Remedy = "the standby cannot use its source: "+trouble.Error(), remedyOf(trouble)
+		c.Text = "the standby cannot use its source: " + trouble.Error()
+		c.Plan = s.unusablePlan(trouble)
 	case s.source.full.Load():
 		c.Text = "the source has the alarm NOSPACE, so writes fail"
-		c.Remedy = "Compact and defragment the source and disarm its alarm, using the source's own endpoints. " +
-			"Or run keelson cutover: this store does not inherit the alarm"
+		c.Plan = s.fullSourcePlan(l, wholeRevision(ix))
 	default:
 		return nil
 	}
 	return []condition.Condition{c}
 }
 
-func remedyOf(trouble error) string {
-	switch {
-	case errors.Is(trouble, errOtherOwner):
-		return "Point the clients at the store that has taken over. If that store has lost its data, restore its backup without --standby-of"
-	case errors.Is(trouble, errLostAttempt), errors.Is(trouble, errCorrupt):
-		return "To continue with the copy, run keelson cutover --accept-loss. To continue with the source, disarm its alarm"
-	case errors.Is(trouble, errWhoseFence):
-		return "Restore the standby's quorum, or its connection to its database"
-	case isRefusal(trouble):
-		return "Fix that cause, or point the clients at the source"
-	}
-	return "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss"
-}
-
 func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	record, copied := ix.Standby(), wholeRevision(ix)
 	if record.Diverged != "" {
-		return condition.Condition{Name: condition.SourceChanged, Text: "the copy has stopped, because " + record.Diverged, Remedy: divergedRemedy}
+		return condition.Condition{Name: condition.SourceChanged, Text: "the copy has stopped, because " + record.Diverged, Plan: s.divergedPlan()}
 	}
 	revisions, lag := s.source.lag(copied)
 	text := fmt.Sprintf("this store is a standby of %s, and its copy is at revision %d", s.opts.Source.Endpoints, copied)
@@ -117,37 +97,36 @@ func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	if p := s.copying.Load(); p != nil {
 		text += ". It " + p.String()
 	}
-	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Remedy: "Wait for the copy"}
+	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Plan: waitForCopy()}
 	switch f := s.failure.Load(); {
 	case f != nil && (copied == 0 || time.Since(f.since) >= farBehind):
-		behind.Text, behind.Remedy = text+". Its last attempt has failed: "+f.err.Error(), "Fix that cause. The standby retries automatically"
+		behind.Text += ". Its last attempt has failed: " + f.err.Error()
+		behind.Plan = f.plan
 	case record.Phase == mvcc.Copying, s.copying.Load() != nil:
 	case lag >= farBehind:
-		behind.Remedy = "If the lag grows, give the standby a faster disk or network, and check that all its servers have --standby-of"
+		behind.Plan = s.lagPlan()
 	case copied > 0:
-		return condition.Condition{
-			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then let this store take over", Command: []string{"keelson", "cutover"},
-		}
+		return condition.Condition{Name: condition.Standby, Text: text, Plan: cutoverPlan()}
 	}
 	return behind
 }
 
 // checkOldSource asks all endpoints, because a forgotten client gets old data from any member that runs (ST9).
 func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) (found []condition.Condition) {
-	const removeFlag = "Make sure that the old source cannot start again, and then remove --standby-of and its certificate flags"
+	retire := remedy.Do(s.retireSource()...)
 	found = make([]condition.Condition, len(s.source.endpoints))
 	var wg sync.WaitGroup
 	for i, e := range s.source.endpoints {
-		wg.Go(func() { found[i] = e.checkOld(ctx, record) })
+		wg.Go(func() { found[i] = s.checkOld(ctx, e, record) })
 	}
 	wg.Wait()
 	if err := s.source.unusable; err != nil {
-		found = append(found, condition.Condition{Name: condition.OldSource, Text: "the server cannot look for the old source: " + err.Error(), Remedy: removeFlag})
+		found = append(found, condition.Condition{Name: condition.OldSource, Text: "the server cannot look for the old source: " + err.Error(), Plan: retire})
 	}
 	if record.Unfenced {
 		found = append(found, condition.Condition{
 			Name: condition.OldSource, Text: "the old source is not fenced, " +
-				"so it would accept writes if it came back at an address that this store cannot reach", Remedy: removeFlag,
+				"so it would accept writes if it came back at an address that this store cannot reach", Plan: retire,
 		})
 	}
 	for _, name := range []condition.Name{condition.SourceUnfenced, condition.OldSource} {
@@ -159,12 +138,12 @@ func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) (foun
 }
 
 // checkOld returns the zero Condition if nothing answers at the endpoint.
-func (e endpoint) checkOld(ctx context.Context, record mvcc.Standby) condition.Condition {
+func (s *Standby) checkOld(ctx context.Context, e endpoint, record mvcc.Standby) condition.Condition {
 	absent := e.isSourceOf(ctx, record)
 	if errors.Is(absent, errSelf) || errors.Is(absent, errChain) {
 		return condition.Condition{
 			Name: condition.OldSource, Text: e.url + " no longer leads to the old source, but to this store or to a standby",
-			Remedy: "Make sure that the old source is stopped, and then remove --standby-of",
+			Plan: remedy.Do(s.retireSource()...),
 		}
 	}
 	if absent != nil && !isRefusal(absent) {
@@ -174,18 +153,19 @@ func (e endpoint) checkOld(ctx context.Context, record mvcc.Standby) condition.C
 	switch login := errors.Is(authOr(err), errAuth); {
 	case takes && absent != nil: // the old source may have been restored, or the operator expects a new move
 		return condition.Condition{
-			Name: condition.SourceUnfenced, Text: "another cluster accepts writes at " + e.url + ", and this store does not copy it",
-			Remedy: "If that is the old source, stop it. Otherwise remove --standby-of: this store has taken over from another source, and only an empty store can copy one",
+			Name: condition.SourceUnfenced,
+			Text: "another cluster accepts writes at " + e.url + ", and this store does not copy it. Only an empty store can copy a new source",
+			Plan: s.unfencedPlan("that is the old source", "it is another cluster"),
 		}
 	case takes, login && record.Unfenced:
 		return condition.Condition{
 			Name: condition.SourceUnfenced, Text: "the old source accepts writes at " + e.url + ", and this store will not get them",
-			Remedy: "Stop the old source, and point its clients at this store. If that cluster is now used for something else, remove --standby-of",
+			Plan: s.unfencedPlan("that cluster is not needed any more", "it is now used for something else"),
 		}
 	}
 	return condition.Condition{
 		Name: condition.OldSource, Text: "the old source still responds at " + e.url + ", so a forgotten client would read stale data",
-		Remedy: "Stop all members of the old source. You can then remove --standby-of",
+		Plan: remedy.Do(remedy.StopOther(allOfIt).Noting("Afterwards --standby-of is no longer needed")),
 	}
 }
 

@@ -79,7 +79,7 @@ func (s *Standby) whileInCharge(ctx context.Context) (context.Context, func()) {
 }
 
 func (s *Standby) noteFailure(err error) {
-	f := &failure{plain(err), time.Now()}
+	f := &failure{err: plain(err), plan: s.failurePlan(err), since: time.Now()}
 	if old := s.failure.Load(); old != nil {
 		f.since = old.since
 	} else {

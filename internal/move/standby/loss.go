@@ -65,7 +65,7 @@ func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 	for _, err := range verdicts {
 		switch {
 		case errors.Is(err, errOtherOwner):
-			return fmt.Errorf("%w. %s", err, remedyOf(err))
+			return fmt.Errorf("%w. %s", err, s.unusablePlan(err))
 		case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
 			return fmt.Errorf("the source still runs, and cannot be fenced. Stop it first, or fix this: %w", err)
 		case err == nil && record.Diverged == "":

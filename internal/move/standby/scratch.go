@@ -22,6 +22,8 @@ type scratch struct {
 	size int64
 }
 
+var errNoScratch = errors.New("no space for a temporary file")
+
 func newScratch(dir string) (*scratch, error) {
 	if err := syncdir.MkdirAll(dir); err != nil {
 		return nil, err
@@ -39,7 +41,7 @@ func newScratch(dir string) (*scratch, error) {
 func (s *scratch) Write(p []byte) (int, error) {
 	left := mounts.SpaceOf(s.dir)
 	if left.Free -= int64(len(p)); left.Crowds(s.size + int64(len(p))) {
-		return 0, fmt.Errorf("the disk of %s has no space for a temporary file of more than %s", s.dir, humanize.Bytes(uint64(s.size)))
+		return 0, fmt.Errorf("the disk of %s has %w of more than %s", s.dir, errNoScratch, humanize.Bytes(uint64(s.size)))
 	}
 	n, err := s.file.Write(p)
 	s.size += int64(n)

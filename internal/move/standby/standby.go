@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -73,6 +74,7 @@ type Standby struct {
 
 type failure struct {
 	err   error
+	plan  remedy.Plan
 	since time.Time
 }
 

@@ -42,9 +42,9 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 	x.link = l
 	switch {
 	case record.Diverged != "":
-		x.object("The copy has stopped, because %s. %s.", record.Diverged, divergedRemedy)
+		x.object("The copy has stopped, because %s. %s", record.Diverged, s.divergedPlan())
 	case trouble != nil:
-		x.object("The standby cannot use its source: %v. %s.", trouble, remedyOf(trouble))
+		x.object("The standby cannot use its source: %v. %s", trouble, s.unusablePlan(trouble))
 	case record.Phase == 0 || record.Phase == mvcc.Copying:
 		x.object("The standby is still copying its source. keelson status shows when it is done.")
 	case record.Phase == mvcc.Cutting:

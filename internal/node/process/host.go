@@ -26,7 +26,9 @@ type Host struct {
 	MinRevisions   int64
 	// Database is server.Host.Postgres.
 	Database datastore.Tuning
-	// Reword adapts the advice in conditions to the command that runs the server: see condition.List.Reword. Optional.
+	// Spellings is remedy.Site.Spellings. Optional.
+	Spellings map[string]string
+	// Reword adapts the prose in conditions to the command that runs the server: see condition.List.Reword. Optional.
 	Reword func(string) string
 	// OpenS3 takes the place of the registered client of s3://. Optional.
 	OpenS3 destination.Opener

@@ -13,7 +13,7 @@ const packagedService = "keelson"
 
 // siteOf says how the server is run, so that a remedy can name its file of settings and its service.
 func siteOf(o *config.Options, host Host) remedy.Site {
-	site := remedy.Site{Name: o.Name, File: absoluteIfSet(o.ConfigFile)}
+	site := remedy.Site{Name: o.Name, File: absoluteIfSet(o.ConfigFile), Spellings: host.Spellings}
 	if host.OwnsProcess && o.Machine.Network == nil && runsAsService() {
 		site.Service = packagedService
 		site.Alike = o.PKIDir != ""

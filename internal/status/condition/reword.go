@@ -1,14 +1,17 @@
 package condition
 
-// Reword makes the list pass all sentences through reword, in its conditions and in the evidence for its promises. The parts of a
-// server name the flags of "keelson serve", and reword names what another command takes instead. It may be nil.
+import "github.com/keelson-io/keelson/internal/status/remedy"
+
+// Reword makes the list pass prose through reword: the texts and notes of its conditions, and the evidence for its promises. The parts of
+// a server name the flags of "keelson serve", and reword names what another command takes instead. It may be nil. Steps are not prose:
+// see remedy.Site.Spellings.
 // Reword must be called before the list is used.
 func (l *List) Reword(reword func(string) string) { l.reword = reword }
 
 func (l *List) reworded(c Condition) Condition {
 	if l.reword != nil {
 		c.Text = l.reword(c.Text)
-		c.Remedy = l.reword(c.Remedy)
+		c.Plan = c.Plan.Map(func(s remedy.Step) remedy.Step { return s.Noting(l.reword(s.Note)) })
 	}
 	return c
 }
@@ -21,7 +24,7 @@ func (l *List) rewordedEvidence(e Evidence) Evidence {
 	against := e.Against // the proof may keep this slice
 	e.Against = nil
 	for _, c := range against {
-		e.Against = append(e.Against, l.reworded(c))
+		e.Against = append(e.Against, l.reworded(l.located(c)))
 	}
 	return e
 }

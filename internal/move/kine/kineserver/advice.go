@@ -8,8 +8,9 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// The server's advice names the flags of "keelson serve", and the kine command refuses most of those. This file rewords the advice in
-// conditions, in the log, and in the error of a start. Programs that use package endpoint keep the flags: they have Config.Flags.
+// The server's advice names the flags of "keelson serve", and the kine command refuses most of those. The steps of a plan are spelled by
+// settingFor. Prose is reworded: the texts and notes of conditions, the log, and the error of a start. Programs that use package endpoint
+// keep the flags: they have Config.Flags.
 
 // kineFlagFor maps flags of the server to the flags of kine that set the same thing.
 var kineFlagFor = map[string]string{
@@ -22,12 +23,6 @@ var kineFlagFor = map[string]string{
 	"auto-compaction-retention": "--compact-interval",
 	"log-level":                 "--debug",
 }
-
-// otherSetups removes or replaces the clauses about settings that the kine command cannot have.
-var otherSetups = strings.NewReplacer(
-	", or add these settings to keelson.yaml if you used keelson init", "",
-	"Check --data-dir and --wal-dir", "Check --data-dir",
-)
 
 // settingFor maps each flag of the server to the flag or variable that the kine command takes for it.
 var settingFor = sync.OnceValue(func() map[string]string {
@@ -58,7 +53,7 @@ func reword(advice string) string {
 	if !strings.Contains(advice, "--") {
 		return advice
 	}
-	advice = otherSetups.Replace(advice)
+	advice = strings.ReplaceAll(advice, "Check --data-dir and --wal-dir", "Check --data-dir") // kine has no --wal-dir
 	var b strings.Builder
 	done := 0
 	for _, command := range otherCommand.FindAllStringIndex(advice, -1) {

@@ -5,9 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"syscall"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	sqlite3 "github.com/mattn/go-sqlite3"
 )
 
@@ -108,6 +110,21 @@ func PeekHeaders(ctx context.Context, path string) (withWAL, withoutWAL *Header)
 func IsFull(err error) bool {
 	e, ok := errors.AsType[sqlite3.Error](err)
 	return ok && (e.Code == sqlite3.ErrFull || e.SystemErrno == syscall.ENOSPC || e.ExtendedCode == shmSizeError) || errors.Is(err, syscall.ENOSPC)
+}
+
+// IsLocked reports whether an error says that another program holds the lock of the file.
+func IsLocked(err error) bool {
+	e, ok := errors.AsType[sqlite3.Error](err)
+	return ok && (e.Code == sqlite3.ErrBusy || e.Code == sqlite3.ErrLocked)
+}
+
+// IsDenied reports whether an error says that a permission is missing, for a file or in Postgres.
+func IsDenied(err error) bool {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code == "42501"
+	}
+	e, ok := errors.AsType[sqlite3.Error](err)
+	return ok && (e.Code == sqlite3.ErrPerm || e.Code == sqlite3.ErrReadonly || e.SystemErrno == syscall.EACCES) || errors.Is(err, fs.ErrPermission)
 }
 
 // shmSizeError is SQLITE_IOERR_SHMSIZE: the file -shm could not grow.

@@ -2,11 +2,15 @@ package takeover
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Check returns the conditions of the file.
@@ -23,28 +27,53 @@ func (k *Keeper) Check(context.Context) []condition.Condition {
 func (k *Keeper) notCurrent(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.KineUnnoted, Text: fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err),
-		Remedy: "Check the free space on the disk, and the permissions of that file and of the store next to it. The server tries again",
+		Plan: remedy.Do(k.file.repairFor(err).Noting("The server tries again by itself")),
 	}
+}
+
+// repairFor returns the step that lets an update of the file succeed.
+func (s *tableAndStore) repairFor(err error) remedy.Step {
+	switch {
+	case kinetable.IsFull(err):
+		return remedy.FreeSpace(s.File)
+	case kinetable.IsLocked(err), errors.Is(err, kinetable.ErrChanged):
+		return remedy.StopOther("the other program that writes to " + s.File)
+	case kinetable.IsDenied(err):
+		return remedy.Permit(filepath.Dir(s.File))
+	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
+		return remedy.Wait("the server has written the file again")
+	}
+	return remedy.RepairDisk(s.File)
 }
 
 // putBack is the condition of a running server whose file is no longer its own.
 func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
+	dir := s.dataDir()
 	if !s.hasStore {
 		return condition.Condition{
-			Name: condition.KinePutBack, Text: s.dataDir() + " was removed. The server still serves its data, which will be lost when it stops",
-			Remedy: "To keep the data, save it now with keelson snapshot save, and restore it into that directory after the stop",
+			Name: condition.KinePutBack, Text: dir + " was removed. The server still serves its data, which will be lost when it stops",
+			Plan: remedy.If("the directory was only moved", remedy.PutBack(dir)).OrIf("it is gone",
+				remedy.Call("save the data", "keelson", "snapshot", "save", "snapshot.db", "--lost-quorum"), remedy.Stop(),
+				remedy.Run("restore the data", "keelson", "restore", "--from=snapshot.db", "--data-dir="+dir),
+				s.acceptStep(), remedy.Start(),
+			).Losing("the writes after the snapshot"),
 		}
 	}
-	next := "will be refused"
+	next, plan := "will be refused", remedy.Do(s.acceptStep())
 	switch d.Action {
 	case statefile.Reset:
 		next = "will begin with an empty store"
+		plan = plan.OrIf("you want an empty store", remedy.Restart()).Losing("all keys")
 	case statefile.Restore, statefile.TakeOver:
 		next = "will restore that file"
+		plan = plan.OrIf("you want the file's data", remedy.Restart()).Losing("the writes that the file lacks")
 	}
 	return condition.Condition{
-		Name:   condition.KinePutBack,
-		Text:   fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, s.dataDir(), next),
-		Remedy: "If that is what you want, restart the server. To keep the current data, run: " + s.command("accept"),
+		Name: condition.KinePutBack, Plan: plan,
+		Text: fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, dir, next),
 	}
+}
+
+func (s *tableAndStore) acceptStep() remedy.Step {
+	return remedy.Run("keep the current data", "keelson", "kine", "accept", "--endpoint", Endpoint(s.File))
 }

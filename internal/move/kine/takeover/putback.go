@@ -3,7 +3,6 @@ package takeover
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file tells an operator that a copy of kine's table in Postgres has restored nothing (T5).
@@ -33,8 +33,8 @@ func (s *tableAndStore) refuseCopy(ctx context.Context) error {
 		return condition.Condition{
 			Name: condition.KinePutBack,
 			Text: "an older copy of kine's table was put back, but that restores nothing: the data is in " + store,
-			Remedy: fmt.Sprintf("To go back in time, restore a backup of %s. To keep its current data, run: %s",
-				store, condition.Command("keelson", "kine", "accept", "--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL"))),
+			Plan: remedy.Do(remedy.Run("keep its current data", "keelson", "kine", "accept", "--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")).
+				Noting("Only a backup of " + store + " can take the data back in time")),
 		}
 	case origin == kinetable.Unnoted && !s.DryRun:
 		s.warnUnnoted(s.table.NoteTable(ctx, s.store.name()))
@@ -84,8 +84,7 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 			conditions.Clear(condition.KineUnnoted)
 			return true
 		}
-		const remedy = "Check that the server's role owns the tables kine and keelson_note_v1, that it may create a view in their schema, and that no dump or transaction keeps them locked"
-		conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error(), Remedy: remedy + ". The server tries again"})
+		conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error(), Plan: sealPlan(err)})
 		return false
 	}
 	var retrying sync.WaitGroup
@@ -99,4 +98,17 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 		cancel()
 		retrying.Wait()
 	}
+}
+
+// sealPlan is for a seal in Postgres that has failed with err.
+func sealPlan(err error) remedy.Plan {
+	step := remedy.StopOther("the dump or transaction that keeps the table kine locked").Noting("The server tries again by itself")
+	switch {
+	case kinetable.IsUnavailable(err):
+		step = remedy.StartOther(remedy.Database)
+	case kinetable.IsDenied(err):
+		step = remedy.Correct("the privileges of the server's role in Postgres").
+			Noting("The role must own the tables kine and keelson_note_v1, and must be allowed to create a view in their schema")
+	}
+	return remedy.Do(step)
 }

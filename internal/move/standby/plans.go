@@ -1,0 +1,161 @@
+package standby
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// This file has the plans of a standby's conditions. keelson cutover --accept-loss is never in a first way, so no script takes that command.
+
+const (
+	theSource  = "the source"
+	allOfIt    = "all members of the source"
+	itsClients = "all clients of the source"
+	sourceFlag = "standby-of"
+	uncopied   = "the writes to the source that the standby has not copied"
+)
+
+func takeOver() remedy.Step {
+	return remedy.Call("let this store take over with its copy", "keelson", "cutover", "--accept-loss")
+}
+
+// orIfLost adds the way for a source that will not return.
+func orIfLost(p remedy.Plan) remedy.Plan {
+	return p.OrIf("the source is lost for good", takeOver()).Losing(uncopied)
+}
+
+func cutoverPlan() remedy.Plan {
+	return remedy.Do(
+		remedy.Redirect(itsClients, "this store"), remedy.Call("let this store take over", "keelson", "cutover"), remedy.StopOther(allOfIt),
+	)
+}
+
+func noFlagPlan() remedy.Plan {
+	return orIfLost(remedy.Do(remedy.Set(sourceFlag, "URLS").Noting("URLS are the client URLs of the source's members"), remedy.Restart()))
+}
+
+// forgetSource returns the steps that remove the source from the settings of all servers.
+func (s *Standby) forgetSource() (steps []remedy.Step) {
+	o := s.opts.Source
+	for _, setting := range [][2]string{{sourceFlag, o.Endpoints}, {"standby-cacert", o.CAFile}, {"standby-cert", o.CertFile}, {"standby-key", o.KeyFile}} {
+		if setting[1] != "" {
+			steps = append(steps, remedy.Unset(setting[0]).On(remedy.AllServers))
+		}
+	}
+	return append(steps, remedy.Restart().On(remedy.AllServers))
+}
+
+// retireSource returns the steps after which nothing of the source is left.
+func (s *Standby) retireSource(between ...remedy.Step) []remedy.Step {
+	stop := remedy.StopOther(allOfIt).Noting("They must never start again")
+	return slices.Concat([]remedy.Step{stop}, between, s.forgetSource())
+}
+
+// atSource returns a step that runs a client's command on the source, with the standby's certificate.
+func (s *Standby) atSource(purpose string, words ...string) remedy.Step {
+	o := s.opts.Source
+	for _, flag := range [][2]string{{"endpoints", o.Endpoints}, {"cacert", o.CAFile}, {"cert", o.CertFile}, {"key", o.KeyFile}} {
+		if flag[1] != "" {
+			words = append(words, "--"+flag[0]+"="+flag[1])
+		}
+	}
+	return remedy.Run(purpose, words...)
+}
+
+func (s *Standby) disarmSource() remedy.Step {
+	return s.atSource("disarm the source's alarm", "etcdctl", "alarm", "disarm")
+}
+
+// unusablePlan is for the reason why the standby cannot use its source.
+func (s *Standby) unusablePlan(trouble error) remedy.Plan {
+	endpoints := s.opts.Source.Endpoints
+	correctFlags := []remedy.Step{remedy.Correct("--standby-of and its certificate flags"), remedy.Restart()}
+	switch {
+	case s.source.unusable != nil:
+		return orIfLost(remedy.Do(correctFlags...))
+	case errors.Is(trouble, errOtherOwner):
+		return remedy.Do(remedy.Redirect("the clients", "the store that has taken over").
+			Noting("If that store has lost its data, its backup can be restored without --standby-of"))
+	case errors.Is(trouble, errLostAttempt), errors.Is(trouble, errCorrupt):
+		return remedy.If("the source has the right data", s.disarmSource()).OrIf("the copy has the right data", takeOver()).Losing(uncopied)
+	case errors.Is(trouble, errWhoseFence):
+		return remedy.Do(remedy.Follow(condition.NoLeader))
+	case isRefusal(trouble):
+		return remedy.If("--standby-of names the wrong cluster", correctFlags...).
+			OrIf("you can end that cause at the source", remedy.Correct("the source's settings")).
+			OrIf("you give up the move", remedy.Redirect("the clients", endpoints))
+	}
+	return orIfLost(remedy.If("the source is down", remedy.StartOther(theSource)).
+		OrIf("a firewall is in the way", remedy.Open(endpoints, "the standby")).
+		OrIf("the source's address or certificates have changed", correctFlags...))
+}
+
+// fullSourcePlan is for a source with the alarm NOSPACE. It compacts only what the standby has copied.
+func (s *Standby) fullSourcePlan(l *link, copied int64) remedy.Plan {
+	var steps []remedy.Step
+	if l != nil && l.about.Product == productKeelson {
+		steps = append(steps, s.atSource("reclaim the source's space", "keelson", "reclaim"))
+	} else {
+		if copied > 0 {
+			steps = append(steps, s.atSource("compact the source", "etcdctl", "compact", fmt.Sprint(copied)))
+		}
+		steps = append(steps, s.atSource("defragment the source", "etcdctl", "defrag", "--cluster"), s.disarmSource())
+	}
+	cutover := remedy.Call("let this store take over", "keelson", "cutover").Noting("This store does not inherit the alarm")
+	return remedy.Do(steps...).OrIf("all clients use this store already", cutover)
+}
+
+func (s *Standby) divergedPlan() remedy.Plan {
+	save := remedy.Run("save the copy", "keelson", "snapshot", "save", "--local", "--lost-quorum", "copy.db").
+		Noting("It may be the only one with the writes that the source has lost")
+	return remedy.If("you want to continue with the source as it is now",
+		save, remedy.Redirect("the clients", s.opts.Source.Endpoints), remedy.Stop().On(remedy.AllServers), remedy.StartOther("a new, empty standby"),
+	).Losing("the writes that only the copy has, except in copy.db").
+		OrIf("you want to continue with the copy", s.retireSource(takeOver())...).Losing("the writes that only the source has")
+}
+
+// failurePlan is for an attempt to copy that has failed with err.
+func (s *Standby) failurePlan(err error) remedy.Plan {
+	const retries = "The standby retries by itself"
+	switch {
+	case errors.Is(err, errSourceGrows):
+		return remedy.Do(remedy.Correct("the source's --quota-backend-bytes").Noting(retries))
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, errNoScratch):
+		return remedy.Do(remedy.FreeSpace(s.opts.Dir()).Noting(retries))
+	case errors.As(err, new(*fs.PathError)):
+		return remedy.Do(remedy.RepairPlace(existingPart(s.opts.Dir())).Noting(retries))
+	}
+	return remedy.Do(remedy.Wait("the standby has tried again").Noting("The copy fails for as long as that cause lasts"))
+}
+
+// existingPart returns the path, or the nearest of its parents that exists.
+func existingPart(path string) string {
+	for {
+		if _, err := os.Lstat(path); err == nil || path == filepath.Dir(path) {
+			return path
+		}
+		path = filepath.Dir(path)
+	}
+}
+
+func waitForCopy() remedy.Plan { return remedy.Do(remedy.Wait("the copy has caught up")) }
+
+func (s *Standby) lagPlan() remedy.Plan {
+	return waitForCopy().
+		OrIf("a server of the standby lacks --standby-of", remedy.Set(sourceFlag, s.opts.Source.Endpoints).On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)).
+		OrIf("the lag grows", remedy.FasterDisk("the standby's data").Noting("A slow network to the source has the same effect"))
+}
+
+// unfencedPlan is for a cluster at the source's address that accepts writes. clause says when it is the old source.
+func (s *Standby) unfencedPlan(clause, otherwise string) remedy.Plan {
+	return remedy.If(clause, remedy.StopOther(allOfIt), remedy.Redirect(itsClients, "this store")).
+		Losing("the writes that the old source has accepted since the cutover").OrIf(otherwise, s.forgetSource()...)
+}
