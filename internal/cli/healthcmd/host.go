@@ -111,12 +111,16 @@ func (s *hostStatus) String() string {
 	sum := storeStatus{Well: s.Well}
 	for _, group := range grouped(s.Conditions) {
 		c := group[0]
-		line := conditionLine{Entry: health.Entry{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text, Remedy: c.Remedy}, Line: c.Command}
+		line := conditionLine{Entry: health.Entry{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text}}
 		sum.Conditions = append(sum.Conditions, line)
 		if c.Store != "" {
 			line.Name += condition.Name(" in the store " + c.Store)
 		}
-		b.WriteString("\n" + line.text(false) + alsoIn(group[1:]))
+		b.WriteString("\n" + line.text(false))
+		for _, text := range c.PlanLines(func(prose string) []string { return display.Wrap(prose, textWidth) }) {
+			b.WriteString("  " + text + "\n")
+		}
+		b.WriteString(alsoIn(group[1:]))
 	}
 	b.WriteString("\n")
 	for _, note := range s.Notes {

@@ -79,12 +79,13 @@ func (c *storeAcceptCommand) Run(ctx context.Context, p *command.Program, args [
 
 // conditionLines describes the states of a store that need an operator. The flags lead a remedy to the host.
 func conditionLines(s *adminpb.StoreInfo, flags []string) (text string) {
-	for _, c := range s.GetConditions() {
-		text += storeLine("condition", top.NewHostCondition(s.Name, c, flags).String())
+	add := func(label string, all []*adminpb.StoreCondition) {
+		for _, c := range all {
+			text += storeLine(label, strings.Join(top.NewHostCondition(s.Name, c, flags).Lines(), "\n"+strings.Repeat(" ", labelWidth)))
+		}
 	}
-	for _, c := range s.GetAdvice() {
-		text += storeLine("advice", top.NewHostCondition(s.Name, c, flags).String())
-	}
+	add("condition", s.GetConditions())
+	add("advice", s.GetAdvice())
 	return text
 }
 

@@ -1,6 +1,10 @@
 package storecmd
 
-import "github.com/keelson-io/keelson/internal/protocol/adminpb"
+import (
+	"encoding/json"
+
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+)
 
 // storeJSON is a store in the output of --json. "keelson store list" leaves out the certificates, the flags and the retired locations.
 type storeJSON struct {
@@ -33,11 +37,16 @@ type storeConditionJSON struct {
 	Remedy   string `json:"remedy"`
 	Severity string `json:"severity,omitempty"`
 	Since    string `json:"since,omitempty"`
+	// Plan lacks the flags that lead to the host, as Remedy does.
+	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
 func conditionsAsJSON(all []*adminpb.StoreCondition) (list []storeConditionJSON) {
 	for _, c := range all {
 		j := storeConditionJSON{Name: c.Name, Text: c.Text, Remedy: c.Remedy, Severity: c.Severity}
+		if json.Valid(c.Plan) {
+			j.Plan = c.Plan
+		}
 		if c.Since > 0 {
 			j.Since = storeTime(c.Since)
 		}

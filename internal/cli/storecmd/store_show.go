@@ -50,7 +50,7 @@ func (c *storeListCommand) Run(ctx context.Context, p *command.Program, _ []stri
 		unlisted = slices.DeleteFunc(unlisted, func(c top.HostCondition) bool { return c.Severity == condition.Advice })
 		if !p.WantsJSON() {
 			for _, held := range unlisted {
-				fmt.Fprintf(p.Stderr, "%s has %s\n", cmp.Or(printable.Escape(held.Store), "The host"), held)
+				fmt.Fprintln(p.Stderr, held)
 			}
 			return writeStores(p.Stdout, resp.Stores)
 		}
@@ -132,12 +132,14 @@ func (c *storeShowCommand) Run(ctx context.Context, p *command.Program, args []s
 	})
 }
 
+const labelWidth = 14
+
 // storeLine returns one line of a store's description, or "" if there is no value.
 func storeLine(label, value string) string {
 	if value == "" {
 		return ""
 	}
-	return fmt.Sprintf("%-14s%s\n", label+":", value)
+	return fmt.Sprintf("%-*s%s\n", labelWidth, label+":", value)
 }
 
 func storeLines(s *adminpb.StoreInfo) string {

@@ -4,15 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file shows the servers' conditions as findings.
@@ -43,19 +42,40 @@ func (e *evidence) addConditions(entries []health.Entry) {
 
 func (e *evidence) findingOf(c health.Entry) Finding {
 	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity}
-	remedy := health.Sentence(c.Remedy)
-	switch inside := reason.LastCommand.FindStringSubmatch(c.Remedy); {
-	case c.Name == condition.FullSoon: // its command is this one
-	case len(c.Command) > 0:
-		f.Command = e.command(c.Command...)
-	case inside != nil && Name(inside[2]).plain():
-		remedy, f.Command = inside[1], inside[2]
+	here := ""
+	if len(e.Servers) == 1 && len(c.Servers) == 1 {
+		here = c.Servers[0]
 	}
 	if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
-		c.Text += ", says " + printable.List(c.Servers, ", ")
+		c.Text += " (reported by " + remedy.List(c.Servers) + ")"
 	}
-	f.Text = printable.Escape(strings.ReplaceAll(health.Sentence(c.Text)+e.culprit(c.Name)+" "+remedy, "\n", " "))
+	plan := withoutTop(c.Plan).Connected(e.flags)
+	f.Command = ShellLine(mainCommand(plan))
+	f.passages = passagesOf(plan, here)
+	if plan.Quoted() && f.Command == "" {
+		if inside := reason.LastCommand.FindStringSubmatch(plan[0].Steps[0].Target); inside != nil && Name(inside[2]).plain() {
+			f.Command = inside[2]
+			f.passages = []passage{{oneLine(inside[1]), f.Command}}
+		}
+	}
+	text := oneLine(health.Sentence(c.Text) + e.culprit(c.Name))
+	if len(f.passages) == 0 {
+		f.passages = []passage{{text: text}}
+	} else {
+		f.passages[0].text = text + " " + f.passages[0].text
+	}
+	f.Text = joinPassages(f.passages, f.Command)
 	return f
+}
+
+// withoutTop drops the command that the reader is running already.
+func withoutTop(plan remedy.Plan) remedy.Plan {
+	return plan.Map(func(s remedy.Step) remedy.Step {
+		if s.Connects && len(s.Words) > 1 && s.Words[1] == "top" {
+			s.Words, s.Connects = nil, false
+		}
+		return s
+	})
 }
 
 // culprit returns a space and a sentence about the prefix behind a condition, or "".

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 func TestFindings(t *testing.T) {
@@ -20,10 +21,10 @@ func TestFindings(t *testing.T) {
 		alarm(s, "NOSPACE")
 		s.overview.QuotaBytes, s.overview.SizeInUseBytes, s.space[""].Total.OldBytes = 150e6, 150e6, old
 	}
-	listed := func(s server, remedy string, names ...condition.Name) {
+	listed := func(s server, quoted string, names ...condition.Name) {
 		var all []condition.Condition
 		for _, name := range names {
-			all = append(all, condition.Condition{Name: name, Text: "text", Remedy: remedy})
+			all = append(all, condition.Condition{Name: name, Text: "text", Plan: remedy.Quote(quoted, nil)})
 		}
 		s.overview.HasConditions, s.overview.Conditions = true, health.Messages(all)
 	}
@@ -106,6 +107,23 @@ func TestFindings(t *testing.T) {
 			}
 			wantAll(t, text, c.says)
 		})
+	}
+}
+
+func TestFindingWithPlan(t *testing.T) {
+	plan := remedy.If("you want the writes", remedy.Stop(), remedy.Run("restore them", "keelson", "restore", "--data-dir=/a b"), remedy.Start()).
+		OrIf("you do not", remedy.Run("accept that", "keelson", "backup", "accept")).Losing("them")
+	s := healthy(1, 1)
+	s.overview.HasConditions = true
+	s.overview.Conditions = health.Messages([]condition.Condition{{Name: condition.BuriedWrites, Text: "text", Plan: plan}})
+	f := s.report(t).Findings[0]
+	var screen string
+	for _, l := range (layout{width: 200}).finding(f) {
+		screen += l.text + "\n"
+	}
+	wantAll(t, screen, "! Text. If you want", "\n  keelson restore $'--data-dir=/a\\040b'\n", "\n  keelson backup accept\n  This loses them.\n")
+	if wantAll(t, f.Text, "keelson restore", "This loses them."); f.Command != "keelson backup accept" {
+		t.Errorf("the command is %q", f.Command)
 	}
 }
 

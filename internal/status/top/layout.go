@@ -72,9 +72,10 @@ func (l layout) advice(r *Report, height int) (lines []line) {
 	for shown, commands := len(r.Findings), len(r.Findings); ; {
 		lines = nil
 		for i, f := range r.Findings[:shown] {
-			lines = append(lines, l.wrap("! "+f.Text, roleProblem)...)
-			if f.Command != "" && i < commands {
-				lines = append(lines, l.command(f.Command)...)
+			if i < commands {
+				lines = append(lines, l.finding(f)...)
+			} else {
+				lines = append(lines, l.wrap("! "+f.Text, roleProblem)...)
 			}
 		}
 		if shown < len(r.Findings) {
@@ -92,6 +93,19 @@ func (l layout) advice(r *Report, height int) (lines []line) {
 			shown--
 		}
 	}
+}
+
+// finding returns a finding with each command on a line of its own.
+func (l layout) finding(f Finding) (lines []line) {
+	mark := "! "
+	for _, p := range f.inFull() {
+		lines = append(lines, l.wrap(mark+p.text, roleProblem)...)
+		if p.command != "" {
+			lines = append(lines, l.command(p.command)...)
+		}
+		mark = "  "
+	}
+	return lines
 }
 
 // wrap breaks a text at spaces, and inside of words that are wider than a line.

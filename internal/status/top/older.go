@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // WithOlderServers returns options with which Overviews also finds the servers that lack the Usage service.
@@ -62,7 +63,10 @@ func (c olderConn) overview(ctx context.Context, o *usagepb.OverviewResponse) er
 		if a := new(pb.AlarmMember); prototext.Unmarshal([]byte(text), a) == nil {
 			o.Alarms = append(o.Alarms, &usagepb.RaisedAlarm{MemberId: a.MemberID, Type: a.Alarm.String()})
 		} else if text != rpctypes.ErrNoLeader.Error() {
-			failure := condition.Condition{Name: condition.StorageFailing, Text: "the server reports: " + text, Remedy: "Examine its storage. The server's log has the details"}
+			failure := condition.Condition{
+				Name: condition.StorageFailing, Text: "the server reports: " + text,
+				Plan: remedy.Do(remedy.RepairDisk("the server's data").On(o.Responder.Name).Noting("The server's log has the details")),
+			}
 			o.Conditions = append(o.Conditions, health.Messages([]condition.Condition{failure})...)
 		}
 	}

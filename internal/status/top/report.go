@@ -71,6 +71,16 @@ type Finding struct {
 	// Condition is empty for a finding that only top can make.
 	Condition condition.Name     `json:"condition,omitempty"`
 	Severity  condition.Severity `json:"severity"`
+
+	passages []passage // nil unless the finding has a plan
+}
+
+// inFull returns the text with each command apart.
+func (f Finding) inFull() []passage {
+	if f.passages == nil {
+		return []passage{{f.Text, f.Command}}
+	}
+	return f.passages
 }
 
 // Space is the space that a prefix or a key takes. Bytes count keys and values.

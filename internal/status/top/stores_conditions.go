@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // HostCondition is a condition of a host, or of one of its stores. Scripts read its JSON.
@@ -23,6 +24,8 @@ type HostCondition struct {
 	Remedy   string             `json:"remedy"`
 	// Command is a line for a shell.
 	Command string `json:"command,omitempty"`
+	// Plan is the remedy as data. Its commands have the flags that lead to the host.
+	Plan remedy.Plan `json:"plan"`
 }
 
 // HostConditions returns all conditions in a host's answer, the most urgent first. The flags lead a command to that host.
@@ -49,30 +52,53 @@ func NewHostCondition(store string, m *adminpb.StoreCondition, flags []string) H
 	if m.Since > 0 {
 		c.Since = time.Unix(m.Since, 0).UTC()
 	}
+	c.Plan = remedy.Decode(m.Plan, c.Remedy, m.Command).Connected(flags)
 	if len(m.Command) > 0 {
 		c.Command = ShellLine(slices.Concat(m.Command, flags))
+	}
+	if !c.Plan.Quoted() && c.Plan != nil { // the text has the other commands, which need the flags too
+		c.Remedy, _ = c.Plan.Released("")
 	}
 	return c
 }
 
-// String returns the condition without its store, for a terminal.
-func (c HostCondition) String() string {
+// Lines returns the condition without its store, for a terminal. The first line says what is wrong, and the others have the plan.
+func (c HostCondition) Lines() []string {
 	state := string(c.Severity)
 	if !c.Since.IsZero() && c.Severity != condition.Advice {
 		state += " since " + c.Since.Format(time.RFC3339)
 	}
-	text := fmt.Sprintf("%s: %s. (%s) %s", c.Name, c.Text, state, c.Remedy)
-	if c.Command != "" {
-		text += ". Run: " + c.Command
+	return append([]string{oneLine(fmt.Sprintf("%s: %s. (%s)", c.Name, c.Text, state))}, c.PlanLines(nil)...)
+}
+
+// PlanLines is like Plan.Screen, but its lines are safe to print.
+func (c HostCondition) PlanLines(wrap func(string) []string) (lines []string) {
+	for _, p := range passagesOf(c.Plan, "") {
+		if wrap == nil {
+			lines = append(lines, p.text)
+		} else {
+			lines = append(lines, wrap(p.text)...)
+		}
+		if p.command != "" {
+			lines = append(lines, "  "+p.command)
+		}
 	}
-	return printable.Escape(strings.ReplaceAll(text, "\n", " "))
+	return lines
+}
+
+// String returns the lines, with the name of the store.
+func (c HostCondition) String() string {
+	return cmp.Or(printable.Escape(c.Store), "The host") + " has " + strings.Join(c.Lines(), "\n  ")
 }
 
 // conditionLines leaves advice to keelson status.
 func (r *StoresReport) conditionLines() (lines []line) {
 	for _, c := range r.Conditions {
-		if c.Severity != condition.Advice {
-			lines = append(lines, line{fmt.Sprintf("%s has %s", cmp.Or(printable.Escape(c.Store), "The host"), c), roleProblem})
+		if c.Severity == condition.Advice {
+			continue
+		}
+		for text := range strings.SplitSeq(c.String(), "\n") {
+			lines = append(lines, line{text, roleProblem})
 		}
 	}
 	return lines

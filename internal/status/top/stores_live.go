@@ -49,7 +49,7 @@ func (s *Stores) Run(ctx context.Context, first *StoresReport, interval time.Dur
 func (v storesView) lines(height, limit int) []line {
 	lines := v.report.head()
 	if room := max(2, height/3); len(lines) > room+1 {
-		lines = append(lines[:room:room], line{fmt.Sprintf("%d more problems: see --once", len(lines)-room), roleProblem})
+		lines = append(lines[:room:room], line{fmt.Sprintf("%d more lines of problems: see --once", len(lines)-room), roleProblem})
 	}
 	if v.err != nil {
 		lines = append(lines, line{"These figures are stale: " + Name(rpctext.Plain(v.err.Error())).String(), roleProblem})

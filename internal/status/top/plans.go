@@ -1,0 +1,62 @@
+package top
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// passage is some prose, and the command to which it leads. Both are safe to print.
+type passage struct{ text, command string }
+
+// passagesOf renders a plan. Unlike Plan.Screen, it quotes the commands with ShellLine, because they may have any key.
+func passagesOf(plan remedy.Plan, here string) (all []passage) {
+	commands := slices.DeleteFunc(plan.Steps(), func(s remedy.Step) bool { return len(s.Words) == 0 })
+	for _, p := range plan.Paragraphs(here) {
+		next := passage{text: oneLine(p.Sentences) + "."}
+		if p.Command != "" {
+			next = passage{oneLine(p.Sentences) + ":", ShellLine(commands[0].Words)}
+			commands = commands[1:]
+		}
+		all = append(all, next)
+	}
+	return all
+}
+
+func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
+
+// mainCommand returns the command for a finding's JSON: the plan's released command, or else the last command of keelson that ends a way.
+func mainCommand(plan remedy.Plan) []string {
+	if _, command := plan.Released(""); len(command) > 0 {
+		return command
+	}
+	for _, way := range slices.Backward(plan) {
+		if len(way.Steps) == 0 {
+			continue
+		}
+		if last := way.Steps[len(way.Steps)-1]; !last.Connects && len(last.Words) > 0 && last.Words[0] == "keelson" {
+			return last.Words
+		}
+	}
+	return nil
+}
+
+// joinPassages returns the passages on one line. It leaves out the command apart, if that is the only one.
+func joinPassages(all []passage, apart string) string {
+	alone := !slices.ContainsFunc(all, func(p passage) bool { return p.command != "" && p.command != apart })
+	var parts []string
+	for i, p := range all {
+		switch {
+		case p.command == "":
+		case alone && i == len(all)-1:
+		case i < len(all)-1:
+			p.text += " " + p.command + "."
+		default:
+			p.text += " " + p.command
+		}
+		parts = append(parts, p.text)
+	}
+	return strings.Join(parts, " ")
+}
