@@ -3,8 +3,8 @@ package host
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file implements rule HO16.
@@ -36,6 +37,8 @@ const (
 type catalogSaver struct {
 	catalogbackup.Backup
 	catalog catalog.Catalog // not traced, so that remnants can be removed
+	// name is that of the destination.
+	name string
 	// sleep is how a recovery waits while it watches the backup.
 	sleep func(context.Context, time.Duration) bool
 
@@ -58,7 +61,7 @@ func (h *Host) openSaver() error {
 	if err != nil {
 		return err
 	}
-	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, sleep: wait.Sleep}
+	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, name: h.settings.backup.name, sleep: wait.Sleep}
 	h.saver.Recipients, err = agekeys.Recipients(h.settings.backup.recipients)
 	return err
 }
@@ -125,7 +128,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		troubles := s.conditions()
 		for name, e := range known.Stores {
 			if _, noted := troubles[name]; !noted && s.saved[name] != e {
-				troubles[name] = catalogUnsaved()
+				troubles[name] = s.unsaved()
 			}
 		}
 		s.report(troubles)
@@ -147,7 +150,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		case errors.Is(err, catalogbackup.ErrNewer):
 			troubles[name] = newerCatalog(name, history, e)
 		case err != nil:
-			troubles[name] = catalogUnsaved()
+			troubles[name] = s.unsaved()
 			failure = err
 		default:
 			s.saved[name] = e
@@ -193,28 +196,36 @@ func (s *catalogSaver) conditions() map[string]condition.Condition {
 	return all
 }
 
-func catalogUnsaved() condition.Condition {
+// repairBackup is the plan for a failure at the backup's destination.
+func repairBackup(name string, facts ...string) remedy.Plan {
+	facts = append([]string{"The host's log has the cause, and the host retries by itself"}, facts...)
+	return remedy.Do(remedy.RepairPlace(name).Noting(strings.Join(facts, ". ")))
+}
+
+func (s *catalogSaver) unsaved() condition.Condition {
 	return condition.Condition{
 		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog",
-		Remedy: "Fix the cause that the host's log names. The host retries automatically",
+		Plan: repairBackup(s.name),
 	}
 }
 
 func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) condition.Condition {
-	c := condition.Condition{Name: condition.NewerCatalog, Command: admin.Command("accept", name)}
+	c := condition.Condition{Name: condition.NewerCatalog}
+	keep := admin.Call("keep it as the host has it", "accept", name)
+	purge := admin.Call("delete the host's store for good", "delete", name, "--purge")
+	recovery := admin.Call("recover the store from the backup", "recover", name)
 	switch id := history.Present(); {
 	case !e.Exists():
 		c.Text = "the backup has a store that this host lacks, in the folder " + id
-		c.Remedy = `Recover that store from the backup, unless you discard it with "keelson store accept %s"`
-		c.Command = admin.Command("recover", name)
+		c.Plan = remedy.Do(recovery).OrIf("you no longer need that store", admin.Call("discard it", "accept", name)).Losing("that store")
 	case id == "":
 		c.Text = "the backup says that this store was purged"
-		c.Remedy = `Keep the store, unless you delete it permanently with "keelson store delete --purge %s"`
+		c.Plan = remedy.If("you still need the store", keep).OrIf("you do not need it", purge).Losing("the store's data")
 	default:
 		c.Text = "the backup has an entry for this store name that is missing from the host's catalog: " + history.Newest()
-		c.Remedy = `To use the store from the backup, purge the host's store, and run "keelson store recover %s". Otherwise keep the host's store`
+		c.Plan = remedy.If("the host's store is the right one", keep).Losing("the settings of the backup's entry").
+			OrIf("the backup's store is the right one", purge, recovery).Losing("the writes that are not in the backup")
 	}
-	c.Remedy = fmt.Sprintf(c.Remedy, name)
 	return c
 }
 

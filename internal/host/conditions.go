@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file implements rule HO17.
@@ -77,9 +78,8 @@ func (h *Host) conditions() byStore {
 			b.lists[store] = condition.NewList(logger)
 		}
 		for i, c := range holding {
-			if len(c.Command) > 0 {
-				c.Command = append(slices.Clip(c.Command), h.settings.adminFlag)
-			}
+			holding[i].Plan = c.Plan.At(h.settings.site)
+			c.Plan = holding[i].Plan.Connected([]string{h.settings.adminFlag})
 			b.lists[store].Set(c)
 			if c.Since.IsZero() {
 				holding[i].Since = beginning(b.lists[store].All(), c.Name)
@@ -122,14 +122,14 @@ func (h *Host) gather() byStore {
 			case condition.DiskFull:
 				all.add(itself, h.diskFull())
 			case condition.SlowDisk:
-				all.add(itself, condition.Condition{Name: c.Name, Text: "the stores' writes wait long for " + h.storage(), Remedy: c.Remedy})
+				all.add(itself, condition.Condition{Name: c.Name, Text: "the stores' writes wait long for " + h.storage(), Plan: remedy.Do(remedy.FasterDisk(h.place()))})
 			case condition.NoBackup: // ownConditions has it
 			case condition.NoLeader, condition.StorageFailing, condition.StoreFailed:
 				if !databaseAway {
-					all.add(name, forProvider(e, c))
+					all.add(name, h.providerOf(e).translate(c))
 				}
 			default:
-				all.add(name, forProvider(e, c))
+				all.add(name, h.providerOf(e).translate(c))
 			}
 		}
 	}
@@ -142,7 +142,7 @@ func (h *Host) addStates(all byStore, listing *catalog.Listing) (loaded []*tenan
 	defer h.mu.Unlock()
 	for location, d := range h.pendingBackups {
 		if e := listing.Stores[d.name]; d.failed && e != nil && e.Location == location && !e.Held() {
-			all.add(d.name, backupBehind())
+			all.add(d.name, h.backupBehind())
 		}
 	}
 	for name, f := range h.failures {
@@ -154,7 +154,7 @@ func (h *Host) addStates(all byStore, listing *catalog.Listing) (loaded []*tenan
 		switch {
 		case t.stopping:
 		case t.diverged != nil:
-			all.add(name, storeRefuses(name, t.diverged))
+			all.add(name, h.providerOf(t.entry).refuses(t.diverged))
 		case t.isLoaded():
 			loaded = append(loaded, t)
 		case time.Since(t.started) > loadPatience && !h.outOfDate():

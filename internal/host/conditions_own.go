@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -17,15 +18,12 @@ import (
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file looks for the conditions of the host itself.
 
-const (
-	ownCheckInterval = 10 * time.Second
-
-	makeDiskRoom = "Delete other files on that disk, or enlarge it. keelson store delete --purge drops a store that you no longer need"
-)
+const ownCheckInterval = 10 * time.Second
 
 // ownState is what the host last found out about itself.
 type ownState struct {
@@ -62,9 +60,13 @@ func (h *Host) checkCertificates(ofServer condition.Check) condition.Check {
 			return found
 		}
 		if _, err := readTrust(paths); err != nil {
+			path := paths.adminCA // it shares a CA with the clients
+			if file, ok := errors.AsType[*trustFileError](err); ok {
+				path = file.path
+			}
 			found = append(found, condition.Condition{
 				Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-				Remedy: "Fix the file. Until then the host uses the version that it read before",
+				Plan: remedy.Do(remedy.Correct(restore.Absolute(path)).Noting("Until then the host uses the version that it read before")),
 			})
 		}
 		return found
@@ -77,23 +79,34 @@ func isPipe(path string) bool {
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
-// storage names the place of all stores.
-func (h *Host) storage() string {
+// place names where all stores are.
+func (h *Host) place() string {
 	if h.database != nil {
-		return "the disk of the database"
+		return remedy.Database
 	}
-	return "the disk of " + restore.Absolute(h.settings.storesDir)
+	return restore.Absolute(h.settings.storesDir)
+}
+
+func (h *Host) storage() string { return "the disk of " + h.place() }
+
+func (h *Host) makeDiskRoom() remedy.Plan {
+	return remedy.Do(remedy.FreeSpace(h.place())).
+		OrIf("you no longer need a store", admin.Call("delete it for good", "delete", "STORE", "--purge")).Losing("that store")
 }
 
 func (h *Host) diskFull() condition.Condition {
-	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full, so writes fail", Remedy: makeDiskRoom}
+	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full, so writes fail", Plan: h.makeDiskRoom()}
 }
 
 func (h *Host) checkDisk(context.Context) []condition.Condition {
 	free, total, err := mounts.Room(h.settings.storesDir)
 	if err != nil {
+		step := remedy.RepairDisk(h.place())
+		if errors.Is(err, fs.ErrNotExist) {
+			step = remedy.PutBack(h.place())
+		}
 		return []condition.Condition{{
-			Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error(), Remedy: "Put the directory back, or fix its disk",
+			Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error(), Plan: remedy.Do(step),
 		}}
 	}
 	if total == 0 { // the file system does not tell
@@ -105,16 +118,17 @@ func (h *Host) checkDisk(context.Context) []condition.Condition {
 		return []condition.Condition{h.diskFull()}
 	case mounts.Space{Free: free, Total: total}.Low():
 		text := fmt.Sprintf("%s has only %s free", h.storage(), humanize.Bytes(uint64(free)))
-		return []condition.Condition{{Name: condition.DiskLow, Text: text, Remedy: makeDiskRoom}}
+		return []condition.Condition{{Name: condition.DiskLow, Text: text, Plan: h.makeDiskRoom()}}
 	}
 	return nil
 }
 
 func (h *Host) ownConditions() []condition.Condition {
 	found := h.own.checks.All()
-	failing := condition.Condition{Name: condition.StorageFailing, Remedy: "Examine " + h.storage()}
+	failing := condition.Condition{Name: condition.StorageFailing, Plan: remedy.Do(remedy.RepairDisk(restore.Absolute(h.settings.dataDir)))}
 	if h.database != nil {
-		failing.Remedy = "Start the database, or fix the network to it. The host then resumes automatically"
+		failing.Plan = remedy.If("the database is down", remedy.StartOther(remedy.Database).Noting("The host then resumes by itself")).
+			OrIf("it runs", remedy.Open(remedy.Database, "the host"))
 	}
 	if err := h.own.catalogErr.Load(); err != nil && *err != nil {
 		failing.Text = "the host cannot read its catalog: " + (*err).Error()
@@ -126,7 +140,7 @@ func (h *Host) ownConditions() []condition.Condition {
 	if !h.settings.backup.enabled {
 		found = append(found, condition.Condition{
 			Name: condition.NoBackup, Text: "the host makes no backups",
-			Remedy: "Start it with --backup-continuous 5s and --backup-to, as docs/every-day/backups.md says",
+			Plan: remedy.Do(remedy.Set("backup-to", "DESTINATION"), remedy.Set("backup-continuous", "5s"), remedy.Restart()),
 		})
 	}
 	return found

@@ -334,7 +334,7 @@ func TestLoggedRemediesNameTheSocket(t *testing.T) {
 	f.stop()
 	f.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Store{"red": {Name: "red", ServerCert: "keyless", Lost: 5}}}})
 	f.conditions()
-	if got := fmt.Sprint(f.board.lists["red"].All()); strings.Count(got, f.settings.adminFlag) != 2 {
-		t.Errorf("want two commands with the socket: %s", got)
+	if got := fmt.Sprint(f.board.lists["red"].All()); strings.Count(got, f.settings.adminFlag) != 3 {
+		t.Errorf("want three commands with the socket: %s", got)
 	}
 }

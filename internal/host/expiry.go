@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // expiry has the two certificates of an entry whose end would shut its clients out. Each may be nil.
@@ -43,7 +44,7 @@ func (x expiry) conditions(store string) []condition.Condition {
 	}
 	return []condition.Condition{{
 		Name: condition.CertificateExpiring, Text: strings.Join(texts, ", and "),
-		Remedy: "Set the renewed files for the store", Command: admin.Command("set", store, flags...),
+		Plan: remedy.Do(admin.Call("set the renewed files for the store", "set", store, flags...)),
 	}}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // finding is what a store knew about its troubles when it last ran (HO18). It is immutable.
@@ -28,13 +29,14 @@ type finding struct {
 }
 
 type storedCondition struct {
-	Name     condition.Name     `json:"name"`
-	Text     string             `json:"text"`
-	Remedy   string             `json:"remedy"`
-	Command  [][]byte           `json:"command,omitempty"` // a key need not be UTF-8
-	Since    time.Time          `json:"since"`
-	Reason   reason.Reason      `json:"reason,omitempty"`
-	Template condition.Template `json:"template,omitempty"`
+	Name    condition.Name `json:"name"`
+	Text    string         `json:"text"`
+	Remedy  string         `json:"remedy"`
+	Command [][]byte       `json:"command,omitempty"` // a key need not be UTF-8
+	Since   time.Time      `json:"since"`
+	Reason  reason.Reason  `json:"reason,omitempty"`
+	// Plan is missing if an older host has written the file. An older host reads Remedy and Command instead.
+	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
 func newFinding(conditions []condition.Condition, compacted int64) finding {
@@ -43,19 +45,19 @@ func newFinding(conditions []condition.Condition, compacted int64) finding {
 		f.Compacted = compacted
 	}
 	for _, c := range conditions {
-		f.Conditions = append(f.Conditions, storedCondition{c.Name, c.Text, c.Remedy, condition.Words[[]byte](c.Command), c.Since, c.Reason, c.Template})
+		text, command := c.Released()
+		f.Conditions = append(f.Conditions, storedCondition{c.Name, c.Text, text, condition.Words[[]byte](command), c.Since, c.Reason, c.Plan.Encode()})
 	}
 	return f
 }
 
 func (f finding) conditions() (all []condition.Condition) {
 	for _, s := range f.Conditions {
-		if s.Name == condition.DamagedValue && s.Template == "" {
-			s.Reason, s.Template = reason.OfOlderDamage[condition.Template](s.Remedy)
+		command := condition.Words[string](s.Command)
+		if s.Plan == nil && s.Reason == "" {
+			s.Reason = reason.OfOlderFinding(s.Remedy, command)
 		}
-		all = append(all, condition.Condition{
-			Name: s.Name, Text: s.Text, Remedy: s.Remedy, Command: condition.Words[string](s.Command), Since: s.Since, Reason: s.Reason, Template: s.Template,
-		})
+		all = append(all, condition.Condition{Name: s.Name, Text: s.Text, Plan: remedy.Decode(s.Plan, s.Remedy, command), Since: s.Since, Reason: s.Reason})
 	}
 	return all
 }

@@ -28,10 +28,10 @@ type pendingBackup struct {
 	visits int
 }
 
-func backupBehind() condition.Condition {
+func (h *Host) backupBehind() condition.Condition {
 	return condition.Condition{
 		Name: condition.BackupBehind, Text: "the store was unloaded, and its continuous backup may lack its last writes",
-		Remedy: "Fix the cause that the host's log names. The host retries automatically. Do not remove the store's data until it has succeeded",
+		Plan: repairBackup(h.settings.backup.name, "Until it succeeds, the store's data is the only copy of those writes"),
 	}
 }
 

@@ -23,9 +23,10 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 	if !r.DryRun {
 		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
 	}
+	raise := "raise the quota with keelson store set " + r.Name + " --quota SIZE"
 	var result *reclaim.Result
 	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raiseQuota(r.Name)})
+		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raise})
 		return err
 	})
 	if (err != nil || !result.Done) && s.host.isStopping(t) {
@@ -38,7 +39,7 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 		p := &result.Problems[i]
 		p.Command = "" // it would need a certificate of the store
 		if p.Prefix != "" {
-			p.Remedy = "Ask the store's customer to delete keys, or " + raiseQuota(r.Name)
+			p.Remedy = "Ask the store's customer to delete keys, or " + raise
 		}
 	}
 	encoded, err := json.Marshal(result)

@@ -7,8 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -17,7 +19,8 @@ type settings struct {
 	dataDir, storesDir string
 	clientURLs         []string
 	adminSocket        string
-	adminFlag          string // leads keelson store to this host
+	adminFlag          string      // leads keelson store to this host
+	site               remedy.Site // a host has no name
 	trust              trustPaths
 	backup             backupSettings
 	idleTime           time.Duration
@@ -29,12 +32,18 @@ type backupSettings struct {
 	enabled    bool          // of either kind
 	continuous time.Duration // the interval, or 0
 	recipients []string
+	name       string // of the destination, for people
 	// place identifies the directory or bucket. The receipts are stored under its hash, so its form must not change.
 	place string
 }
 
 func settingsOf(o config.Options) settings {
+	var site remedy.Site
+	if o.ConfigFile != "" {
+		site.File = restore.Absolute(o.ConfigFile)
+	}
 	return settings{
+		site:        site,
 		dataDir:     o.DataDir,
 		storesDir:   process.StoresDir(o),
 		clientURLs:  o.ListenClientURLs.Strings(),
@@ -45,6 +54,7 @@ func settingsOf(o config.Options) settings {
 			enabled:    o.BackupContinuous != 0 || o.BackupSchedule != "",
 			continuous: o.BackupContinuous,
 			recipients: o.BackupRecipients,
+			name:       o.BackupDestination().Absolute().String(),
 			place:      fmt.Sprintln(cmp.Or(o.BackupDir, o.BackupTo), o.BackupS3Endpoint, o.BackupS3Bucket, o.BackupS3Prefix),
 		},
 		idleTime:       o.IdleTime,

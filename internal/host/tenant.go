@@ -202,7 +202,7 @@ func (h *Host) tenantEnded(t *tenant, err error, ran time.Duration) {
 		return
 	}
 	if t.diverged == nil && !errors.As(err, new(*loss.Error)) { // those are writes_lost
-		h.findings.add(t.entry.Location, storeFailed(err))
+		h.findings.add(t.entry.Location, h.providerOf(t.entry).failed(err))
 	}
 	count := 1
 	if last := h.failures[name]; last != nil && ran < reloadBackoff.Max {

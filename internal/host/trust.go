@@ -23,6 +23,14 @@ type trustPaths struct{ clientCA, adminCA, crl, cert string }
 
 func readTrust(paths trustPaths) (*trustFiles, error) { return new(trustFiles).reread(paths, false) }
 
+// trustFileError is the error of one file.
+type trustFileError struct {
+	path string
+	error
+}
+
+func (e *trustFileError) Unwrap() error { return e.error }
+
 // reread returns t itself if no file has changed. With whole set, it refuses a file that can be read only in part.
 func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
 	next := new(trustFiles)
@@ -57,7 +65,7 @@ func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
 			err = f.Damage()
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", s.flag, err)
+			return nil, &trustFileError{s.path, fmt.Errorf("%s: %w", s.flag, err)}
 		}
 		next.files[i] = f
 		changed = changed || !f.Same(t.files[i])
@@ -70,7 +78,7 @@ func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
 			continue
 		}
 		if err := s.parse(next.files[i]); err != nil {
-			return nil, fmt.Errorf("%s: %w", s.flag, err)
+			return nil, &trustFileError{s.path, fmt.Errorf("%s: %w", s.flag, err)}
 		}
 	}
 	return next, next.checkApart()

@@ -20,9 +20,9 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/ports"
-	"github.com/keelson-io/keelson/test/kit/sighting"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
@@ -324,7 +324,7 @@ func TestHarmlessFailover(t *testing.T) {
 }
 
 func TestCatalogFileIsPutBack(t *testing.T) {
-	sighting.Demand(t, "catalog_went_back")
+	operator.Demand(t, "catalog_went_back")
 	m := newMishap(t, 1, "--idle-time=100ms", "--data-dir=data")
 	m.create("probe", "red", "restored", "same")
 	m.mustPut(0, "restored")
@@ -347,8 +347,8 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored", wentBack+"/red")
 	m.wantRefused("red", "successor", "restored")
 	m.mustPut(0, "same")
-	m.paste(m.see(wentBack, "red").Command)
-	m.run("accept restored")
+	m.follow(m.see(wentBack, "red"), operating{})
+	m.follow(m.see(writesLost, "restored"), operating{way: 1})
 	m.awaitConditions()
 	m.mustPut(0, "red")
 	if got := m.mustPut(0, "restored"); got <= seen+1 {
@@ -378,7 +378,7 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	m.awaitConditions(writesLost+"/red", writesLost+"/behind")
 	assert.OK(t, errors.Join(os.RemoveAll(folders["behind"]), os.Rename(early, folders["behind"])))
 
-	if out := m.paste(m.see(writesLost, "red").Command); !strings.Contains(out, fmt.Sprintf("to revision %d ", seen)) {
+	if out := m.follow(m.see(writesLost, "red"), operating{}); !strings.Contains(out, fmt.Sprintf("to revision %d ", seen)) {
 		t.Errorf("the remedy: %s", out)
 	}
 	if out, err := m.Command(t.Context(), "restore", "behind"); err == nil || !strings.Contains(out, "keelson store accept behind") {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,11 +14,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/ports"
-	"github.com/keelson-io/keelson/test/kit/sighting"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
@@ -65,7 +67,10 @@ func TestNoSpaceOutlastsUnloadAndRestart(t *testing.T) {
 		t.Errorf("the customer's status:\n%s", out)
 	}
 	m.awaitUnloaded()
-	m.run("set red --quota 100MB")
+	m.follow(m.see("no_space", "red"), operating{way: 1, choices: []string{"SIZE", "100MB"}})
+	if c := m.see("no_space", "paused"); c.Command != "" || !strings.Contains(c.Remedy, "keelson store resume paused") {
+		t.Errorf("the suspended store has %+v", c)
+	}
 	m.run("delete paused")
 	await.Until(t, "the end, without a client", func() bool { return !m.inMetric("no_space", "red") && !m.inMetric("no_space", "paused") })
 }
@@ -88,28 +93,30 @@ func TestBuriedWritesOutlastUnload(t *testing.T) {
 		t.Errorf("the customer's status:\n%s", out)
 	}
 	m.awaitUnloaded()
-	_, accept, _ := strings.Cut(c.Remedy, "run: ")
-	m.paste(accept)
+	m.follow(c, lastWay(c))
 	m.seeEnd("buried_writes", "red")
 }
 
 func TestStoresThatCannotServe(t *testing.T) {
-	sighting.Demand(t, "store_failed", "damaged_entry")
+	operator.Demand(t, "store_failed", "damaged_entry")
 	t.Parallel()
 	m := newMishap(t, 1, "--data-dir=data")
 	m.create("gone", "torn")
-	data := m.dataOf("gone")
+	data, torn := m.dataOf("gone"), m.dataOf("torn")
+	for _, store := range []string{"gone", "torn"} {
+		assert.OK(t, m.Save(store, m.CA.Client(store)))
+		m.paste("keelson put k kept --dial-timeout=1m --command-timeout=1m" + m.as(store))
+	}
 	m.whileStopped(func() error {
 		return errors.Join(os.Rename(data, m.File("away")), os.WriteFile(m.File("host0/data/catalog/torn.store"), []byte("torn"), 0o600))
 	})
 	m.wantRefused("gone")
 	m.whileStopped(func() error { return nil })
-	m.see("store_failed", "gone")
-	assert.OK(t, os.Rename(m.File("away"), data))
-	m.seeEnd("store_failed", "gone")
+	m.cure("store_failed", "gone", m.repairing(remedy.ActionPutBack, data, func() error { return os.Rename(m.File("away"), data) }))
 	m.awaitUnloaded() // long before --idle-time
-	m.paste(m.see("damaged_entry", "torn").Command)
-	m.seeEnd("damaged_entry", "torn")
+	m.cure("damaged_entry", "torn", operating{choices: []string{"CLIENT", "torn", "SOURCE", "dir:" + torn}})
+	m.wantValue("gone", "kept")
+	m.wantValue("torn", "kept")
 }
 
 func TestCertificatesAndAdvice(t *testing.T) {
@@ -141,8 +148,7 @@ func TestCertificatesAndAdvice(t *testing.T) {
 		t.Errorf("with an administrator's certificate: %v\n%s", err, out)
 	}
 	for _, store := range []string{"red", "blue"} {
-		m.paste(m.see(expiring, store).Command)
-		m.seeEnd(expiring, store)
+		m.cure(expiring, store, operating{})
 	}
 }
 
@@ -152,12 +158,12 @@ func TestDatabaseIsAway(t *testing.T) {
 	m.create("red")
 	m.mustPut(0, "red")
 	assert.OK(t, m.db.Primary.Stop(t.Context()))
-	m.awaitIn("status", "storage_failing", "")
+	down := m.awaitIn("status", "storage_failing", "")
 	m.awaitIn("top", "storage_failing", "")
 	if !m.inMetric("storage_failing", "") || m.inMetric("no_leader", "red") {
 		t.Error("the metric does not blame the host alone")
 	}
-	assert.OK(t, m.db.Primary.Restart(t.Context()))
+	m.follow(down, m.repairing(remedy.ActionStartOther, remedy.Database, func() error { return m.db.Primary.Restart(t.Context()) }))
 	m.seeEnd("storage_failing", "")
 	m.seeEnd("no_leader", "red")
 
@@ -166,14 +172,14 @@ func TestDatabaseIsAway(t *testing.T) {
 	schema := filepath.Base(m.dataOf("red"))
 	_, err := m.db.Primary.Query(t.Context(), "ALTER SCHEMA "+schema+" RENAME TO away")
 	assert.OK(t, err)
-	m.see("no_leader", "red")
-	_, err = m.db.Primary.Query(t.Context(), "ALTER SCHEMA away RENAME TO "+schema)
-	assert.OK(t, err)
-	m.seeEnd("no_leader", "red")
+	m.cure("no_leader", "red", m.repairing(remedy.ActionPutBack, "the schema "+schema, func() error {
+		_, err := m.db.Primary.Query(t.Context(), "ALTER SCHEMA away RENAME TO "+schema)
+		return err
+	}))
 }
 
 func TestConditionsOfTheBackup(t *testing.T) {
-	sighting.Demand(t, "backup_behind", "catalog_unsaved", "newer_catalog", "server_key_missing")
+	operator.Demand(t, "backup_behind", "catalog_unsaved", "newer_catalog", "server_key_missing")
 	t.Parallel()
 	m := newMishap(t, 1, "--idle-time=50ms", "--data-dir=data")
 	assert.OK(t, m.Save("host0/new-red", m.CA.Server("red.test")))
@@ -186,16 +192,22 @@ func TestConditionsOfTheBackup(t *testing.T) {
 	})
 	m.mustPut(0, "red")
 	m.run("set red --quota 50MB")
-	m.see("backup_behind", "red")
-	m.see("catalog_unsaved", "red")
-	m.whileStopped(func() error { return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups)) })
+	behind, unsaved := m.see("backup_behind", "red"), m.see("catalog_unsaved", "red")
+	repair := m.repairing(remedy.ActionRepairPlace, m.backups, sync.OnceValue(func() error {
+		return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups))
+	}))
+	m.whileStopped(func() error { // the host would retry only after a long pause
+		m.follow(behind, repair)
+		m.follow(unsaved, repair)
+		return nil
+	})
 	nodetest.AwaitBackup(t, m.folder("red"), m.mustPut(0, "red"))
 	m.seeEnd("backup_behind", "red")
 	m.seeEnd("catalog_unsaved", "red")
 
 	m.whileStopped(func() error { return os.RemoveAll(m.File("host0/data")) })
 	for _, name := range []string{"newer_catalog", "server_key_missing"} {
-		m.paste(m.see(name, "red").Command)
-		m.seeEnd(name, "red")
+		m.cure(name, "red", operating{})
 	}
+	m.wantValue("red", "k")
 }

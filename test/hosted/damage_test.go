@@ -95,10 +95,10 @@ func TestProviderHealsFromEncryptedBackup(t *testing.T) {
 	if out, _ := m.shell("keelson status --user=guest:pw" + root); !strings.Contains(out, "damaged_value") || strings.Contains(out, "app/web") {
 		t.Errorf("a user without rights sees:\n%s", out)
 	}
-	var command string
-	await.Until(t, "the command", func() bool { command = m.see("damaged_value", "root").Command; return command != "" })
+	var damaged shownCondition
+	await.Until(t, "the command", func() bool { damaged = m.see("damaged_value", "root"); return damaged.Command != "" })
 	assert.OK(t, os.Symlink(key, m.File("host0/backup.key")))
-	m.paste(command)
+	m.follow(damaged, operating{})
 	m.seeEnd("damaged_value", "root")
 	m.paste("keelson get app/web" + root + " | grep sound")
 	m.awaitUnloaded()

@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -45,8 +46,7 @@ func TestDiskOfTheHost(t *testing.T) {
 	info, err := os.Stat(filler)
 	assert.OK(t, err)
 	assert.OK(t, os.Truncate(filler, info.Size()-2<<20))
-	m.see("disk_low", "")
-	assert.OK(t, os.Remove(filler))
+	m.follow(m.see("disk_low", ""), m.repairing(remedy.ActionFreeSpace, dir+"/data/stores", func() error { return os.Remove(filler) }))
 	m.seeEnd("disk_full", "")
 	m.seeEnd("disk_low", "")
 }

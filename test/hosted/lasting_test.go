@@ -5,14 +5,15 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 func TestFailedSnapshotOutlastsUnload(t *testing.T) {
@@ -59,11 +60,9 @@ func TestNoCompactionLastsUntilCompaction(t *testing.T) {
 	m.fill("red")
 	finding := fmt.Appendf(nil, `{%q: {"compacted": %d, "conditions": [{"name": "no_compaction"}]}}`, filepath.Base(m.dataOf("red")), revision)
 	m.whileStopped(func() error { return os.WriteFile(m.File("host0/data/conditions-v1.json"), finding, 0o600) })
-	m.customersView("red", "no_compaction", "Compact the store")
+	m.customersView("red", "no_compaction", "compacts the store")
 	m.awaitUnloaded()
-	m.see("no_compaction", "red")
-	m.run("reclaim red")
-	m.seeEnd("no_compaction", "red")
+	m.cure("no_compaction", "red", operating{})
 }
 
 func TestRivalOutlastsIdleTimeAndRestart(t *testing.T) {
@@ -102,9 +101,7 @@ func TestOnlyCopyStaysLoaded(t *testing.T) {
 	assert.OK(t, errors.Join(err, os.RemoveAll(m.dataOf("red"))))
 	m.awaitIn("status", "storage_failing", "red")
 	assert.OK(t, conn.Close())
-	_, save, _ := strings.Cut(m.see("storage_failing", "red").Remedy, "run: ")
-	m.paste(save + red)
-	m.run("restore red --from snapshot.db")
-	m.seeEnd("storage_failing", "red")
+	customer := func(step remedy.Step, _ string) { m.paste(step.Words.String() + red) }
+	m.cure("storage_failing", "red", operating{way: 1, hands: operator.Hands{remedy.ActionTell: customer}})
 	m.paste("keelson get k" + red + " | grep kept")
 }

@@ -54,11 +54,11 @@ func TestPromisesOfIdleStores(t *testing.T) {
 	assert.OK(t, os.RemoveAll(m.folder("red")+"/continuous"))
 	m.awaitPromises("red", "{broken}")
 	m.awaitUnloaded()
-	_, accept, _ := strings.Cut(m.see("backup_lost", "red").Remedy, "run: ")
+	lost := m.see("backup_lost", "red")
 	if out := m.wantWithheld("red"); !strings.Contains(out, "backup_lost") {
 		t.Errorf("the customer's status:\n%s", out)
 	}
-	m.paste(accept)
+	m.follow(lost, lastWay(lost))
 	m.seeEnd("backup_lost", "red")
 	m.awaitPromises("red", "{kept}")
 }

@@ -31,8 +31,7 @@ func testProviderReclaims(t *testing.T, hosts int) {
 	if out, err := m.Command(ctx, "reclaim", "root", "--up-to=999999"); err == nil || !strings.Contains(out, "the store is at") {
 		t.Errorf("a revision in the future: %s", out)
 	}
-	t.Log(m.paste(m.see("no_space", "root").Command))
-	m.seeEnd("no_space", "root")
+	t.Log(m.cure("no_space", "root", operating{}))
 	m.mustPut(0, "root")
 	m.run("suspend root")
 	for name, want := range map[string]string{"root": "accepts no clients", "rot": "there is no store"} {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
@@ -42,8 +43,12 @@ func TestUnusableFilesOfHost(t *testing.T) {
 	}{{"admin-ca.crt", []byte("torn")}, {"admin-ca.crt", []byte(m.CA.PEM())}, {"host.key", nil}} {
 		sound, err := os.ReadFile(m.File(c.file))
 		assert.OK(t, errors.Join(err, os.WriteFile(m.File(c.file), c.content, 0o600)))
-		m.awaitIn("status", "certificate_unusable", "")
-		assert.OK(t, os.WriteFile(m.File(c.file), sound, 0o600))
+		repair := m.repairing(remedy.ActionCorrect, m.File(c.file), func() error { return os.WriteFile(m.File(c.file), sound, 0o600) })
+		if unusable := m.awaitIn("status", "certificate_unusable", ""); c.file == "host.key" { // a server's own check finds that, and has its tests
+			assert.OK(t, os.WriteFile(m.File(c.file), sound, 0o600))
+		} else {
+			m.follow(unusable, repair)
+		}
 		m.seeEnd("certificate_unusable", "")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"os/exec"
@@ -12,16 +13,20 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
-	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // This file compares the views of a host's conditions.
 
 const socket = " --admin-socket=admin.sock"
 
-type shownCondition struct{ Store, Name, Severity, Since, Text, Remedy, Command string }
+type shownCondition struct {
+	Store, Name, Severity, Since, Text, Remedy, Command string
+	Plan                                                remedy.Plan
+}
 
 // shell runs a line as an operator would paste it on the first host. It returns the standard output.
 func (m *mishap) shell(line string) (string, error) {
@@ -117,8 +122,58 @@ func (m *mishap) see(name, store string) shownCondition {
 	if m.t.Log(screen); !strings.Contains(screen, name) {
 		m.t.Errorf("the screen lacks %s", name)
 	}
-	sighting.Record(m.t, c.Name)
+	for _, step := range c.Plan.Steps() {
+		if len(step.Words) > 0 && !strings.Contains(screen, "  "+step.Words.String()+"\n") && !strings.Contains(screen, "Also in") {
+			m.t.Errorf("the screen lacks the line %s", step.Words)
+		}
+	}
 	return c
+}
+
+// operating says how the provider follows a plan.
+type operating struct {
+	way int
+	// hands are the abilities beyond running commands.
+	hands operator.Hands
+	// choices has pairs of a word in capitals and its value.
+	choices []string
+}
+
+// follow carries out a way of the plan, and returns what its commands have printed.
+func (m *mishap) follow(c shownCondition, o operating) (out string) {
+	m.t.Helper()
+	if o.way >= len(c.Plan) {
+		m.t.Fatalf("the plan has no way %d: %v", o.way, c.Plan)
+	}
+	hands := operator.Hands{remedy.ActionRun: func(step remedy.Step, _ string) {
+		out += m.paste(strings.NewReplacer(o.choices...).Replace(step.Words.String()))
+	}}
+	maps.Copy(hands, o.hands)
+	operator.Follow(m.t, c.Name, c.Plan[o.way], hands)
+	return out
+}
+
+// cure follows the plan that keelson status gives, and waits for the end of the condition.
+func (m *mishap) cure(name, store string, o operating) string {
+	m.t.Helper()
+	out := m.follow(m.see(name, store), o)
+	m.seeEnd(name, store)
+	return out
+}
+
+// repairing returns the hand for one action on one target.
+func (m *mishap) repairing(action remedy.Action, target string, repair func() error) operating {
+	return operating{hands: operator.Hands{action: operator.Only(m.t, target, func() { assert.OK(m.t, repair()) })}}
+}
+
+// lastWay is for a plan whose last way accepts a loss.
+func lastWay(c shownCondition) operating { return operating{way: len(c.Plan) - 1} }
+
+// wantValue fails unless a store's key k has the value.
+func (m *mishap) wantValue(store, value string) {
+	m.t.Helper()
+	assert.OK(m.t, m.Save(store, m.CA.Client(store)))
+	m.paste("keelson get k --dial-timeout=1m --command-timeout=1m" + m.as(store) + " | grep " + value)
 }
 
 func (m *mishap) seeEnd(name, store string) {

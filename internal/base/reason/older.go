@@ -21,9 +21,17 @@ func ofOlder(text string) Reason {
 	return ""
 }
 
-// OfOlderDamage returns the reason and the template for a remedy of damaged_value that a host of d69cb284 has stored.
-func OfOlderDamage[Template ~string](remedy string) (Reason, Template) {
-	return ofOlder(remedy), Template(strings.NewReplacer("keelson backup heal", "{heal}", "keelson reclaim", "{reclaim}").Replace(remedy))
+// OfOlderFinding returns the reason of a condition that a host has stored without one, and without a plan.
+func OfOlderFinding(remedy string, command []string) Reason {
+	if len(command) > 2 && command[1] == "snapshot" && command[2] == "save" {
+		return OnlyCopy
+	}
+	return ofOlder(remedy)
+}
+
+// OlderRemedyOnHost returns the remedy of such a condition with the host's commands in place of the store's.
+func OlderRemedyOnHost(remedy, store string) string {
+	return strings.NewReplacer("keelson backup heal", "keelson store heal "+store, "keelson reclaim", "keelson store reclaim "+store).Replace(remedy)
 }
 
 // OlderWaitsFor reports whether a server waits for a condition. It is for a nameplate that does not name that condition.

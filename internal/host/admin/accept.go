@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Conditions returns the conditions that an entry records. They hold on all hosts, whether or not the store is loaded.
@@ -22,19 +23,18 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 	if e.State == catalog.Damaged {
 		list = append(list, condition.Condition{
 			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
-			Remedy: "The store's data is untouched. Restore a copy of the entry, and restart the host. " +
-				"Or remove the entry with the following command, and create the store again as docs/advanced/many-stores.md says",
-			Command: Command("delete", e.Name, "--forget"),
+			Plan: damagedEntryPlan(e.Name),
 		})
 	}
 	if w := e.WentBack; w != nil {
 		text := "the catalog lost changes to this store, and those changes have since been repeated"
+		plan := remedy.Do(Call("let the store serve again", "accept", e.Name))
 		if lost := lostChanges(e); len(lost) > 0 {
+			plan = remedy.If("you have repeated the lost changes that you still want", plan.Steps()...).Losing("the other changes")
 			text = "the catalog has lost changes of this store: " + strings.Join(lost, "; ")
 		}
 		list = append(list, condition.Condition{
-			Name: condition.CatalogWentBack, Text: text, Since: w.Since,
-			Remedy: "First repeat those of the lost changes that you still want", Command: Command("accept", e.Name),
+			Name: condition.CatalogWentBack, Text: text, Since: w.Since, Plan: plan,
 		})
 	}
 	if e.Lost > 0 {
@@ -43,18 +43,30 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 	if e.ServerCert != "" && e.ServerKey == "" {
 		list = append(list, condition.Condition{
 			Name: condition.ServerKeyMissing, Text: "the backup had no usable key for the store's server certificate, so its clients see the host's certificate",
-			Remedy: "Set the store's certificate and key again", Command: Command("set", e.Name, ServerFiles(e.Name)...),
+			Plan: remedy.Do(Call("set the store's certificate and key again", "set", e.Name, ServerFiles(e.Name)...)),
 		})
 	}
 	return list
+}
+
+func damagedEntryPlan(name string) remedy.Plan {
+	return remedy.If("you have no current copy of the entry",
+		Call("remove the entry, which leaves the store's data untouched", "delete", name, "--forget"),
+		Call("create the store again", "create", name, "--client-name=CLIENT", "--suspended"),
+		remedy.Call("copy its data", "keelson", "migrate", "--from=SOURCE", "--to=store:"+name).
+			Noting("SOURCE is the store's old directory or schema, whose name begins with "+name+"_: see docs/reference/host.md"),
+		Call("resume the store", "resume", name),
+		Call("let the new settings replace those in a backup", "accept", name),
+	).Losing("the store's settings").
+		OrIf("you have one", remedy.PutBack("the store's entry in the catalog"), remedy.Restart())
 }
 
 // WritesLost returns the condition of a store that has lost writes up to a revision.
 func WritesLost(name string, revision int64) condition.Condition {
 	return condition.Condition{
 		Name: condition.WritesLost, Text: fmt.Sprintf("the store has lost acknowledged writes, after clients had seen revision %d", revision),
-		Remedy:  fmt.Sprintf(`Restore the writes from the backup, unless you accept their loss with "keelson store accept %s"`, name),
-		Command: Command("restore", name),
+		Plan: remedy.Do(Call("restore the writes from the backup", "restore", name)).
+			OrIf("no backup has them", Call("accept their loss", "accept", name)).Losing("those writes"),
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Health is what a host knows about itself.
@@ -22,6 +23,11 @@ type Health struct {
 // Command returns the words of "keelson store VERB STORE", for a remedy.
 func Command(verb, store string, flags ...string) []string {
 	return append([]string{"keelson", "store", verb, store}, flags...)
+}
+
+// Call returns a step that runs such a command.
+func Call(purpose, verb, store string, flags ...string) remedy.Step {
+	return remedy.Call(purpose, Command(verb, store, flags...)...)
 }
 
 // ServerFiles returns flags for a remedy. The names have the store, so that a pasted command cannot take another store's files.
@@ -56,9 +62,10 @@ func setConditions(info *adminpb.StoreInfo, all []condition.Condition) {
 
 func shownConditions(store string, all []condition.Condition) (list []*adminpb.StoreCondition) {
 	for _, c := range all {
+		action, command := c.Released()
 		list = append(list, &adminpb.StoreCondition{
 			Store: valid(store), Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: max(c.Since.Unix(), 0),
-			Text: valid(c.Text), Remedy: valid(c.FullRemedy()), Action: valid(c.Remedy), Command: validAll(c.Command),
+			Text: valid(c.Text), Remedy: valid(c.Plan.String()), Action: valid(action), Command: validAll(command), Plan: c.Plan.Encode(),
 		})
 	}
 	return list
