@@ -85,6 +85,9 @@ var allowed = map[string]string{
 	"internal/node/token":                 "sqllog sqllog/mvcc",
 	"internal/status/bugreport":           "internal/protocol/bugreportpb",
 	"internal/status/bundle":              "internal/status/bugreport internal/protocol/bugreportpb internal/status/top internal/protocol/usagepb",
+	"internal/status/look":                "internal/cluster/pki internal/cluster/trust internal/status/picture",
+	"internal/status/picture":             "internal/protocol/usagepb internal/status/health",
+	"internal/status/survey":              "internal/cluster/pki internal/protocol/usagepb internal/status/look internal/status/picture internal/status/top",
 	"internal/status/health":              "internal/protocol/usagepb sqllog/mvcc",
 	"internal/status/usage":               "internal/status/health internal/protocol/usagepb sqllog sqllog/mvcc",
 	"server/config":                       "internal/cluster/selfmanage internal/cluster/trust server/membership internal/backup/destination",
@@ -120,7 +123,7 @@ var allowed = map[string]string{
 		internal/node/start internal/cluster/oldcopy internal/cluster/equals/loss internal/damage/salvage internal/cluster/witness internal/lineage/raise
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/cluster/equals": "drivers internal/cluster/equals/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
-	"internal/node/process": `backup internal/backup/archive internal/backup/archive/ship compact drivers drivers/memory etcdfile internal/node/datastore internal/cluster
+	"internal/node/process": `internal/status/health internal/status/look internal/status/picture backup internal/backup/archive internal/backup/archive/ship compact drivers drivers/memory etcdfile internal/node/datastore internal/cluster
 		internal/etcdclient internal/backup/audit internal/damage/heal internal/backup/backups internal/damage/healing internal/move/standby
 		internal/node/start internal/cluster/equals/loss internal/cluster/witness internal/lineage/raise internal/cluster/selfmanage internal/protocol/peerspb
 		internal/status/bugreport internal/protocol/bugreportpb internal/cluster/sharedsettings internal/cluster/pki internal/cluster/trust
@@ -165,7 +168,7 @@ var allowed = map[string]string{
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/backup/source server/config internal/backup/destination/s3`,
-	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
+	"internal/cli/certcmd": "internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/datastore
@@ -181,7 +184,7 @@ var allowed = map[string]string{
 		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
 		server/config internal/backup/destination`,
-	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
+	"internal/cli/healthcmd": `internal/cli/installed internal/cluster/pki internal/node/process internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
 		internal/status/reclaim internal/status/bundle internal/cli/local
 		internal/protocol/adminpb
 		internal/status/health internal/status/top internal/protocol/usagepb`,
@@ -200,7 +203,7 @@ var allowed = map[string]string{
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
+	"internal/cli/setupcmd": `internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
 		internal/cli/display internal/etcdclient internal/move/standby
 		internal/cluster/pki internal/cluster/sharedsettings migrate server/config internal/backup/destination`,

@@ -16,7 +16,7 @@ import (
 // wiring lists the files of a running server and its fronts that may name config.Options. They wire the parts, or call a package
 // that takes nothing smaller.
 var wiring = map[string]string{
-	"node/process":         "assembly.go assembly_store.go host.go hosting.go past.go process.go proof_settings.go restorer.go settings.go standalone.go survey.go tracing.go",
+	"node/process":         "assembly.go assembly_store.go host.go hosting.go nextstart.go past.go process.go proof_settings.go restorer.go settings.go site.go standalone.go survey.go tracing.go",
 	"cluster":              "flags.go",
 	"cluster/discovery":    "options.go",
 	"host":                 "host.go settings.go",

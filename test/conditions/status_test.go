@@ -43,7 +43,7 @@ func TestSingleServer(t *testing.T) {
 	if m := st.Members[0]; *st.Keys != 1 || m.Role != "leader" || m.Bytes == 0 || m.Quota == 0 || m.FreeDisk == 0 {
 		t.Errorf("the status is %s", st.text)
 	}
-	s.wantScreen("FREE DISK", "has 1 key.", "ADVICE no_backup")
+	s.wantScreen("FREE DISK", "has 1 key.", "Advice: ", "(no_backup)")
 	_, code := s.run("status", "extra")
 	assert.Equal(t, code, 2)
 	s.stop()
@@ -58,9 +58,9 @@ func TestMembersDown(t *testing.T) {
 	s := all[0]
 	assert.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
 	all[2].Kill()
-	s.wantScreen("n2 did not respond", "WARNING member_away, says n0, n1", "NOT WELL")
+	s.wantScreen("Serving:  yes, with 2 of 3 servers", "Warning: n2 has been down since", "Start the server on n2", "Not well")
 	all[1].Kill()
-	s.wantScreen("n1 did not respond", "n2 did not respond", "CRITICAL no_leader", "The store has")
+	s.wantScreen("Serving:  no", "n1 and n2", "(no_leader", "The store has")
 	s.start().awaitStatus(lacksLeader)
 }
 
@@ -115,7 +115,7 @@ func TestPostgres(t *testing.T) {
 	s.awaitStatus(status.sound)
 	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.Endpoint+","+other.Endpoint)
 	assert.OK(t, db.Kill())
-	s.wantScreen("CRITICAL no_leader", "Start the database")
+	s.wantScreen("(no_leader", "Start the database")
 	s.shows(condition.NoLeader)
 	s.wantInReport("Start the database", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
 	assert.OK(t, db.Restart(await.Context(t)))

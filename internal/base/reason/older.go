@@ -34,9 +34,6 @@ func OlderRemedyOnHost(remedy, store string) string {
 	return strings.NewReplacer("keelson backup heal", "keelson store heal "+store, "keelson reclaim", "keelson store reclaim "+store).Replace(remedy)
 }
 
-// OlderWaitsFor reports whether a server waits for a condition. It is for a nameplate that does not name that condition.
-func OlderWaitsFor(why, conditionText string) bool { return strings.Contains(why, conditionText) }
-
 // FromServer reports whether a server has sent an error, and not the connection. The prefix is the only sign that etcd gives.
 func FromServer(err error) bool {
 	return err != nil && (strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:"))

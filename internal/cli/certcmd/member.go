@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
+	"github.com/keelson-io/keelson/internal/status/survey"
 )
 
 // MemberInvite is "keelson member invite".
@@ -135,11 +136,19 @@ func (c *evictCommand) Run(ctx context.Context, p *command.Program, args []strin
 	stay := trust.Names(r.Staying())
 	result := map[string]any{"changed": !c.dryRun, "name": gone.Name, "staying": strings.Split(stay, ", ")}
 	plan := fmt.Sprintf("This evicts %s at %s permanently. These machines stay: %s.", gone.Name, gone.ForMachines(), stay)
+	warning := survey.OfMachines(ctx, c.Dir).Evicting(gone.Name)
+	if warning != "" {
+		result["warning"] = warning
+		plan += "\n" + warning
+	}
 	switch {
 	case c.dryRun:
 		return p.Result(result, plan+"\nNothing was changed.")
 	case !c.yes && !strings.EqualFold(p.Ask(ctx, plan+"\nType its name to continue: "), gone.Name):
 		return errors.New("nothing was changed. Confirm on a terminal, or give --yes")
+	}
+	if c.yes && warning != "" {
+		p.Note(warning)
 	}
 	if err := c.evict(ctx, gone); err != nil {
 		return err
@@ -169,7 +178,7 @@ func (c *evictCommand) evict(ctx context.Context, gone trust.Machine) error {
 	for c.Record().Trusts(gone.ID()) {
 		if !wait.Sleep(ctx, evictPoll) {
 			return fmt.Errorf("%s has not left yet, and is still trusted. It leaves as soon as a quorum of the other members is running: "+
-				"keelson member list --local shows what blocks it. Keep its server running, and run this command again", gone.Name)
+				"keelson status --local shows what blocks it. Keep its server running, and run this command again", gone.Name)
 		}
 		_, _ = c.Read(ctx) // the leader may be changing
 	}

@@ -113,11 +113,12 @@ func (s *hostStatus) String() string {
 		c := group[0]
 		line := conditionLine{Entry: health.Entry{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text}}
 		sum.Conditions = append(sum.Conditions, line)
+		where := ""
 		if c.Store != "" {
-			line.Name += condition.Name(" in the store " + c.Store)
+			where = " in the store " + c.Store
 		}
-		b.WriteString("\n" + line.text(false))
-		for _, text := range c.PlanLines(func(prose string) []string { return display.Wrap(prose, textWidth) }) {
+		b.WriteString("\n" + sum.screen.condition(line, where))
+		for _, text := range c.PlanLines(wrap) {
 			b.WriteString("  " + text + "\n")
 		}
 		b.WriteString(alsoIn(group[1:]))

@@ -55,7 +55,7 @@ func (all hostPromises) String() string {
 				which = someOf(stores[state])
 			}
 			if len(stores[state]) > 0 {
-				parts = append(parts, fmt.Sprintf("%s for %s%s", wordsFor(state), which, aside(texts[state])))
+				parts = append(parts, fmt.Sprintf("%s for %s%s", wordsFor(promise, state), which, aside(texts[state])))
 			}
 		}
 		b.WriteString(row(promise, strings.Join(parts, "; ")))

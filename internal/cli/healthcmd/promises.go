@@ -44,31 +44,26 @@ func (all promiseLines) well() bool {
 	return !slices.ContainsFunc(all, func(p promiseLine) bool { return !p.State.Well() })
 }
 
-var claims = map[condition.Promise]string{
-	condition.Serves:   "It serves",
-	condition.Restart:  "It survives a restart",
-	condition.Failover: "It survives the loss of any one machine",
-	condition.Restore:  "It can be restored",
-}
-
-func (all promiseLines) String() string {
-	var b strings.Builder
-	for _, p := range all {
-		b.WriteString(row(p.Name, p.finding()))
-	}
-	return b.String()
+// wording has the label of each promise, and the words for kept and for broken.
+var wording = map[condition.Promise]struct{ label, kept, broken string }{
+	condition.Serves:   {"Serving", "yes", "no"},
+	condition.Restart:  {"Restart", "safe", "not safe"},
+	condition.Failover: {"Failover", "ready", "not ready"},
+	condition.Restore:  {"Backup", "good", "at risk"},
 }
 
 func row(p condition.Promise, finding string) string {
-	return fmt.Sprintf("%-*s  %s\n", len(claims[condition.Failover])+1, claims[p]+":", finding)
+	return fmt.Sprintf("%-*s %s\n", len("Failover:"), wording[p].label+":", finding)
 }
 
-func wordsFor(s condition.State) string {
-	words := strings.ReplaceAll(string(s), "_", " ")
-	if !s.Well() {
-		return strings.ToUpper(words)
+func wordsFor(p condition.Promise, s condition.State) string {
+	switch s {
+	case condition.Kept:
+		return wording[p].kept
+	case condition.Broken:
+		return wording[p].broken
 	}
-	return words
+	return strings.ReplaceAll(string(s), "_", " ")
 }
 
 func aside(text string) string {
@@ -78,29 +73,38 @@ func aside(text string) string {
 	return " (" + text + ")"
 }
 
-func (p promiseLine) finding() string {
-	text := wordsFor(p.State)
-	for i, name := range p.Conditions {
-		if i == 0 {
-			text += " by " + string(name)
-		} else {
-			text += ", " + string(name)
+// finding returns the words for the state, and what follows them.
+func (p promiseLine) finding(now time.Time) (state, detail string) {
+	state = wordsFor(p.Name, p.State)
+	switch {
+	case len(p.Conditions) > 0:
+		var names []string
+		for _, name := range p.Conditions {
+			names = append(names, string(name))
 		}
+		return state, aside(strings.Join(names, ", "))
+	case p.LagSeconds != nil:
+		return p.reach(now)
+	case p.State == condition.Kept && p.Text != "":
+		return state, ", " + p.Text
+	case p.State == condition.Kept && p.Name == condition.Failover:
+		return state, ". Any one machine may fail"
 	}
-	if p.LagSeconds != nil {
-		text += ", to " + units.Roughly(time.Duration(*p.LagSeconds)*time.Second) + " ago"
-	}
-	if !p.Oldest.IsZero() {
-		text += " and back to " + p.Oldest.Local().Format(time.DateTime+" MST")
-	}
-	return text + aside(p.Text)
+	return state, aside(p.Text)
 }
 
-// unproved returns the promises of a store that has not answered. The conditions may come from a nameplate.
-func unproved(known []conditionLine) promiseLines {
-	var holding []condition.Condition
-	for _, c := range known {
-		holding = append(holding, condition.Condition{Name: c.Name})
+// reach says how new the backup is, and how far back it goes.
+func (p promiseLine) reach(now time.Time) (state, detail string) {
+	state = "up to date"
+	if *p.LagSeconds > 0 {
+		state = units.Roughly(time.Duration(*p.LagSeconds)*time.Second) + " behind"
 	}
-	return linesOf(condition.Unanswered("").Despite(holding))
+	if p.Oldest.Year() > 1 {
+		layout := time.DateTime
+		if p.Oldest.In(now.Location()).Format(time.DateOnly) == now.Format(time.DateOnly) {
+			layout = time.TimeOnly
+		}
+		detail = ". You can restore back to " + p.Oldest.In(now.Location()).Format(layout)
+	}
+	return state, detail
 }

@@ -10,47 +10,84 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/picture"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // textWidth is the most columns of a sentence. A command stays on one line, so that it can be pasted.
 const textWidth = 96
 
+// screen says how a status is shown. The zero value has no colours, and names every machine.
+type screen struct {
+	colours bool
+	// here is the name of the only machine, or "".
+	here string
+	// now is zero for the real time.
+	now time.Time
+}
+
+// showsColours reports whether the output is a terminal whose user wants colours.
+func showsColours(p *command.Program) bool {
+	return command.IsTerminal(p.Stdout) && p.Getenv("NO_COLOR") == "" && p.Getenv("TERM") != "dumb"
+}
+
+// colour is a parameter of the terminal's sequence for graphics.
+type colour string
+
+const red, green, yellow, plain colour = "1;31", "32", "33", ""
+
+var (
+	severityColours = map[condition.Severity]colour{condition.Critical: red, condition.Warning: yellow}
+	stateColours    = map[condition.State]colour{condition.Kept: green, condition.Broken: red, condition.NotKnown: yellow}
+)
+
+// paint escapes a text, and gives it a colour.
+func (s screen) paint(c colour, text string) string {
+	if text = printable.Escape(text); !s.colours || c == plain {
+		return text
+	}
+	return "\x1b[" + string(c) + "m" + text + "\x1b[0m"
+}
+
+func (s screen) time() time.Time { return cmp.Or(s.now, time.Now()) }
+
+func wrap(text string) []string { return display.Wrap(text, textWidth) }
+
 // String returns the screen. The verdict comes last, where the eye is.
 func (s *storeStatus) String() string {
-	var b strings.Builder
+	var head strings.Builder
+	if len(s.Members) > 0 {
+		s.writeMembers(&head)
+	}
 	if s.Error != "" {
-		fmt.Fprintf(&b, "No server has reported its state:\n%s\n", s.Error)
-	} else {
-		s.writeMembers(&b)
+		fmt.Fprintf(&head, "No server has answered this command:\n%s\n", s.Error)
 	}
 	if s.Keys != nil {
-		fmt.Fprintf(&b, "\nThe store has %s.", units.Count(*s.Keys, "key"))
-		for _, backup := range s.Backups {
-			b.WriteString(" " + backup.String())
-		}
-		b.WriteString("\n")
+		fmt.Fprintf(&head, "\nThe store has %s.%s\n", units.Count(*s.Keys, "key"), s.scheduledBackup())
 	}
-	b.WriteString("\n" + s.Promises.String())
+	var b strings.Builder
+	b.WriteString(printable.Escape(head.String()) + "\n")
+	for _, p := range s.Promises {
+		state, detail := p.finding(s.screen.time())
+		b.WriteString(row(p.Name, s.screen.paint(stateColours[p.State], state)+printable.Escape(detail)))
+	}
 	for _, c := range s.Conditions {
-		b.WriteString("\n" + c.text(len(s.Members) > 1))
+		b.WriteString("\n" + s.screen.condition(c, s.reporters(c)))
 	}
 	b.WriteString("\n")
 	for _, note := range s.Notes {
-		b.WriteString(note + "\n")
+		b.WriteString(printable.Escape(note) + "\n")
 	}
-	return printable.Escape(b.String() + s.verdict())
+	return b.String() + s.verdict()
 }
 
 func (s *storeStatus) writeMembers(w io.Writer) {
 	table := display.NewTable(w, "MEMBER", "ROLE", "REVISION", "SIZE", "FREE DISK", "ENDPOINT")
 	for _, m := range s.Members {
-		role, revision, size, free := m.Role, "-", "-", "-"
-		if m.Error != "" {
-			role = "no answer"
-		}
+		revision, size, free := "-", "-", "-"
 		if m.Revision > 0 {
 			revision = fmt.Sprint(m.Revision)
 		}
@@ -63,51 +100,72 @@ func (s *storeStatus) writeMembers(w io.Writer) {
 		if m.FreeDiskBytes != nil {
 			free = display.Bytes(*m.FreeDiskBytes)
 		}
-		fmt.Fprintln(table, printable.List([]string{m.Name, role, revision, size, free, cmp.Or(m.Endpoint, "-")}, "\t"))
+		fmt.Fprintln(table, printable.List([]string{m.Name, m.shown, revision, size, free, cmp.Or(m.Endpoint, "-")}, "\t"))
 	}
 	_ = table.Flush() // it writes to memory
-	for _, m := range s.Members {
-		if m.Error != "" {
-			fmt.Fprintf(w, "%s did not respond: %s\n", printable.Name(m.Name), m.Error)
+}
+
+// scheduledBackup returns a space and a sentence, or "". The promise has the figure of the only backup, or of the continuous one.
+func (s *storeStatus) scheduledBackup() string {
+	i := slices.IndexFunc(s.Backups, func(b backupStatus) bool { return b.Kind == "scheduled" })
+	if i < 0 || len(s.Backups) == 1 || s.Backups[i].AgeSeconds == nil {
+		return ""
+	}
+	return fmt.Sprintf(" The newest scheduled snapshot is %s old.", units.Roughly(time.Duration(*s.Backups[i].AgeSeconds)*time.Second))
+}
+
+// reporters returns the words that say where a condition holds, or "" if that is clear.
+func (s *storeStatus) reporters(c conditionLine) string {
+	everywhere := c.Name.Kind().OfStore && !slices.ContainsFunc(s.Members, func(m memberStatus) bool { return m.Revision > 0 && !slices.Contains(c.Servers, m.Name) })
+	if len(s.Members) < 2 || c.Whole || everywhere || len(c.Servers) == 0 {
+		return ""
+	}
+	return " on " + remedy.List(c.Servers)
+}
+
+// condition returns the paragraph of a condition. where follows its severity.
+func (s screen) condition(c conditionLine, where string) string {
+	label, detail := remedy.Capital(string(c.Severity)), string(c.Name)
+	if !c.Since.IsZero() && c.Severity != condition.Advice && !c.Whole {
+		detail += ", since " + picture.Moment(c.Since, s.time())
+	}
+	lines := display.Wrap(where+": "+c.Text+" ("+detail+")", textWidth-len(label)-len(" "))
+	if where != "" {
+		lines[0] = " " + lines[0]
+	}
+	if c.Plan == nil || c.Plan.Quoted() {
+		if lines = append(lines, remedyLines(c.Remedy)...); c.Line != "" {
+			lines = append(lines, "  "+c.Line)
 		}
+	} else {
+		lines = append(lines, c.Plan.Screen(s.here, wrap)...)
 	}
-}
-
-func (b backupStatus) String() string {
-	if b.AgeSeconds == nil {
-		return "The age of the " + b.Kind + " backup is unknown: keelson backup list shows whether there is one."
-	}
-	return fmt.Sprintf("The %s backup is %s old.", b.Kind, units.Roughly(time.Duration(*b.AgeSeconds)*time.Second))
-}
-
-func (c conditionLine) text(severalServers bool) string {
-	head := strings.ToUpper(string(c.Severity)) + " " + string(c.Name)
-	if severalServers {
-		head += ", says " + printable.List(c.Servers, ", ")
-	}
-	if !c.Since.IsZero() && c.Severity != condition.Advice {
-		head += ", since " + c.Since.Local().Format(time.DateTime+" MST")
-	}
-	lines := append([]string{head}, display.Wrap(health.Sentence(c.Text), textWidth)...)
-	lines = append(lines, remedyLines(c.Remedy)...)
-	if c.Line != "" {
-		lines = append(lines, "  "+c.Line)
-	}
-	return strings.Join(lines, "\n  ") + "\n"
+	return s.paint(severityColours[c.Severity], label) + printable.Escape(strings.Join(lines, "\n  ")) + "\n"
 }
 
 func (s *storeStatus) verdict() string {
 	if s.Well {
-		return "All is well."
+		return s.screen.paint(green, "All is well.")
 	}
-	var reasons []string
+	var names []string
 	for _, c := range s.Conditions {
-		if c.Severity != condition.Advice && !slices.Contains(reasons, string(c.Name)) {
-			reasons = append(reasons, string(c.Name))
+		if c.Severity != condition.Advice && !slices.Contains(names, string(c.Name)) {
+			names = append(names, string(c.Name))
 		}
 	}
-	if len(reasons) == 0 {
-		return "NOT KNOWN TO BE WELL: some evidence is missing."
+	reasons := s.doubts
+	if len(names) > 0 {
+		var others string
+		for _, doubt := range reasons {
+			others += strings.Join(wrap(doubt+"."), "\n") + "\n"
+		}
+		return printable.Escape(others) + s.screen.paint(red, "Not well") + printable.Escape(": "+strings.Join(names, ", ")+".")
 	}
-	return "NOT WELL: " + strings.Join(reasons, ", ") + "."
+	for _, p := range s.Promises {
+		if len(s.doubts) == 0 && !p.State.Well() && p.Text != "" && !slices.Contains(reasons, p.Text) {
+			reasons = append(reasons, p.Text)
+		}
+	}
+	why := cmp.Or(strings.Join(reasons, "; "), "no server has answered")
+	return s.screen.paint(yellow, "Not known to be well") + printable.Escape(": "+strings.TrimSuffix(why, ".")+".")
 }

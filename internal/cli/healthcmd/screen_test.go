@@ -12,7 +12,7 @@ func TestNamesStayExact(t *testing.T) {
 			var c conditionLine
 			c.Text = strings.Repeat("x ", words) + "the key " + name + " is damaged"
 			c.Remedy = c.Text
-			got := c.text(false)
+			got := screen{}.condition(c, "")
 			if strings.Count(got, name) != 2 {
 				t.Fatalf("the name %s has changed:\n%s", name, got)
 			}

@@ -19,8 +19,8 @@ var Status = &command.Command{
 	},
 	Usage: []string{"[flags]"},
 	Details: `The command makes four checks, called promises: that the store serves requests, would survive a restart, would
-survive the loss of any one machine, and can be restored. It also prints the members, the size and the quota, the free disk space,
-and each condition (a problem that a server has detected) with its fix. It queries all members, works without quorum, and does not
+survive the loss of any one machine, and can be restored. It also prints the machines, the size and the quota, the free disk space,
+and each condition (a problem that Keelson has detected) with its fix. It queries all machines, works without quorum, and does not
 change the revision. The checks time out after five seconds, or after --command-timeout. See docs/every-day/status.md.
 
 The exit code is 0 if all members have responded, no promise is broken or unknown, and no condition is active. Otherwise it is 1.
@@ -53,15 +53,12 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	case p.Flags.Given("report") && (c.report == "" || c.report == "-"):
 		return command.UsageError("--report needs the name of a new file, such as report.tar.gz")
 	}
-	s, err := c.collect(ctx)
+	s, err := c.collect(ctx, p)
 	if host, found := errors.AsType[flaggroup.HostError](err); found {
 		return c.runOnHost(ctx, p, host.Socket)
 	}
 	if err != nil {
 		return err
-	}
-	if s.Promises == nil {
-		s.Promises = unproved(s.Conditions)
 	}
 	if c.client.MayBeAdministrator(s.cause) {
 		switch host := c.askHost(ctx, ""); {
@@ -75,6 +72,7 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if c.report != "" {
 		return c.printWithReport(ctx, p, s)
 	}
+	s.screen.colours = showsColours(p)
 	return p.Verdict(s, s.Well)
 }
 
@@ -86,19 +84,4 @@ func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program, socke
 	}
 	host := c.askHost(ctx, socket)
 	return p.Verdict(host, host.Well)
-}
-
-// collect asks the servers. If none answers, that is a status too.
-func (c *statusCommand) collect(ctx context.Context) (*storeStatus, error) {
-	c.client.NeedsLeaderToLogIn = true
-	o, err := c.client.Survey()
-	if err != nil {
-		return statusIfWaiting(&c.client, err)
-	}
-	o.ProveFor = o.Timeout
-	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
-	if err != nil {
-		return explainSilence(&c.client, unanswered(err)), ctx.Err()
-	}
-	return newStatus(overviews, servers, o.Flags), nil
 }

@@ -1,6 +1,7 @@
 package healthcmd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,7 +10,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/picture"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
 
@@ -25,6 +29,8 @@ type storeStatus struct {
 	Conditions []conditionLine `json:"conditions"`
 	Notes      []string        `json:"notes,omitempty"`
 	cause      error           // of Error
+	doubts     []string
+	screen     screen
 }
 
 type memberStatus struct {
@@ -39,6 +45,11 @@ type memberStatus struct {
 	FreeDiskBytes *int64 `json:"free_disk_bytes,omitempty"`
 	// UnsyncedSeconds is set only with --sync=relaxed.
 	UnsyncedSeconds *int64 `json:"unsynced_seconds,omitempty"`
+	// Leaving is set while the machine's eviction waits. Addresses are its own.
+	Leaving   bool     `json:"leaving,omitempty"`
+	Addresses []string `json:"addresses,omitempty"`
+
+	shown string // the role on the screen
 }
 
 type backupStatus struct {
@@ -56,35 +67,17 @@ func emptyStatus() *storeStatus {
 	return &storeStatus{Members: []memberStatus{}, Backups: []backupStatus{}, Conditions: []conditionLine{}}
 }
 
-// unanswered is the status of a store whose servers have all failed with err.
-func unanswered(err error) *storeStatus {
-	s := emptyStatus()
-	s.Error, s.cause = rpctext.Plain(err.Error()), err
-	if c := health.NoLeader; errors.Is(err, etcdclient.ErrLoginNeedsLeader) {
-		c.Remedy += ". If the store is in Postgres, start Postgres" // only a login would tell
-		s.addConditions([]health.Entry{{Name: c.Name, Severity: c.Name.Kind().Severity, Servers: []string{}, Text: c.Text, Remedy: c.Remedy}}, nil)
+// newStatus judges a picture. The flags are those with which a remedy reaches the store.
+func newStatus(p *picture.Picture, flags []string) *storeStatus {
+	s, verdict, overviews := emptyStatus(), p.Judge(), p.Overviews
+	s.Well, s.Promises, s.Notes, s.doubts = verdict.Well, linesOf(verdict.Promises), verdict.Notes, verdict.Doubts
+	s.screen.now = p.Now
+	if len(p.Machines) == 1 {
+		s.screen.here = p.Machines[0].Name
 	}
-	return s
-}
-
-// newStatus joins the results of top.Options.Overviews. The flags are those with which a remedy reaches the store.
-func newStatus(overviews []*usagepb.OverviewResponse, servers []top.Server, flags []string) *storeStatus {
-	s, first, entries := emptyStatus(), overviews[0], health.Join(overviews...)
-	var silent []string
-	for _, server := range servers {
-		if server.Error != "" {
-			silent = append(silent, string(server.Name))
-		}
-	}
-	s.Promises = linesOf(health.JoinPromises(overviews, entries, silent))
-	s.Well = s.Promises.well() && health.Well(entries) && len(overviews) == len(servers)
-	s.addConditions(entries, flags)
-	for _, server := range servers {
-		m := memberStatus{Name: string(server.Name), Endpoint: string(server.Endpoint), Role: roleOf(server.ID, first), Error: string(server.Error)}
-		if i := slices.IndexFunc(overviews, func(o *usagepb.OverviewResponse) bool { return o.GetResponder().GetMemberId() == server.ID }); i >= 0 {
-			s.describe(&m, overviews[i])
-		}
-		s.Members = append(s.Members, m)
+	s.addConditions(verdict.Findings, flags)
+	for _, m := range p.Machines {
+		s.addMachine(m)
 	}
 	if slices.ContainsFunc(overviews, func(o *usagepb.OverviewResponse) bool { return o.GetResponder().GetRestricted() }) {
 		s.Notes = append(s.Notes, "Only a user with the role root sees sizes, backups and remedies.")
@@ -98,6 +91,19 @@ func newStatus(overviews []*usagepb.OverviewResponse, servers []top.Server, flag
 	return s
 }
 
+// addSilence notes why no server has answered.
+func (s *storeStatus) addSilence(err error) {
+	s.Well = false
+	s.Error, s.cause = rpctext.Plain(err.Error()), err
+	known := slices.ContainsFunc(s.Conditions, func(c conditionLine) bool { return c.Name == condition.NoLeader })
+	if errors.Is(err, etcdclient.ErrLoginNeedsLeader) && !known { // only a login would tell more
+		e := health.Entry{Name: condition.NoLeader, Severity: condition.Critical, Servers: []string{}, Text: "the server has no leader, so logins and writes fail", Whole: true}
+		e.SetPlan(remedy.Do(remedy.Run("see the cause", "keelson", "status", "--local").On(remedy.AllServers)))
+		s.addConditions([]health.Entry{e}, nil)
+		s.Promises = linesOf(condition.Unanswered("").Despite([]condition.Condition{{Name: e.Name}}))
+	}
+}
+
 func (s *storeStatus) addConditions(entries []health.Entry, flags []string) {
 	for _, e := range entries {
 		line := conditionLine{Entry: e}
@@ -109,20 +115,29 @@ func (s *storeStatus) addConditions(entries []health.Entry, flags []string) {
 	}
 }
 
-func roleOf(member uint64, o *usagepb.OverviewResponse) string {
-	if member == 0 { // an endpoint that has not answered
-		return "unknown"
+func (s *storeStatus) addMachine(m *picture.Machine) {
+	line := memberStatus{Name: m.Name, Endpoint: m.Endpoint, Role: string(m.Role), Error: m.Error, shown: string(m.Role)}
+	if m.Self != nil {
+		line.Addresses = m.Self.Addresses
 	}
-	for _, server := range o.Servers {
-		switch {
-		case server.MemberId != member:
-		case server.Learner:
-			return "learner"
-		case server.Leader:
-			return "leader"
-		}
+	switch state := m.State(); {
+	case state == picture.Answers:
+		s.describe(&line, m.Overview)
+	case m.Role == picture.Spare:
+		s.Notes = append(s.Notes, m.Name+" is a spare. It has no vote and no data, and gets both when the cluster needs another voter.")
+	case m.Self != nil && m.Self.Waits != "":
+		line.shown = string(picture.Waiting)
+	case state == picture.Down:
+		line.shown, line.Error = "down", cmp.Or(m.Error, "the server is down")
+	case state == picture.Runs && m.Role == picture.NoRole:
+		s.Notes = append(s.Notes, m.Name+" is no member, and runs an older Keelson that does not say why.")
+	default:
+		line.shown, line.Error = "no answer", cmp.Or(m.Error, "the server has not responded")
 	}
-	return "voter"
+	if line.Leaving = m.Leaving(); line.Leaving {
+		line.shown += ", leaving"
+	}
+	s.Members = append(s.Members, line)
 }
 
 func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
@@ -131,7 +146,8 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 	switch {
 	case o.SizeError != "":
 		s.Well = false
-		s.Notes = append(s.Notes, fmt.Sprintf("%s cannot read the size of its database: %s.", m.Name, o.SizeError))
+		s.doubts = append(s.doubts, fmt.Sprintf("%s cannot read the size of its database: %s", m.Name, o.SizeError))
+		s.Notes = append(s.Notes, s.doubts[len(s.doubts)-1]+".")
 	case !o.GetResponder().GetRestricted():
 		m.Bytes = new(o.SizeBytes)
 	}

@@ -1,6 +1,7 @@
 package installed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,9 +55,28 @@ func (p *Layout) Options() (config.Options, error) {
 	}
 	o, _, err := config.Load(config.Input{Args: l.Args, Environ: l.Environ, Machine: p.program.Machine}) // the server logs the warnings
 	if err != nil {
-		return o, fmt.Errorf("the server would not start with the settings in %s: %v", p.SettingsDir, err) // not the caller's wrong usage
+		return o, InvalidError{Dir: p.SettingsDir, File: p.fileOf(l), Cause: err}
 	}
 	return o, nil
+}
+
+// fileOf returns the file that has the server's settings.
+func (p *Layout) fileOf(l Launch) string {
+	if slices.ContainsFunc(l.Args, func(arg string) bool { return strings.HasSuffix(arg, p.ConfigFile) }) {
+		return p.ConfigFile
+	}
+	return cmp.Or(l.Getenv("ETCD_CONFIG_FILE"), p.EnvFile)
+}
+
+// InvalidError says that the server would refuse its settings.
+type InvalidError struct {
+	Dir, File string
+	// Cause is not wrapped, because it is not the caller's wrong usage.
+	Cause error
+}
+
+func (e InvalidError) Error() string {
+	return fmt.Sprintf("the server would not start with the settings in %s: %v", e.Dir, e.Cause)
 }
 
 // Edited reports whether the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order

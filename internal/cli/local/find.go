@@ -142,11 +142,20 @@ func readPlate(path string, uid int) (text nameplate.Text, _ error) {
 	return text, err
 }
 
+// ErrNoServer matches the error of Only if no server runs on this machine.
+var ErrNoServer = errors.New("no server runs on this machine")
+
+type absence string
+
+func (a absence) Error() string { return string(a) }
+
+func (absence) Is(target error) bool { return target == ErrNoServer }
+
 // Only returns the one server. The error says why there is none, or lists several.
 func (m *Machine) Only() (*Server, error) {
 	switch len(m.Servers) {
 	case 0:
-		return nil, errors.New(m.Absence())
+		return nil, absence(m.Absence())
 	case 1:
 		return m.Servers[0], nil
 	}

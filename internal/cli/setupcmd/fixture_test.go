@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	platform "github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -35,6 +36,8 @@ type machine struct {
 	log             serverLog
 	// prepare changes the Program of each command. Optional.
 	prepare func(*command.Program)
+	// system is the server's network and clock. Optional.
+	system platform.Machine
 }
 
 type serverLog struct {
@@ -84,7 +87,7 @@ func withPackage(t *testing.T, name string) *machine {
 func (m *machine) path(name string) string { return filepath.Join(m.systemd.Root, name) }
 
 func (m *machine) server(ctx context.Context, args, environ []string) int {
-	return cli.Run(ctx, &command.Program{Args: args, Environ: environ, Stdout: &m.log, Stderr: &m.log})
+	return cli.Run(ctx, &command.Program{Args: args, Environ: environ, Stdout: &m.log, Stderr: &m.log, Machine: m.system})
 }
 
 // serve starts the server of a directory.

@@ -85,6 +85,9 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	if err != nil {
 		return err
 	}
+	if err := c.checkReached(ctx); err != nil {
+		return err
+	}
 	c.newcomer.OnlyLost = !c.named() // the cluster may change after the check
 	if outlook.Replaces && !outlook.Lost {
 		if err := c.mayReplace(ctx, c.self.Name); err != nil {

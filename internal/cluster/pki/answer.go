@@ -50,6 +50,9 @@ func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
 	case known.Machines[caller].State == trust.Leaving && r.Swap != nil:
 		err = errors.New("this machine is leaving the cluster: run the command on another")
 	default:
+		if r.Exchange != nil { // a command does that seldom, and a server without a leader all the time
+			k.arrivals.note(caller, conn.RemoteAddr())
+		}
 		resp, err = k.answerMachine(ctx, r)
 	}
 	if err != nil {
@@ -94,6 +97,8 @@ func (k *Keeper) answerMachine(ctx context.Context, r request) (resp response, e
 		return k.answerExchange(r.Exchange)
 	case r.Swap != nil:
 		resp.Swapped, err = k.swap(ctx, r.Swap.Old, r.Swap.New)
+	case r.Describe != nil && k.o.Describe != nil:
+		resp.Description = new(k.o.Describe(ctx, *r.Describe))
 	case r.Read:
 		var all *trust.Record
 		if resp.Logged, all, err = k.read(ctx); err == nil {
@@ -167,6 +172,8 @@ func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp respo
 	switch {
 	case err != nil:
 		return resp, err
+	case j.Knock && j.Step == stepCheck && k.o.Describe != nil:
+		resp.Description = new(k.o.Describe(ctx, Question{Newcomer: &j.Machine}))
 	case j.Step == stepEnroll:
 		clear(r.Invitations)
 		resp.Record = r.Encode()

@@ -32,6 +32,7 @@ type request struct {
 	Exchange *exchangeRequest `json:"exchange,omitempty"`
 	Read     bool             `json:"read,omitempty"`
 	Swap     *swapRequest     `json:"swap,omitempty"`
+	Describe *Question        `json:"describe,omitempty"`
 }
 
 // The steps of a join.
@@ -48,6 +49,8 @@ type joinRequest struct {
 	Machine trust.Machine `json:"machine"`
 	// OnlyLost is Newcomer.OnlyLost. Version 0.5 neither sends nor reads it.
 	OnlyLost bool `json:"only_lost,omitempty"`
+	// Knock asks the member to try the newcomer's ports (JN8). Version 0.5 does not read it.
+	Knock bool `json:"knock,omitempty"`
 }
 
 // exchangeRequest has the caller's record, or only its fingerprint. The response has the server's record if that differs.
@@ -76,6 +79,8 @@ type response struct {
 	Report   *Report  `json:"report,omitempty"`
 	Outlook  *Outlook `json:"outlook,omitempty"`
 	Settings []byte   `json:"settings,omitempty"`
+
+	Description *Description `json:"description,omitempty"`
 }
 
 // unavailable marks the error of a call that has had no effect, and may succeed later or elsewhere.
@@ -103,11 +108,17 @@ func (id *identity) call(ctx context.Context, to trust.Contact, requests ...requ
 	if err != nil {
 		return nil, unavailable{fmt.Errorf("%s: %w", to.Address, err)}
 	}
+	return converse(ctx, conn, to.Address, requests...)
+}
+
+// converse sends the requests, reads the response, and closes the connection.
+func converse(ctx context.Context, conn *tls.Conn, address string, requests ...request) (*response, error) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	resp := new(response)
+	var err error
 	for _, r := range requests {
 		err = errors.Join(err, json.NewEncoder(conn).Encode(r))
 	}
@@ -116,11 +127,11 @@ func (id *identity) call(ctx context.Context, to trust.Contact, requests ...requ
 	}
 	switch refusal := errors.New(printable.Escape(resp.Error)); {
 	case err != nil:
-		return nil, fmt.Errorf("%s: %w", to.Address, errNoAnswer)
+		return nil, fmt.Errorf("%s: %w", address, errNoAnswer)
 	case resp.Evicted:
 		return nil, ErrEvicted
 	case resp.Unavailable:
-		return nil, unavailable{busy{fmt.Errorf("%s: %w", to.Address, refusal)}}
+		return nil, unavailable{busy{fmt.Errorf("%s: %w", address, refusal)}}
 	case resp.Error != "":
 		return nil, refusal
 	}

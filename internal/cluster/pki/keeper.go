@@ -33,7 +33,9 @@ type KeeperOptions struct {
 	// Backup is the destination of the server's backups, or nil.
 	Backup ExcerptStorage
 	// Settings returns what a newcomer takes over from this server.
-	Settings   func() ([]byte, error)
+	Settings func() ([]byte, error)
+	// Describe answers a Question. Optional.
+	Describe   func(context.Context, Question) Description
 	Machine    machine.Machine
 	Logger     *slog.Logger
 	Conditions *condition.List
@@ -63,6 +65,7 @@ type Keeper struct {
 
 	backup   backupState
 	absences absences
+	arrivals arrivals
 	refusals reminder.Limit
 	stop     func()
 }

@@ -134,24 +134,41 @@ type Newcomer struct {
 	Machine machine.Machine
 	// OnlyLost makes Claim and Enroll refuse to replace a machine, unless Outlook.Lost is set.
 	OnlyLost bool
+
+	knock bool
 }
 
 // Check asks whether the machine could join. It changes nothing, and does not use the token up.
 func (n Newcomer) Check(ctx context.Context) (Outlook, error) {
-	if _, err := openFor(n.Dir, n.Self, n.Machine); err != nil {
-		return Outlook{}, err
-	}
-	id, err := readIdentity(n.Dir, n.Machine)
-	if err != nil {
-		if id, err = newIdentity(n.Machine); err != nil {
-			return Outlook{}, err
-		}
-	}
-	resp, err := n.ask(ctx, id, stepCheck)
+	resp, err := n.check(ctx)
 	if err != nil {
 		return Outlook{}, err
 	}
 	return *resp.Outlook, nil
+}
+
+// Knock asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view, or nil if the
+// member runs version 0.5.
+func (n Newcomer) Knock(ctx context.Context) (view []byte, _ error) {
+	n.knock = true
+	resp, err := n.check(ctx)
+	if err != nil || resp.Description == nil {
+		return nil, err
+	}
+	return resp.Description.View, nil
+}
+
+func (n Newcomer) check(ctx context.Context) (*response, error) {
+	if _, err := openFor(n.Dir, n.Self, n.Machine); err != nil {
+		return nil, err
+	}
+	id, err := readIdentity(n.Dir, n.Machine)
+	if err != nil {
+		if id, err = newIdentity(n.Machine); err != nil {
+			return nil, err
+		}
+	}
+	return n.ask(ctx, id, stepCheck)
 }
 
 // Claim binds the token to this machine, and returns the member's settings. It writes only the machine's keys.
@@ -200,7 +217,7 @@ const joinPatience = 10 * time.Second
 
 // ask tries the token's members in turn. Each step may be repeated, so a lost response is no reason to stop.
 func (n Newcomer) ask(ctx context.Context, id *identity, step string) (*response, error) {
-	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost}}
+	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost, Knock: n.knock}}
 	for began := time.Now(); ; {
 		var failures []error
 		for _, to := range n.Token.Members {

@@ -35,11 +35,14 @@ func (r Roll) Resize(wanted int, witness bool, runs func(Peer) bool) int {
 	return min(wanted, max(r.Staying, 1))
 }
 
+// SpareError says that a server waits only because its cluster needs no further voter. Nothing is wrong with it.
+type SpareError struct{ error }
+
 // Spare says why a machine that the cluster does not want yet has no vote. size is the result of SizeFor.
 func (s Survey) Spare(rank, size int) error {
 	if rank >= size {
-		return fmt.Errorf("this machine is a spare, with no vote and no data, because an even number of voters would tolerate no more failures than a cluster of %d. "+
-			"It gets a vote when another machine joins. To add one, run keelson member invite", size)
+		return SpareError{fmt.Errorf("this machine is a spare, with no vote and no data, because an even number of voters would tolerate no more failures than a cluster of %d. "+
+			"It gets a vote when another machine joins. To add one, run keelson member invite", size)}
 	}
 	var silent []string
 	for _, a := range s[:size] {

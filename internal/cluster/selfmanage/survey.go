@@ -120,7 +120,7 @@ func CheckWanted(name string, rank, size int) error {
 	if rank < size {
 		return nil
 	}
-	return fmt.Errorf("the cluster's wanted size is %d, and %s is number %d in --peers. It joins after keelson member resize %[3]d. %s", size, name, rank+1, helmAdvice)
+	return SpareError{fmt.Errorf("the cluster's wanted size is %d, and %s is number %d in --peers. It joins after keelson member resize %[3]d. %s", size, name, rank+1, helmAdvice)}
 }
 
 const helmAdvice = "With the Helm chart, change the size by helm upgrade --set replicas=N, not by kubectl scale"

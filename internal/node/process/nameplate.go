@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
 
@@ -46,17 +47,22 @@ func (p *Process) keepShowing(ctx context.Context) (stop func()) {
 func (p *Process) show(text nameplate.Text) error {
 	if len(text.Endpoints) == 0 {
 		text.Reason, text.WaitsFor = p.waiting.lastReason()
+		text.Spare = p.waiting.isSpare()
 	} else if id := p.Store().Data.Index().Identity().Store; id != 0 && p.opts.BackupContinuous != 0 {
 		text.Settings.Backup.Store = archive.StoreID(id).String()
 	}
-	for _, c := range p.conditions.All() {
-		remedy, command := c.Released()
-		text.Conditions = append(text.Conditions, nameplate.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text,
-			Remedy: remedy, Command: command, Plan: c.Plan.Encode(),
+	text.Conditions = shownConditions(p.conditions.All())
+	return p.plate.Show(text)
+}
+
+func shownConditions(all []condition.Condition) (shown []nameplate.Condition) {
+	for _, c := range all {
+		text, command := c.Released()
+		shown = append(shown, nameplate.Condition{
+			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text, Remedy: text, Command: command, Plan: c.Plan.Encode(),
 		})
 	}
-	return p.plate.Show(text)
+	return shown
 }
 
 func (p *Process) boundEndpoints() (urls []string) {

@@ -22,7 +22,7 @@ import (
 // This file connects the keeper of --pki-dir. Without that flag assembly.keeper is nil.
 
 // openKeeper must be called before anything reads the TLS files.
-func (a *assembly) openKeeper() (err error) {
+func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.Description) (err error) {
 	f := &a.opts
 	if f.PKIDir == "" {
 		return nil
@@ -32,7 +32,7 @@ func (a *assembly) openKeeper() (err error) {
 	o := pki.KeeperOptions{
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
-		Settings: a.sharedSettings,
+		Settings: a.sharedSettings, Describe: describe,
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
@@ -30,6 +31,10 @@ type Process struct {
 	plate   *nameplate.Plate
 	starter *starter
 	attempt attempt
+
+	// serves is set while Run runs. The store and the group are there by then.
+	serves atomic.Bool
+	away   absences
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -68,7 +73,7 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := cmp.Or(refuseOthers(p.opts), refuseUnprotected(&p.opts)); err != nil {
 		return err
 	}
-	if err := p.openKeeper(); err != nil {
+	if err := p.openKeeper(p.describe); err != nil {
 		return err
 	}
 	if p.mayWait() {
@@ -97,6 +102,8 @@ func (p *Process) prepare(ctx context.Context) error {
 		return err
 	}
 	o.Ready = p.attempt.ready
+	o.Reporting.View = p.view
+	p.check(p.checkOthers)
 	p.prove(condition.Restart, "the settings", settings.prove)
 	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
@@ -209,6 +216,8 @@ func (p *Process) successor(ctx context.Context, ended error) (*Process, error) 
 
 // Run serves until ctx ends, this member is removed, or serving fails. With --peers or on Postgres, pass the result to Next.
 func (p *Process) Run(ctx context.Context) error {
+	p.serves.Store(true)
+	defer p.serves.Store(false)
 	defer p.keepShowing(ctx)()
 	return p.standalone.Run(ctx)
 }

@@ -111,7 +111,7 @@ func nameplateOf(o *config.Options) nameplate.Text {
 }
 
 func shownSettingsOf(o *config.Options) *nameplate.Settings {
-	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o)}
+	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: absoluteIfSet(o.PKIDir)}
 	switch {
 	case hasFiles(o):
 		s.DataDir = absoluteIfSet(o.DataDir)

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
@@ -470,7 +471,7 @@ func (s *starter) explain(why error) {
 		return
 	}
 	s.reported.Report()
-	s.waiting.report(why.Error())
+	s.waiting.publish(waitReason{text: why.Error(), spare: errors.As(why, new(selfmanage.SpareError))})
 	passing := errors.As(why, new(start.Transient)) && time.Since(s.since) < cluster.QuietTime
 	if !passing && len(s.conditions.All()) == 0 && s.reasons.Due(why.Error()) {
 		s.logger.Warn("this server is not a member, and waits", "reason", why.Error())

@@ -25,6 +25,7 @@ type waitReporter struct {
 type waitReason struct {
 	text   string
 	quotes condition.Name // may be empty
+	spare  bool
 }
 
 // begin starts to answer probes, if the server has metrics URLs. A later call only replaces the conditions.
@@ -44,8 +45,19 @@ func (w *waitReporter) report(reason string) { w.reportFor("", reason) }
 
 // reportFor is report for a reason that quotes a condition.
 func (w *waitReporter) reportFor(name condition.Name, reason string) {
-	reason = strings.NewReplacer("\n", " ", "\r", " ").Replace(strings.TrimSpace(reason)) // both formats have one line for it
-	w.reason.Store(&waitReason{reason, name})
+	w.publish(waitReason{text: reason, quotes: name})
+}
+
+// isSpare reports whether the server waits only because its cluster needs no further voter. Any goroutine may call it.
+func (w *waitReporter) isSpare() bool {
+	reason := w.reason.Load()
+	return reason != nil && reason.spare
+}
+
+func (w *waitReporter) publish(why waitReason) {
+	reason := strings.NewReplacer("\n", " ", "\r", " ").Replace(strings.TrimSpace(why.text)) // both formats have one line for it
+	why.text = reason
+	w.reason.Store(&why)
 	if w.probes != nil {
 		w.probes.setReason(reason)
 	}

@@ -129,3 +129,5 @@ type Step struct {
 type Transient struct{ Why error }
 
 func (t Transient) Error() string { return t.Why.Error() }
+
+func (t Transient) Unwrap() error { return t.Why }

@@ -165,6 +165,8 @@ type Reporting struct {
 	SlowRequest, SlowApply time.Duration
 	// Backups is usage.Options.Backups. Default: there are none.
 	Backups func() (scheduled, continuous *usagepb.BackupState)
+	// View is usage.Options.View.
+	View func(context.Context) []byte
 }
 
 // Shared has what the stores of one process can share. Every field is optional.

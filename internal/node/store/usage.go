@@ -5,7 +5,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -17,7 +20,7 @@ func (s *Store) usageOptions() usage.Options {
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
 		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.opts.Reporting.Backups,
-		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode,
+		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, View: s.opts.Reporting.View,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
 	if s.equals != nil {
@@ -31,6 +34,12 @@ func (s *Store) usageOptions() usage.Options {
 		o.CompactEvery = revisionCompactions
 	}
 	return o
+}
+
+// Overview returns the overview for root, with the promises. Their evidence may take proveMS. The store must be ready.
+func (s *Store) Overview(ctx context.Context, proveMS int64) (*usagepb.OverviewResponse, error) {
+	failing := s.opts.Conditions.Holds(condition.StorageFailing) // a write would end a member whose files are gone
+	return s.overview.Overview(sqllog.WithCaller(ctx, mvcc.ServerItself), &usagepb.OverviewRequest{ProveMs: proveMS, Passive: failing})
 }
 
 // CompactsItself reports whether automatic compaction is on.

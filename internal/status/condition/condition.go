@@ -66,6 +66,9 @@ func (c Condition) Released() (text string, command []string) {
 // Locate tells the list how its server is run, which completes each plan. It must be called before the list is used.
 func (l *List) Locate(site remedy.Site) { l.site = site }
 
+// Site returns what Locate was given.
+func (l *List) Site() remedy.Site { return l.site }
+
 func (l *List) located(c Condition) Condition {
 	c.here = l.site.Name
 	if c.Plan == nil {

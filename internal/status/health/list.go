@@ -45,6 +45,8 @@ type Entry struct {
 	Command []string `json:"-"`
 	// Plan is the remedy as data. Remedy and Command follow from it.
 	Plan remedy.Plan `json:"plan"`
+	// Whole is set if the text names the machines itself, so that it does not matter who reports it.
+	Whole bool `json:"-"`
 }
 
 // ServerName returns the name of a server, or its ID if it has not started yet.
@@ -68,25 +70,50 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
 			e := entryOf(m)
 			if leaders := selfNamedLeaders(overviews); e.Name == condition.NoLeader && len(leaders) > 0 { // a member that is cut off would advise a recovery
-				e.Remedy = "Do not recover: " + leaders[0] + " leads the cluster. Fix the network between the members, or the cause that another condition names"
+				e.SetPlan(remedy.Do(remedy.Follow(condition.MemberAway).Noting("Do not recover: " + leaders[0] + " leads the cluster")))
 			}
-			i := slices.IndexFunc(all, e.same)
-			if i < 0 {
-				i = len(all)
-				all = append(all, e)
-			}
-			if !e.Since.IsZero() && (all[i].Since.IsZero() || e.Since.Before(all[i].Since)) {
-				all[i].Since = e.Since
-			}
-			all[i].Plan, _ = all[i].Plan.Merge(e.Plan)
-			all[i].Servers = append(all[i].Servers, ServerName(o.GetResponder().GetName(), o.GetResponder().GetMemberId()))
-			slices.Sort(all[i].Servers)
+			all = add(all, responder(o), e)
 		}
 	}
+	Sort(all)
+	return all
+}
+
+// Add returns the entries with a condition of one more server.
+func Add(all []Entry, server string, m *usagepb.Condition) []Entry {
+	return add(all, server, entryOf(m))
+}
+
+func add(all []Entry, server string, e Entry) []Entry {
+	i := slices.IndexFunc(all, e.same)
+	if i < 0 {
+		i = len(all)
+		all = append(all, e)
+	}
+	if !e.Since.IsZero() && (all[i].Since.IsZero() || e.Since.Before(all[i].Since)) {
+		all[i].Since = e.Since
+	}
+	if e.Name.Kind().OfStore || e.Name == condition.MemberAway {
+		all[i].Plan, _ = all[i].Plan.MergeShared(e.Plan)
+	} else {
+		all[i].Plan, _ = all[i].Plan.Merge(e.Plan)
+	}
+	all[i].Servers = append(all[i].Servers, server)
+	slices.Sort(all[i].Servers)
+	return all
+}
+
+// Sort puts the most urgent entry first.
+func Sort(all []Entry) {
 	slices.SortStableFunc(all, func(a, b Entry) int {
 		return cmp.Or(slices.Index(condition.Severities, a.Severity)-slices.Index(condition.Severities, b.Severity), a.rank()-b.rank())
 	})
-	return all
+}
+
+// SetPlan replaces the plan, and the fields that follow from it.
+func (e *Entry) SetPlan(p remedy.Plan) {
+	e.Plan = p
+	e.Remedy, e.Command = p.Released("")
 }
 
 func entryOf(m *usagepb.Condition) Entry {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // proving returns the overview of a healthy member. Member 1 leads.
@@ -61,8 +62,8 @@ func TestJoinPromises(t *testing.T) {
 func TestNoRecoveryBesideLeader(t *testing.T) {
 	cutOff := proving(2)
 	cutOff.Servers = nil
-	cutOff.Conditions = Messages([]condition.Condition{{Name: condition.NoLeader, Remedy: "Recover"}})
-	if alone, both := Join(cutOff)[0].Remedy, Join(proving(1), cutOff)[0].Remedy; alone != "Recover" || !strings.HasPrefix(both, "Do not recover: 1 leads") {
+	cutOff.Conditions = Messages([]condition.Condition{{Name: condition.NoLeader, Plan: remedy.Quote("Recover", nil)}})
+	if alone, both := Join(cutOff)[0].Remedy, Join(proving(1), cutOff)[0].Remedy; alone != "Recover" || !strings.Contains(both, "Do not recover: 1 leads") {
 		t.Errorf("the remedy is %q, and %q beside a leader", alone, both)
 	}
 }

@@ -53,6 +53,8 @@ type Text struct {
 
 	// Reason says why the server has no endpoints.
 	Reason string `json:"reason,omitempty"`
+	// Spare is set if the server waits only because its cluster needs no further voter.
+	Spare bool `json:"spare,omitempty"`
 	// WaitsFor names the condition that Reason quotes, if there is one.
 	WaitsFor   string      `json:"waits_for,omitempty"`
 	Conditions []Condition `json:"conditions,omitempty"`
@@ -66,6 +68,7 @@ type Settings struct {
 	Database *Database `json:"database,omitempty"`
 	Peers    string    `json:"peers,omitempty"`
 	Backup   Backup    `json:"backup,omitzero"`
+	PKIDir   string    `json:"pki_dir,omitempty"`
 }
 
 // Database has the flags that begin with --datastore.

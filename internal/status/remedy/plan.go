@@ -111,7 +111,12 @@ func (p Plan) Connected(flags []string) Plan {
 }
 
 // Merge returns one plan for the machines of both, if the plans differ in nothing else. Otherwise it returns p and false.
-func (p Plan) Merge(other Plan) (Plan, bool) {
+func (p Plan) Merge(other Plan) (Plan, bool) { return p.merge(other, "") }
+
+// MergeShared is like Merge, for a problem that the machines share. One of them runs each command for all.
+func (p Plan) MergeShared(other Plan) (Plan, bool) { return p.merge(other, ActionRun) }
+
+func (p Plan) merge(other Plan, once Action) (Plan, bool) {
 	anywhere := func(s Step) Step { return s.On() }
 	if !reflect.DeepEqual(p.Map(anywhere), other.Map(anywhere)) {
 		return p, false
@@ -119,7 +124,9 @@ func (p Plan) Merge(other Plan) (Plan, bool) {
 	rest := other.Steps()
 	return p.Map(func(s Step) Step {
 		machines := slices.Concat(s.Machines, rest[0].Machines)
-		rest = rest[1:]
+		if rest = rest[1:]; s.Action == once {
+			return s
+		}
 		slices.Sort(machines)
 		return s.On(slices.Compact(machines)...)
 	}), true

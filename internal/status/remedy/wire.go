@@ -22,7 +22,8 @@ func (p Plan) Encode() []byte {
 func Decode(data []byte, text string, command []string) Plan {
 	var p Plan
 	unknown := func(s Step) bool { return actions[s.Action].phrase == "" }
-	if json.Unmarshal(data, &p) != nil || len(p.Steps()) == 0 || slices.ContainsFunc(p.Steps(), unknown) {
+	empty := func(w Way) bool { return len(w.Steps) == 0 }
+	if json.Unmarshal(data, &p) != nil || len(p) == 0 || slices.ContainsFunc(p, empty) || slices.ContainsFunc(p.Steps(), unknown) {
 		return Quote(text, command)
 	}
 	return p

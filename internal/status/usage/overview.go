@@ -21,14 +21,23 @@ func (s *Service) Overview(ctx context.Context, r *usagepb.OverviewRequest) (*us
 		return nil, err
 	}
 	var answer condition.Answer
+	var view []byte
 	if r.GetProveMs() > 0 { // first, because a proof may bring the state of a backup up to date
 		q := condition.Question{Effort: condition.Full, Within: time.Duration(min(max(r.ProveMs, minProveMS), maxProveMS)) * time.Millisecond}
 		if v.restricted || r.Passive { // only root may run up a bucket's bill
 			q.Effort = condition.Light
 		}
+		var looking sync.WaitGroup
+		if s.opts.View != nil && !v.restricted {
+			bounded, cancel := context.WithTimeout(ctx, q.Within)
+			defer cancel()
+			looking.Go(func() { view = s.opts.View(bounded) })
+		}
 		answer = s.opts.Conditions.Ask(ctx, q)
+		looking.Wait()
 	}
 	resp := s.check(ctx, sizeTimeout)
+	resp.View = view
 	conditions := s.opts.Conditions.All()
 	answer = answer.Despite(conditions)
 	if v.restricted {

@@ -63,6 +63,8 @@ type Options struct {
 	NearQuota func(selected func(mvcc.Range) bool) bool
 	// Disk returns the last known state of the disk, or nil. Optional.
 	Disk func() *usagepb.Disk
+	// View looks at the other machines, and returns the overview's field of that name. It should take a few seconds at most. Optional.
+	View func(context.Context) []byte
 }
 
 // Service implements keelson.v1.Usage. The context of a call must carry its caller: see sqllog.WithCaller.

@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
@@ -25,24 +23,6 @@ func TestBesideStoppedServer(t *testing.T) {
 	}
 }
 
-// The note does not repeat the condition for which a server waits.
-func TestWaitsForCondition(t *testing.T) {
-	const short = "it waits until newer_backup has ended"
-	for _, c := range []struct{ why, waitsFor, want string }{
-		{"any words", "newer_backup", short},
-		{"the backup is newer. Restore it", "", short}, // an older server
-		{"any words", "", "any words"},
-	} {
-		server := new(local.Server)
-		server.Reason, server.WaitsFor = c.why, c.waitsFor
-		server.Conditions = []nameplate.Condition{{Name: "newer_backup", Severity: "critical", Text: "the backup is newer"}}
-		s := emptyStatus()
-		if s.addLocal(server, nil); len(s.Notes) != 1 || !strings.Contains(s.Notes[0], c.want) {
-			t.Errorf("%+v: got %q", c, s.Notes)
-		}
-	}
-}
-
 func TestStatusKeepsTheSignOfAHost(t *testing.T) {
 	c := new(statusCommand)
 	c.client.CertFile = "admin.crt"
@@ -51,7 +31,8 @@ func TestStatusKeepsTheSignOfAHost(t *testing.T) {
 		errors.New("log in: unknown service etcdserverpb.Auth"):      true,
 		errors.New("connection refused"):                             false,
 	} {
-		if c.client.MayBeAdministrator(unanswered(err).cause) != want {
+		s := emptyStatus()
+		if s.addSilence(err); c.client.MayBeAdministrator(s.cause) != want {
 			t.Errorf("%v: want %t", err, want)
 		}
 	}

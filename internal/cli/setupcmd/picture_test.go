@@ -1,0 +1,81 @@
+package setupcmd_test
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	platform "github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/operator"
+)
+
+// rejecting is a network whose firewall rejects the connections to some addresses.
+type rejecting struct {
+	platform.Network
+	closed sync.Map
+}
+
+func (r *rejecting) Dial(ctx context.Context, d *net.Dialer, network, address string) (net.Conn, error) {
+	if _, closed := r.closed.Load(address); closed {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ECONNREFUSED}
+	}
+	return r.Network.Dial(ctx, d, network, address)
+}
+
+func TestJoinFindsClosedPorts(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a, b := inDir(t, "a"), inDir(t, "b")
+	wall := &rejecting{Network: a.system.Net()}
+	a.system.Network = wall
+	a.init().want(t, 0)
+	a.serve()
+	host, port, _ := net.SplitHostPort(b.address)
+	number, _ := strconv.Atoi(port)
+	peer := net.JoinHostPort(host, strconv.Itoa(number+1))
+	wall.closed.Store(peer, nil)
+	wall.closed.Store(b.address, nil)
+	token := a.invite()
+	b.unchanged(func() output { return b.join(token) }).want(t, 1, "a cannot reach b at "+peer, "Allow connections from a to "+peer)
+	wall.closed.Delete(peer)
+	b.join(token).want(t, 0, "Warning: a cannot reach b at "+b.address)
+}
+
+func TestStatusOfAStoppedService(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a := withPackage(t, "a")
+	a.init().want(t, 0, "All is well")
+	a.prepare = func(p *command.Program) { p.Proc = t.TempDir() } // the servers of other tests share this process
+	file := a.settings + "/keelson.yaml"
+	intact := read(t, file)
+	hands := operator.Hands{
+		remedy.ActionCorrect: operator.Only(t, file, func() { write(t, file, intact) }),
+		remedy.ActionStart: func(step remedy.Step, _ string) {
+			_, err := a.systemd.Systemctl(t.Context(), step.Words[1])
+			assert.OK(t, err)
+		},
+	}
+	typo := "line " + strconv.Itoa(strings.Count(intact, "\n")+1)
+	for settings, want := range map[string][]string{intact: {"a is down"}, intact + "log-level info\n": {file, typo}} {
+		_, err := a.systemd.Systemctl(t.Context(), "stop")
+		assert.OK(t, err)
+		write(t, file, settings)
+		a.run("status").want(t, 1, "\n    systemctl start keelson\n")
+		var status struct{ Conditions []health.Entry }
+		assert.OK(t, json.Unmarshal([]byte(a.run("status", "--local", "-w", "json").want(t, 1, want...).stdout), &status))
+		assert.Equal(t, len(status.Conditions), 1)
+		operator.Follow(t, status.Conditions[0].Name, status.Conditions[0].Plan[0], hands)
+		a.client("status")
+	}
+}

@@ -1,0 +1,203 @@
+package process
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/look"
+	"github.com/keelson-io/keelson/internal/status/picture"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// This file has the server's part of the picture of its cluster.
+
+const (
+	// lookTime limits a look at the other machines. It runs beside the proofs.
+	lookTime = 3 * time.Second
+	// callTime is longer than the time between two calls of a machine that has no leader.
+	callTime = 2500 * time.Millisecond
+)
+
+// ownDescription describes the server. Any goroutine may call it, at any time.
+func (p *Process) ownDescription() *picture.Self {
+	o := &p.given
+	s := &picture.Self{Now: o.Machine.Now(), Addresses: look.Addresses(o.Machine), Site: p.conditions.Site()}
+	if o.PKIDir != "" {
+		if chain := readCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {
+			s.CertificateEnds = chain[0].NotAfter
+		}
+	}
+	if !p.serves.Load() {
+		s.Waits, _ = p.waiting.lastReason()
+		s.Spare = p.waiting.isSpare()
+	}
+	return s
+}
+
+// describe answers another machine, or a command that has a machine's key.
+func (p *Process) describe(ctx context.Context, q pki.Question) pki.Description {
+	if q.Newcomer != nil {
+		return pki.Description{View: picture.View{Observer: p.given.Name, Others: []picture.Sighting{look.At(ctx, p.given.Machine, *q.Newcomer)}}.Encode()}
+	}
+	self := p.ownDescription()
+	self.Conditions = shownConditions(p.conditions.All())
+	d := pki.Description{View: picture.View{Observer: p.given.Name, Self: self}.Encode()}
+	if q.ProveMS > 0 && p.serves.Load() && wait.Closed(p.store.Ready()) {
+		if o, err := p.store.Overview(ctx, q.ProveMS); err == nil {
+			d.Overview, _ = proto.Marshal(o) // the caller then has only the view
+		}
+	}
+	return d
+}
+
+// view looks at the other machines. The store calls it for an overview with the promises.
+func (p *Process) view(ctx context.Context) []byte {
+	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	var others []picture.Sighting
+	if p.keeper != nil {
+		others = p.lookAtRecorded(ctx)
+	} else if c, ok := p.group.(*cluster.Cluster); ok {
+		others = p.lookAtMembers(ctx, c)
+	}
+	connected := p.connected()
+	p.away.update(p.given.Machine.Now(), connected)
+	for i, s := range others {
+		others[i].Connected, others[i].AwaySince = connected[s.Name], p.away.since(s.Name)
+	}
+	return picture.View{Observer: p.given.Name, Self: p.ownDescription(), Others: others}.Encode()
+}
+
+func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
+	began, machines := time.Now(), p.keeper.Others()
+	for i, r := range look.Recorded(ctx, p.given.Machine, p.keeper, machines, pki.Question{}) {
+		if !r.Runs { // a firewall that keeps this server out may still let the other machine call
+			r.CallsFrom, r.Runs = p.awaitCall(ctx, machines[i], began)
+		}
+		all = append(all, r.Sighting)
+	}
+	return all
+}
+
+// awaitCall reports whether a machine has called since a look began. It waits for the next call of one that called just before.
+func (p *Process) awaitCall(ctx context.Context, m trust.Machine, began time.Time) (from string, called bool) {
+	const poll = 100 * time.Millisecond
+	for {
+		last := p.keeper.LastCall(m)
+		if last.At.After(began) {
+			return last.From, true
+		}
+		if time.Since(last.At) > callTime || !wait.Sleep(ctx, poll) {
+			return "", false
+		}
+	}
+}
+
+// lookAtMembers is for a cluster without a record. It dials only the members that are missing, and asks the spares of --peers.
+func (p *Process) lookAtMembers(ctx context.Context, c *cluster.Cluster) []picture.Sighting {
+	contacts, dialing := c.Contacts()
+	contacts = slices.CompactFunc(contacts, func(a, b cluster.Contact) bool { return a.ID == b.ID })
+	all := make([]picture.Sighting, len(contacts))
+	var looking sync.WaitGroup
+	for i, to := range contacts {
+		if all[i].Name = to.Name; c.ActiveSince(to.ID).IsZero() {
+			looking.Go(func() { all[i].Peer = look.Port(ctx, p.given.Machine, to.URL) })
+		}
+	}
+	var spares []picture.Sighting
+	flags := p.memberFlags()
+	if peers, wanted := flags.Peers(), c.WantedMembers(); wanted > 0 && len(peers) > wanted {
+		for _, a := range cluster.Survey(ctx, dialing, peers[wanted:]) {
+			if a.State.GetPhase() == peerspb.State_EMPTY {
+				spares = append(spares, picture.Sighting{Name: a.Name, Runs: true, Self: &picture.Self{Spare: true, Waits: "it is a spare"}})
+			}
+		}
+	}
+	looking.Wait()
+	return append(all, spares...)
+}
+
+// connected says for each other server of the store whether this one works with it now.
+func (p *Process) connected() map[string]bool {
+	all := map[string]bool{}
+	raft, replicated := p.group.(store.Replicated)
+	if p.keeper != nil && !replicated { // a server on a shared database is listed only while it runs
+		for _, m := range p.keeper.Others() {
+			all[m.Name] = false
+		}
+	}
+	for _, m := range p.group.Members() {
+		if m.ID != p.store.MemberID() {
+			all[health.ServerName(m.Name, m.ID)] = !replicated || !raft.ActiveSince(m.ID).IsZero()
+		}
+	}
+	return all
+}
+
+// checkOthers is a condition.Check. It notes when a server goes missing. On a shared database it also reports those that the record has,
+// because the store knows only the servers that run.
+func (p *Process) checkOthers(context.Context) []condition.Condition {
+	connected := p.connected()
+	missing := p.away.update(p.given.Machine.Now(), connected)
+	if _, replicated := p.group.(store.Replicated); replicated || len(missing) == 0 || !p.group.HasLeader() {
+		return nil
+	}
+	plan := remedy.Do(remedy.Start().On(missing...))
+	for _, name := range missing {
+		plan = plan.OrIf(name+" is gone for good", remedy.Run("remove it from the cluster", p.machineCommand("member", "evict", name)...))
+	}
+	return []condition.Condition{{Name: condition.MemberAway, Text: "the database has no connection from " + remedy.List(missing), Plan: plan}}
+}
+
+// machineCommand returns a command that uses this machine's settings and keys.
+func (p *Process) machineCommand(words ...string) []string {
+	words = append([]string{"keelson"}, words...)
+	if site := p.conditions.Site(); site.Service == "" && site.File != "" {
+		words = append(words, "--dir="+filepath.Dir(site.File))
+	}
+	return words
+}
+
+// absences knows since when each other server has been missing. It is safe for concurrent use.
+type absences struct {
+	mu    sync.Mutex
+	began map[string]time.Time
+}
+
+// update returns the sorted names of the missing servers.
+func (a *absences) update(now time.Time, connected map[string]bool) (missing []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	began := map[string]time.Time{}
+	for name, there := range connected {
+		if there {
+			continue
+		}
+		missing = append(missing, name)
+		if began[name] = a.began[name]; began[name].IsZero() {
+			began[name] = now
+		}
+	}
+	a.began = began
+	slices.Sort(missing)
+	return missing
+}
+
+func (a *absences) since(name string) time.Time {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.began[name]
+}

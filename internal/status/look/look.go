@@ -1,0 +1,121 @@
+// Package look finds out how one machine reaches the others. A server does that when it is asked for its promises, and a command does it
+// if it has a machine's key. The result is a view for package picture.
+//
+// A look changes nothing. It ends within its time, and a machine that does not answer costs no more than that. The package keeps no state.
+package look
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/picture"
+)
+
+// dialTimeout allows for one lost packet. The kernel answers a dial even if the server is busy.
+const dialTimeout = 2500 * time.Millisecond
+
+// Port makes a new connection to the host of a URL, and closes it at once.
+func Port(ctx context.Context, from machine.Machine, rawURL string) picture.Port {
+	u, err := url.Parse(rawURL)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
+		return picture.Port{}
+	}
+	port := picture.Port{Address: u.Host}
+	bounded, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	began := time.Now()
+	conn, err := from.Net().Dial(bounded, new(net.Dialer), "tcp", u.Host)
+	lookup, isLookup := errors.AsType[*net.DNSError](err)
+	failure, isNet := errors.AsType[net.Error](err)
+	switch took := time.Since(began); {
+	case err == nil:
+		conn.Close()
+		port.Reach = picture.Open
+	case isLookup && lookup.IsNotFound:
+		port.Reach = picture.NoName
+	case errors.Is(err, syscall.ECONNREFUSED):
+		port.Reach = picture.Refused
+	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
+		port.Reach = picture.NoRoute
+	case isLookup, took < dialTimeout, took > dialTimeout+time.Second: // the caller had too little time, or this process was starved
+	case isNet && failure.Timeout():
+		port.Reach = picture.Silent
+	}
+	return port
+}
+
+// At tries both ports of a machine.
+func At(ctx context.Context, from machine.Machine, m trust.Machine) picture.Sighting {
+	s := picture.Sighting{Name: m.Name, Recorded: true, Leaving: m.State == trust.Leaving, ClientURL: m.ClientURL}
+	var peer sync.WaitGroup
+	peer.Go(func() { s.Peer = Port(ctx, from, m.PeerURL) })
+	s.Client = Port(ctx, from, m.ClientURL)
+	peer.Wait()
+	return s
+}
+
+// Asker has the key of a machine.
+type Asker interface {
+	Describe(ctx context.Context, m trust.Machine, q pki.Question) (pki.Description, error)
+}
+
+// Result is a sighting, with the overview if one was asked for and given.
+type Result struct {
+	picture.Sighting
+	Overview []byte
+}
+
+// Recorded looks at machines of the record, all at once.
+func Recorded(ctx context.Context, from machine.Machine, asker Asker, all []trust.Machine, q pki.Question) []Result {
+	results := make([]Result, len(all))
+	var looking sync.WaitGroup
+	for i, m := range all {
+		r := &results[i]
+		looking.Go(func() {
+			var ports sync.WaitGroup
+			ports.Go(func() { r.Sighting = At(ctx, from, m) })
+			d, err := asker.Describe(ctx, m, q)
+			ports.Wait()
+			r.take(d, err)
+		})
+	}
+	looking.Wait()
+	return results
+}
+
+func (r *Result) take(d pki.Description, err error) {
+	r.Runs, r.Overview = d.Runs, d.Overview
+	if v := picture.DecodeView(d.View); v != nil {
+		r.Self = v.Self
+	}
+	if !errors.Is(err, pki.ErrForeignServer) {
+		return
+	}
+	if r.Peer.Address != "" {
+		r.Peer.Reach = picture.Foreign
+	} else {
+		r.Client.Reach = picture.Foreign
+	}
+}
+
+// Addresses returns the IP addresses of a machine, without those of the loopback interface. A simulated machine has none.
+func Addresses(m machine.Machine) (all []string) {
+	if m.Network != nil {
+		return nil
+	}
+	addresses, _ := net.InterfaceAddrs() // a sandbox may hide them
+	for _, a := range addresses {
+		if network, ok := a.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+			all = append(all, network.IP.String())
+		}
+	}
+	return all
+}

@@ -1,0 +1,235 @@
+package picture
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// Verdict is what follows from a picture.
+type Verdict struct {
+	Well bool
+	// Findings has the servers' conditions, and what only the whole picture shows. The most urgent comes first.
+	Findings []health.Entry
+	Promises condition.Answer
+	// Doubts has a clause for each machine that has not answered and that no finding explains.
+	Doubts []string
+	// Notes has sentences about what needs no action.
+	Notes []string
+}
+
+// judge collects a verdict.
+type judge struct {
+	*Picture
+	Verdict
+	// causes has a finding for each machine whose trouble is explained.
+	causes map[string]condition.Name
+}
+
+// Judge returns the verdict. It does not change the picture.
+func (p *Picture) Judge() Verdict {
+	j := &judge{Picture: p, causes: map[string]condition.Name{}}
+	j.Findings = health.Join(p.Overviews...)
+	for _, m := range p.Machines {
+		j.addOwnConditions(m)
+	}
+	for _, m := range p.Machines {
+		j.judgeClock(m)
+		j.judgePorts(m)
+	}
+	j.judgeAbsences()
+	j.correctPlans()
+	j.dropEchoes()
+	health.Sort(j.Findings)
+	j.Promises = j.promises()
+	for _, m := range p.Machines {
+		if doubt := j.doubtAbout(m); doubt != "" {
+			j.Doubts = append(j.Doubts, doubt)
+		}
+	}
+	j.Well = j.Promises.Well() && health.Well(j.Findings) && len(j.Doubts) == 0 // PU5
+	return j.Verdict
+}
+
+// addOwnConditions adds what a machine without an overview says about itself, and what its next start would say.
+func (j *judge) addOwnConditions(m *Machine) {
+	var own []nameplate.Condition
+	switch {
+	case m.Overview != nil:
+	case m.Self != nil:
+		own = m.Self.Conditions
+	case m.Stopped != nil:
+		own = m.Stopped.NextStart
+	}
+	for _, c := range own {
+		if condition.Severity(c.Severity) == condition.Advice {
+			continue
+		}
+		j.causes[m.Name] = cmp.Or(j.causes[m.Name], condition.Name(c.Name))
+		j.Findings = health.Add(j.Findings, m.Name, &usagepb.Condition{
+			Name: c.Name, Severity: c.Severity, SinceUnixMs: max(c.Since.UnixMilli(), 0), Text: c.Text,
+			Remedy: c.Remedy, Command: condition.Words[[]byte](c.Command), Plan: c.Plan,
+		})
+	}
+}
+
+// add adds a finding of the picture itself. It explains the trouble of one machine.
+func (j *judge) add(about *Machine, name condition.Name, text string, plan remedy.Plan) {
+	e := health.Entry{Name: name, Severity: name.Kind().Severity, Since: j.Now.UTC(), Servers: []string{about.Name}, Text: text, Whole: true}
+	e.SetPlan(plan.At(j.site(about)))
+	j.Findings = append(j.Findings, e)
+	j.causes[about.Name] = cmp.Or(j.causes[about.Name], name)
+}
+
+// reported returns the name of one of these conditions that a machine reports itself, or "".
+func (j *judge) reported(m *Machine, names ...condition.Name) condition.Name {
+	for _, e := range j.Findings {
+		if slices.Contains(names, e.Name) && slices.Contains(e.Servers, m.Name) {
+			return e.Name
+		}
+	}
+	return ""
+}
+
+// correctPlans implements rule PU3. A server sees only that another is missing, and so advises to start it, or else to replace it.
+func (j *judge) correctPlans() {
+	for i := range j.Findings {
+		e := &j.Findings[i]
+		if len(e.Plan) == 0 || e.Plan[0].If != "" || len(e.Plan[0].Steps) != 1 || e.Plan[0].Steps[0].Action != remedy.ActionStart {
+			continue
+		}
+		start := e.Plan[0].Steps[0]
+		var stopped, hanging []string
+		var causes []remedy.Step
+		for _, name := range start.Machines {
+			switch m, cause := j.Named(name), j.causes[name]; {
+			case cause != "" && cause != e.Name:
+				causes = append(causes, remedy.Follow(cause))
+			case m != nil && m.State() == Hangs:
+				hanging = append(hanging, name)
+			case m == nil || m.State() <= Down:
+				stopped = append(stopped, name)
+			}
+		}
+		if len(stopped) < len(start.Machines) {
+			e.SetPlan(j.planFor(e.Plan, stopped, hanging, slices.CompactFunc(causes, func(a, b remedy.Step) bool { return a.Target == b.Target })))
+		}
+	}
+}
+
+// dropEchoes keeps only one of the findings of a name that merely point to the same cause: the one that most servers report.
+func (j *judge) dropEchoes() {
+	all := j.Findings
+	j.Findings = []health.Entry{}
+	for _, e := range all {
+		follows := len(e.Plan) == 1 && e.Plan[0].Steps[0].Action == remedy.ActionFollow
+		switch i := slices.IndexFunc(j.Findings, func(kept health.Entry) bool { return kept.Name == e.Name && kept.Remedy == e.Remedy }); {
+		case !follows || i < 0:
+			j.Findings = append(j.Findings, e)
+		case len(e.Servers) > len(j.Findings[i].Servers):
+			j.Findings[i] = e
+		}
+	}
+}
+
+// planFor replaces a plan that starts machines, of which not all are stopped.
+func (j *judge) planFor(old remedy.Plan, stopped, hanging []string, steps []remedy.Step) remedy.Plan {
+	if len(stopped) > 0 {
+		steps = append(steps, old[0].Steps[0].On(stopped...))
+	}
+	if len(hanging) > 0 {
+		restart := remedy.Do(remedy.Restart().On(hanging...).Noting("A very busy machine may also respond again by itself"))
+		steps = append(steps, restart.At(j.site(j.Named(hanging[0]))).Steps()...)
+	}
+	if len(steps) == 0 {
+		steps = append(steps, remedy.Wait("the machines have connected to each other").Noting("All of them run"))
+	}
+	return remedy.Do(steps...)
+}
+
+func (j *judge) promises() condition.Answer {
+	var holding []condition.Condition
+	relevant := slices.DeleteFunc(slices.Clone(j.Findings), j.concernsOnlySpares)
+	for _, e := range relevant {
+		holding = append(holding, condition.Condition{Name: e.Name})
+	}
+	if len(j.Overviews) == 0 {
+		if len(j.Machines) == 1 && j.Machines[0].Role == Spare {
+			return askAMember
+		}
+		return j.withoutAnswers(holding)
+	}
+	silent := j.names(func(m *Machine) bool { return m.Overview == nil && j.counts(m) })
+	answer := health.JoinPromises(j.Overviews, relevant, silent)
+	// The others have just shown a commit. A machine that serves nobody takes nothing from that, but one that runs unseen may be a rival.
+	idle := func(name string) bool {
+		m := j.Named(name)
+		return m != nil && m.Overview == nil && (m.State() == Down || m.State() == Hangs || m.Self != nil && m.Self.Waits != "")
+	}
+	ofServing := slices.DeleteFunc(relevant, func(e health.Entry) bool {
+		return len(e.Servers) > 0 && !slices.ContainsFunc(e.Servers, func(name string) bool { return !idle(name) })
+	})
+	serves := health.JoinPromises(j.Overviews, ofServing, slices.DeleteFunc(slices.Clone(silent), idle))[condition.Serves]
+	if serves.State == condition.Kept && len(silent) > 0 {
+		serves.Text = fmt.Sprintf("with %d of %d servers", len(j.Overviews), len(j.Overviews)+len(silent))
+	}
+	answer[condition.Serves] = serves
+	return answer
+}
+
+// withoutAnswers returns the promises of a store of which no server has given an overview.
+func (j *judge) withoutAnswers(holding []condition.Condition) condition.Answer {
+	answer := condition.Unanswered("").Despite(holding)
+	if len(j.Machines) == 1 { // it may never have aimed at that
+		answer[condition.Failover] = condition.Evidence{State: condition.NotKnown}
+	}
+	stopped := j.names(func(m *Machine) bool { return m.Recorded() && m.State() == Down })
+	if len(holding) > 0 && len(stopped) == len(j.Machines) {
+		answer[condition.Serves] = condition.Weigh(condition.KeptUnless(holding...))
+	}
+	return answer
+}
+
+// askAMember is for a spare that cannot ask the members, because it has no key of a machine.
+var askAMember = func() condition.Answer {
+	answer := condition.Answer{}
+	for _, p := range condition.Promises {
+		answer[p] = condition.Evidence{State: condition.NotShown, Text: "only a member knows"}
+	}
+	return answer
+}()
+
+// counts reports whether the promises depend on a machine. They do not depend on one that is outside of the members.
+func (j *judge) counts(m *Machine) bool {
+	return m.ID != 0 || j.Shared || len(m.Seen) == 0 && m.Role != Spare
+}
+
+func (j *judge) concernsOnlySpares(e health.Entry) bool {
+	return len(j.Overviews) > 0 && len(e.Servers) > 0 && !slices.ContainsFunc(e.Servers, func(name string) bool {
+		m := j.Named(name)
+		return m == nil || j.counts(m)
+	})
+}
+
+// doubtAbout returns why a machine is not known to be well, unless a finding says so.
+func (j *judge) doubtAbout(m *Machine) string {
+	switch {
+	case m.Overview != nil, m.Role == Spare, j.causes[m.Name] != "":
+		return ""
+	case m.Role == Waiting, m.Self != nil && m.Self.Waits != "":
+		return m.Name + " does not serve yet: " + m.Self.Waits
+	case m.State() == Runs && !j.counts(m): // a spare of 0.5, which says nothing about itself
+		return ""
+	case m.State() == Runs && m.Error != "":
+		return m.Name + " runs, but this command cannot ask it: " + m.Error
+	case m.Error != "":
+		return m.Name + " did not respond: " + m.Error
+	}
+	return m.Name + " did not respond"
+}

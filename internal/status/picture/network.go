@@ -1,0 +1,121 @@
+package picture
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// This file judges what lies between the machines: their ports, and their clocks.
+
+// judgePorts finds a machine that runs, and that others cannot reach.
+func (j *judge) judgePorts(m *Machine) {
+	if m.State() < Runs || m.Leaving() {
+		return
+	}
+	if own := j.reported(m, condition.URLUnusable, condition.CertificateUnusable); own != "" && j.causes[m.Name] == "" {
+		j.causes[m.Name] = own
+	}
+	// A server binds its peer port late in its start.
+	starting := m.Overview == nil && (m.Self == nil || m.Self.Waits != "" && !m.Self.Spare)
+	j.judgePort(m, func(s Sighting) Port {
+		if s.Connected || starting && s.Peer.Reach == Refused && !s.Runs { // the observer itself reports a connection that is the last
+			return Port{}
+		}
+		return s.Peer
+	})
+	// A firewall may admit only the clients to the client port. So one connection from another machine is enough.
+	reached := m.Overview != nil && m.Error == "" && !m.Local || m.anySighting(func(s Sighting) bool { return s.Client.Reach == Open })
+	j.judgePort(m, func(s Sighting) Port {
+		if listens := m.Self != nil && m.Self.Waits == ""; reached || !listens && s.Client.Reach == Refused {
+			return Port{}
+		}
+		return s.Client
+	})
+}
+
+func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
+	var failed Port
+	var from []string
+	for _, s := range m.Seen {
+		if port := of(s); port.fails() && s.by != m.Name {
+			failed, from = port, append(from, s.by)
+		}
+	}
+	if len(from) == 0 {
+		return
+	}
+	from = slices.Compact(slices.Sorted(slices.Values(from)))
+	text := fmt.Sprintf("%s cannot reach %s at %s: %s", remedy.List(from), m.Name, failed.Address, failures[failed.Reach])
+	plan := remedy.Do(remedy.Open(failed.Address, remedy.List(from)).On(m.Name))
+	host, _, _ := net.SplitHostPort(failed.Address)
+	if failed.Reach == NoName {
+		plan = remedy.Do(remedy.Resolve(host, "the address of "+m.Name))
+	}
+	if ip, own := net.ParseIP(host), m.addresses(); ip != nil && !ip.IsLoopback() && len(own) > 0 && !slices.Contains(own, ip.String()) {
+		if j.reported(m, condition.URLUnusable) != "" && j.causes[m.Name] != "" { // the machine has noticed that itself
+			return
+		}
+		text += ". " + m.Name + " now has the address " + strings.Join(own, " or ")
+		plan = remedy.Do(remedy.Assign(host).On(m.Name)).OrIf(host+" still leads to "+m.Name, plan[0].Steps...)
+	}
+	delete(j.causes, m.Name) // what the machine says about its lost connections follows from this
+	j.add(m, condition.URLUnusable, text, plan)
+}
+
+// addresses returns the machine's own addresses, or else those from which it has called.
+func (m *Machine) addresses() (all []string) {
+	if m.Self != nil && len(m.Self.Addresses) > 0 {
+		return m.Self.Addresses
+	}
+	for _, s := range m.Seen {
+		if s.CallsFrom != "" && !slices.Contains(all, s.CallsFrom) {
+			all = append(all, s.CallsFrom)
+		}
+	}
+	return all
+}
+
+const (
+	// clockSlack is the difference between two readings that a survey may cause by itself.
+	clockSlack = 2 * time.Minute
+	// notableSkew is the difference from which a clock is worth a note.
+	notableSkew = 10 * time.Minute
+)
+
+// judgeClock finds a machine whose clock is so far behind that the certificate which it signs has expired for the others.
+func (j *judge) judgeClock(m *Machine) {
+	if m.Self == nil || m.Self.Now.IsZero() {
+		return
+	}
+	var others []time.Time
+	if !m.Local {
+		others = append(others, j.Now)
+	}
+	for _, other := range j.Machines {
+		if other != m && other.Self != nil && !other.Self.Now.IsZero() && (m.Local || !other.Local) {
+			others = append(others, other.Self.Now)
+		}
+	}
+	if len(others) == 0 {
+		return
+	}
+	// The witnesses must agree. Of the clocks on one side of this one, the nearest counts.
+	earliest, latest := slices.MinFunc(others, time.Time.Compare), slices.MaxFunc(others, time.Time.Compare)
+	switch ends := m.Self.CertificateEnds; {
+	case !ends.IsZero() && m.Self.Now.Before(ends) && earliest.After(ends):
+		text := fmt.Sprintf("the clock of %s is %s behind, so the certificate that it has signed for itself has expired for its clients. That clock shows %s",
+			m.Name, units.Roughly(earliest.Sub(m.Self.Now)), m.Self.Now.UTC().Format(time.DateOnly))
+		j.add(m, condition.CertificateExpiring, text, remedy.Do(remedy.SetClock().On(m.Name).Noting("The server then renews the certificate by itself")))
+	case earliest.Sub(m.Self.Now) > notableSkew:
+		j.Notes = append(j.Notes, fmt.Sprintf("The clock of %s is %s behind the others.", m.Name, units.Roughly(earliest.Sub(m.Self.Now))))
+	case m.Self.Now.Sub(latest) > notableSkew && len(others) > 1:
+		j.Notes = append(j.Notes, fmt.Sprintf("The clock of %s is %s ahead of the others.", m.Name, units.Roughly(m.Self.Now.Sub(latest))))
+	}
+}

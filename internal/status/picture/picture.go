@@ -1,0 +1,300 @@
+package picture
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// Evidence is what a command has gathered.
+type Evidence struct {
+	// Now is the command's clock. Its location is that of the times in the findings.
+	Now time.Time
+	// Overviews are those of the servers that have answered, the best first.
+	Overviews []*usagepb.OverviewResponse
+	// Asked has the servers that the command has tried at their client ports.
+	Asked []Asked
+	// Own is the command's own view, if it has a machine's key.
+	Own *View
+	// Here is the server on the command's machine, if that is known.
+	Here *Here
+	// Addresses are those of the command's machine.
+	Addresses []string
+}
+
+// Asked is a server that a command has tried to ask.
+type Asked struct {
+	// ID is 0 for an endpoint that no server lists.
+	ID             uint64
+	Name, Endpoint string
+	// Error is empty if the server has answered.
+	Error string
+}
+
+// Here is what a command has found on its own machine.
+type Here struct {
+	Name string
+	// Self is nil if the server is stopped.
+	Self *Self
+	// Site and NextStart are for a stopped server. NextStart has the reasons for which it would not start.
+	Site      remedy.Site
+	NextStart []nameplate.Condition
+}
+
+// Picture has all machines of a cluster (PU1).
+type Picture struct {
+	Now time.Time
+	// Machines are sorted by name.
+	Machines []*Machine
+	// Overviews are those of the machines, the best first.
+	Overviews []*usagepb.OverviewResponse
+	// Shared is set if the servers share a database.
+	Shared bool
+}
+
+// Role is what a machine does in its cluster. Scripts read it in the JSON of keelson status.
+type Role string
+
+// A server on Postgres is a voter, and one of them is the leader.
+const (
+	Leader  Role = "leader"
+	Voter   Role = "voter"
+	Learner Role = "learner"
+	Spare   Role = "spare"
+	Waiting Role = "waiting"
+	NoRole  Role = "unknown"
+)
+
+// State is how far a machine works.
+type State int
+
+const (
+	// Unknown is for a machine that has not answered, and that no other machine has looked at (PU2).
+	Unknown State = iota
+	// Down is for a machine of which no source has a sign.
+	Down
+	// Hangs is for a machine that accepts connections, and answers nobody.
+	Hangs
+	// Runs is for a machine that has shown a sign of life, but has given no overview.
+	Runs
+	// Answers is for a machine whose overview is in the picture.
+	Answers
+)
+
+// Machine is all that is known of one machine.
+type Machine struct {
+	Asked
+	Role Role
+	// Overview is nil unless the machine has answered the command. Self is nil if no source has it.
+	Overview *usagepb.OverviewResponse
+	Self     *Self
+	// Seen has the sightings of the machine by the others.
+	Seen []Sighting
+	// Local is set for the command's own machine. Stopped is set if the command has seen there that the server does not run.
+	Local   bool
+	Stopped *Here
+}
+
+// Compose joins the evidence.
+func Compose(e Evidence) *Picture {
+	p := &Picture{Now: e.Now, Overviews: e.Overviews}
+	for _, a := range e.Asked {
+		p.Machines = append(p.Machines, &Machine{Asked: a})
+	}
+	var views []*View
+	for _, o := range e.Overviews {
+		p.Shared = p.Shared || o.SharedDatabase
+		m := p.withID(o.GetResponder().GetMemberId(), o.GetResponder().GetName())
+		m.Overview = o
+		if v := DecodeView(o.View); v != nil {
+			m.Self = v.Self
+			views = append(views, v)
+		}
+	}
+	if len(e.Overviews) > 0 {
+		for _, s := range e.Overviews[0].Servers {
+			p.withID(s.MemberId, s.Name).Role = roleOf(s)
+		}
+	}
+	if e.Own != nil {
+		views = append(views, e.Own)
+	}
+	for _, v := range views {
+		p.addView(v)
+	}
+	p.addHere(e)
+	for _, m := range p.Machines {
+		m.Role = cmp.Or(m.Role, m.roleOutsideMembers(p))
+	}
+	slices.SortStableFunc(p.Machines, func(a, b *Machine) int { return cmp.Compare(a.Name, b.Name) })
+	return p
+}
+
+func roleOf(s *usagepb.Server) Role {
+	switch {
+	case s.Learner:
+		return Learner
+	case s.Leader:
+		return Leader
+	}
+	return Voter
+}
+
+func (m *Machine) roleOutsideMembers(p *Picture) Role {
+	switch {
+	case m.Self != nil && m.Self.Spare:
+		return Spare
+	case m.Self != nil && m.Self.Waits != "":
+		return Waiting
+	case m.ID != 0, p.Shared && m.Recorded():
+		return Voter
+	}
+	return NoRole
+}
+
+func (p *Picture) withID(id uint64, name string) *Machine {
+	if i := slices.IndexFunc(p.Machines, func(m *Machine) bool { return m.ID == id }); i >= 0 {
+		return p.Machines[i]
+	}
+	m := &Machine{Asked: Asked{ID: id, Name: health.ServerName(name, id)}}
+	p.Machines = append(p.Machines, m)
+	return m
+}
+
+// Named returns a machine, or nil.
+func (p *Picture) Named(name string) *Machine {
+	if i := slices.IndexFunc(p.Machines, func(m *Machine) bool { return m.Name == name }); i >= 0 {
+		return p.Machines[i]
+	}
+	return nil
+}
+
+// find returns the machine of a name, and adds it if it is new. An endpoint that no server lists may turn out to be that machine.
+func (p *Picture) find(name, clientURL string) *Machine {
+	if i := slices.IndexFunc(p.Machines, func(m *Machine) bool { return m.ID == 0 && clientURL != "" && m.Name == clientURL }); i >= 0 {
+		if p.Named(name) == nil {
+			p.Machines[i].Name = name
+		} else {
+			p.Machines = slices.Delete(p.Machines, i, i+1)
+		}
+	}
+	m := p.Named(name)
+	if m == nil {
+		m = &Machine{Asked: Asked{Name: name}}
+		p.Machines = append(p.Machines, m)
+	}
+	m.Endpoint = cmp.Or(m.Endpoint, clientURL)
+	return m
+}
+
+func (p *Picture) addView(v *View) {
+	for _, s := range v.Others {
+		m := p.find(s.Name, s.ClientURL)
+		m.Self = cmp.Or(m.Self, s.Self)
+		s.by = v.Observer
+		m.Seen = append(m.Seen, s)
+	}
+}
+
+func (p *Picture) addHere(e Evidence) {
+	for _, m := range p.Machines {
+		// One address in common proves nothing: many machines have the same one on a bridge for containers.
+		sameAddresses := m.Self != nil && len(e.Addresses) > 0 && slices.Equal(m.Self.Addresses, e.Addresses)
+		m.Local = sameAddresses || e.Own != nil && e.Own.Observer == m.Name
+	}
+	here := e.Here
+	if here == nil {
+		return
+	}
+	m := p.find(here.Name, "")
+	m.Local = true
+	m.Self = cmp.Or(m.Self, here.Self)
+	if m.Self == nil && m.Overview == nil {
+		m.Stopped = here
+	}
+}
+
+func (m *Machine) anySighting(holds func(Sighting) bool) bool {
+	return slices.ContainsFunc(m.Seen, holds)
+}
+
+// Recorded reports whether keelson init or keelson join has recorded the machine.
+func (m *Machine) Recorded() bool { return m.anySighting(func(s Sighting) bool { return s.Recorded }) }
+
+// Leaving reports whether the machine's eviction has begun.
+func (m *Machine) Leaving() bool { return m.anySighting(func(s Sighting) bool { return s.Leaving }) }
+
+// State implements rule PU2.
+func (m *Machine) State() State {
+	switch {
+	case m.Overview != nil:
+		return Answers
+	case m.Stopped != nil:
+		return Down
+	case m.Self != nil, m.anySighting(func(s Sighting) bool { return s.Runs }):
+		return Runs
+	case m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Open }):
+		return Hangs
+	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }):
+		return Down
+	case m.anySighting(func(s Sighting) bool { return s.Connected }):
+		return Runs
+	}
+	return Unknown
+}
+
+// forMachines returns the port at which the other machines call.
+func (s Sighting) forMachines() Port { return cmp.Or(s.Peer, s.Client) }
+
+// awaySince returns the earliest time at which another machine missed this one, by the command's clock. It is zero if that is unknown.
+func (p *Picture) awaySince(m *Machine) (since time.Time) {
+	for _, s := range m.Seen {
+		observer := p.Named(s.by)
+		if s.AwaySince.IsZero() || observer == nil || observer.Self == nil {
+			continue
+		}
+		if at := s.AwaySince.Add(p.clockError(observer.Self)); since.IsZero() || at.Before(since) {
+			since = at
+		}
+	}
+	return since
+}
+
+// clockError returns how far a machine's clock is behind the command's. It ignores a difference that the survey itself may have caused.
+func (p *Picture) clockError(s *Self) time.Duration {
+	if behind := p.Now.Sub(s.Now); !s.Now.IsZero() && behind.Abs() > clockSlack {
+		return behind
+	}
+	return 0
+}
+
+// names returns the names of the machines for which holds is true.
+func (p *Picture) names(holds func(*Machine) bool) (all []string) {
+	for _, m := range p.Machines {
+		if holds(m) {
+			all = append(all, m.Name)
+		}
+	}
+	return all
+}
+
+// site returns how a machine's server is run, as far as that is known.
+func (p *Picture) site(m *Machine) remedy.Site {
+	switch {
+	case m.Self != nil && m.Self.Site.Name != "":
+		return m.Self.Site
+	case m.Stopped != nil:
+		return m.Stopped.Site
+	}
+	for _, other := range p.Machines {
+		if other.Self != nil && other.Self.Site.Alike {
+			return other.Self.Site
+		}
+	}
+	return remedy.Site{}
+}

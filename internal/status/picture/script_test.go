@@ -1,0 +1,229 @@
+package picture
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/test/kit/assert"
+)
+
+// A script in testdata has situations. Each begins with "# title", has lines that describe the machines, then "----", and then the
+// verdict. The function apply lists the lines.
+func TestScripts(t *testing.T) {
+	files, _ := filepath.Glob("testdata/*.txt")
+	if len(files) == 0 {
+		t.Fatal("there are no scripts")
+	}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		assert.OK(t, err)
+		for _, situation := range strings.Split("\n"+string(text), "\n# ")[1:] {
+			title, rest, _ := strings.Cut(situation, "\n")
+			given, want, _ := strings.Cut(rest, "----\n")
+			t.Run(title, func(t *testing.T) {
+				w := new(world)
+				for line := range strings.Lines(given) {
+					w.apply(t, strings.Fields(line))
+				}
+				if got := w.verdict(); got != strings.TrimSpace(want) {
+					t.Errorf("got\n%s\nwant\n%s", got, strings.TrimSpace(want))
+				}
+			})
+		}
+	}
+}
+
+var noon = time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC)
+
+// world stands in for the servers and for package survey.
+type world struct {
+	nodes          []*node
+	shared         bool
+	asker, evicted string
+}
+
+type node struct {
+	name, ip                   string
+	id                         uint64
+	spare, leaving, older      bool
+	stopped, off, hangs, moved bool
+	waitsFor                   condition.Name
+	closed                     []string
+	behind                     time.Duration
+}
+
+func (w *world) apply(t *testing.T, words []string) {
+	for _, name := range words[1:] {
+		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == name })
+		if words[0] == "members" || words[0] == "postgres" || words[0] == "spare" {
+			i = len(w.nodes)
+			w.nodes = append(w.nodes, &node{name: name, id: uint64(i + 1), ip: fmt.Sprint("10.0.0.", i+1), spare: words[0] == "spare"})
+			w.shared = w.shared || words[0] == "postgres"
+			continue
+		}
+		switch n := w.nodes[i]; words[0] {
+		case "asked-on":
+			w.asker = name
+		case "evict":
+			w.evicted = name
+		case "stopped":
+			n.stopped = true
+		case "off":
+			n.off = true
+		case "hangs":
+			n.hangs = true
+		case "leaving":
+			n.leaving = true
+		case "runs-0.5":
+			n.older = true
+		case "moved":
+			n.moved = true
+		case "superseded":
+			n.waitsFor = condition.Superseded
+		case "drops-2379", "drops-2380":
+			n.closed = append(n.closed, strings.TrimPrefix(words[0], "drops-"))
+		case "two-years-behind":
+			n.behind = 730 * 24 * time.Hour
+		case "an-hour-behind":
+			n.behind = time.Hour
+		default:
+			t.Fatalf("unknown line: %s", words)
+		}
+	}
+}
+
+func (n *node) runs() bool   { return !n.stopped && !n.off && !n.hangs }
+func (n *node) serves() bool { return n.runs() && !n.spare && n.waitsFor == "" }
+
+func (n *node) port(number string) Port {
+	p := Port{Address: n.ip + ":" + number, Reach: Open}
+	switch {
+	case n.off, n.moved, slices.Contains(n.closed, number):
+		p.Reach = Silent
+	case n.stopped, number == "2379" && !n.serves() && !n.hangs:
+		p.Reach = Refused
+	}
+	return p
+}
+
+func (n *node) self() *Self {
+	if n.older {
+		return nil
+	}
+	now := noon.Add(-n.behind)
+	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
+	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
+	if n.moved {
+		s.Addresses = []string{"10.0.0.99"}
+	}
+	if !n.serves() {
+		s.Waits = "it waits"
+	}
+	if n.waitsFor != "" {
+		plan := remedy.Do(remedy.Run("rejoin", "keelson", "member", "accept").On(n.name))
+		s.Conditions = []nameplate.Condition{{Name: string(n.waitsFor), Severity: "critical", Text: "its data has diverged", Plan: plan.Encode()}}
+	}
+	return s
+}
+
+func (w *world) viewOf(observer *node) View {
+	v := View{Observer: observer.name, Self: observer.self()}
+	for _, n := range w.nodes {
+		if n == observer {
+			continue
+		}
+		s := Sighting{Name: n.name, Recorded: true, Leaving: n.leaving, ClientURL: "https://" + n.ip + ":2379", Client: n.port("2379")}
+		if !w.shared {
+			s.Peer = n.port("2380")
+		}
+		reached := s.forMachines().Reach == Open && n.runs()
+		if s.Runs = reached || n.runs() && !w.shared; reached { // a machine that nobody reaches has no leader, and calls the others
+			s.Self = n.self()
+		}
+		if s.Connected = reached && n.serves(); !s.Connected && !n.spare {
+			s.AwaySince = noon.Add(-119*time.Minute - observer.behind)
+		}
+		v.Others = append(v.Others, s)
+	}
+	return v
+}
+
+func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
+	view := w.viewOf(n)
+	o := &usagepb.OverviewResponse{Responder: &usagepb.Responder{MemberId: n.id, Name: n.name}, HasConditions: true, SharedDatabase: w.shared}
+	var away []string
+	for _, s := range view.Others {
+		if !s.AwaySince.IsZero() {
+			away = append(away, s.Name)
+		}
+	}
+	for _, m := range w.listed() {
+		o.Servers = append(o.Servers, &usagepb.Server{MemberId: m.id, Name: m.name, Leader: m.id == 1})
+	}
+	var own []condition.Condition
+	plan := remedy.Do(remedy.Start().On(away...)).OrIf("it is lost", remedy.Run("evict it", "keelson", "member", "evict"))
+	if len(away) > 0 {
+		own = append(own, condition.Condition{Name: condition.MemberAway, Text: "no connection", Plan: plan.At(remedy.Site{Name: n.name, Service: "keelson", Alike: true})})
+	}
+	answer := condition.Answer{}
+	for _, p := range condition.Promises {
+		answer[p] = condition.KeptUnless()
+	}
+	if o.Conditions, o.Promises = health.Messages(own), health.PromiseMessages(answer.Despite(own)); !n.older {
+		o.View = view.Encode()
+	}
+	return o
+}
+
+// listed returns the servers that an overview lists.
+func (w *world) listed() []*node {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.spare || w.shared && !n.serves() })
+}
+
+func (w *world) verdict() string {
+	e := Evidence{Now: noon}
+	for _, n := range w.listed() {
+		asked := Asked{ID: n.id, Name: n.name}
+		if n.name == w.asker && n.serves() || n.port("2379").Reach == Open && n.serves() {
+			e.Overviews = append(e.Overviews, w.overviewOf(n))
+		} else {
+			asked.Error = "no response"
+		}
+		if e.Asked = append(e.Asked, asked); n.name == w.asker {
+			e.Addresses, e.Now = n.self().Addresses, n.self().Now
+		}
+	}
+	p := Compose(e)
+	if w.evicted != "" {
+		return p.Evicting(w.evicted)
+	}
+	v := p.Judge()
+	var roles []string
+	for _, m := range p.Machines {
+		roles = append(roles, m.Name+" "+string(m.Role))
+	}
+	lines := []string{strings.Join(roles, ", ")}
+	for _, promise := range condition.Promises {
+		if e := v.Promises[promise]; e.State == condition.Broken || promise == condition.Serves {
+			lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s: %s %s", promise, e.State, e.Text)))
+		}
+	}
+	for _, f := range v.Findings {
+		lines = append(lines, fmt.Sprintf("%s: %s", f.Name, f.Text))
+		for _, line := range f.Plan.Screen("", nil) {
+			lines = append(lines, "  "+line)
+		}
+	}
+	lines = slices.Concat(lines, v.Notes, v.Doubts, []string{map[bool]string{true: "well", false: "not well"}[v.Well]})
+	return strings.Join(lines, "\n")
+}

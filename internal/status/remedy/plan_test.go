@@ -1,0 +1,63 @@
+package remedy
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var packaged = Site{Name: "a", File: "/etc/keelson/keelson.yaml", Service: "keelson", Alike: true}
+
+func TestText(t *testing.T) {
+	for want, p := range map[string]Plan{
+		"Start the server on c":                                                      Do(Start().On("c")),
+		"Start the server on b and c: systemctl start keelson":                       Do(Start().On("b", "c")).At(packaged),
+		"Start the server on c. Its disk is intact":                                  Do(Start().On("c").Noting("its disk is intact")).At(Site{Name: "a", Service: "keelson"}),
+		"Set --sync=relaxed. Then restart the server":                                Do(Set("sync", "relaxed"), Restart()).At(Site{Name: "a"}),
+		`Set "sync: relaxed" in /etc/keelson/keelson.yaml`:                           Do(Set("sync", "relaxed")).At(packaged),
+		"To rejoin, log in to b and run: keelson x '--dir=/a b'":                     Do(Run("rejoin", "keelson", "x", "--dir=/a b").On("b")),
+		"Wait until it ends. If it lasts, give up. Run: keelson y. This loses a key": Do(Wait("it ends")).OrIf("it lasts", Call("give up", "keelson", "y")).Losing("a key"),
+	} {
+		if got := p.Line("a"); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	}
+}
+
+func TestEachCommandHasItsOwnLine(t *testing.T) {
+	p := Do(Stop(), Call("save the data", "keelson", "snapshot", "save", "a b")).At(packaged).Connected([]string{"--local"})
+	want := []string{"Stop the server:", "  systemctl stop keelson", "Then save the data. Run:", "  keelson snapshot save 'a b' --local"}
+	if got := p.Screen("a", nil); !slices.Equal(got, want) {
+		t.Errorf("got\n%s", strings.Join(got, "\n"))
+	}
+}
+
+func TestReleasedFields(t *testing.T) {
+	text, command := Do(Call("reclaim space", "keelson", "reclaim")).OrIf("that fails", Call("look", "keelson", "top")).Released("")
+	if text != "Reclaim space. If that fails, look. Run: keelson top" || !slices.Equal(command, []string{"keelson", "reclaim"}) {
+		t.Errorf("got %q and %q", text, command)
+	}
+}
+
+func TestDecode(t *testing.T) {
+	p := Do(Call("delete it", "keelson", "del", "\xff\x00key")).Losing("its value")
+	if got := Decode(p.Encode(), "", nil); !reflect.DeepEqual(got, p) {
+		t.Errorf("got %#v", got)
+	}
+	for _, data := range []string{"", "[]", `[{"steps":[{"action":"of_a_later_release"}]}]`, `[{"steps":[{"action":"wait"}]},{}]`, "{"} {
+		if got := Decode([]byte(data), "Do it", []string{"keelson", "it"}); !got.Quoted() || got.String() != "Do it: keelson it" {
+			t.Errorf("%s: got %v", data, got)
+		}
+	}
+}
+
+func TestMerge(t *testing.T) {
+	a, b := Do(FreeSpace("/d")).At(Site{Name: "a"}), Do(FreeSpace("/d")).At(Site{Name: "b"})
+	if both, ok := b.Merge(a); !ok || !slices.Equal(both[0].Steps[0].Machines, []string{"a", "b"}) || len(b[0].Steps[0].Machines) != 1 {
+		t.Errorf("got %v from %v", both, b)
+	}
+	if _, ok := a.Merge(Do(FreeSpace("/e"))); ok {
+		t.Error("plans for different disks were merged")
+	}
+}
