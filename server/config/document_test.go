@@ -50,7 +50,7 @@ func TestFileNamesTheKey(t *testing.T) {
 func TestErrorNamesEveryKey(t *testing.T) {
 	for key := range keysOf(reflect.TypeFor[Options]()) {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, key+": [[{a: [b]}]]")}})
-		if err == nil || !strings.Contains(err.Error(), ".yaml: "+key+": expected ") {
+		if err == nil || !strings.Contains(err.Error(), ": "+key+": expected ") {
 			t.Errorf("%s: got error %v, want one that names the key", key, err)
 		}
 	}

@@ -2,7 +2,6 @@ package config
 
 import (
 	"encoding/json"
-	"fmt"
 	"os"
 	"reflect"
 	"slices"
@@ -19,7 +18,7 @@ func parseFile(path string) (Options, []Warning, error) {
 	}
 	warnings, err := o.parseFile(data)
 	if err != nil {
-		return o, warnings, fmt.Errorf("%s: %w", path, err)
+		return o, warnings, mistakeIn(path, data, err)
 	}
 	if o.Discovers() && o.InitialCluster == defaultInitialCluster {
 		o.InitialCluster = ""
@@ -41,7 +40,7 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	if err != nil {
 		return warnings, err
 	}
-	warnings = slices.Concat(warnings, unknown, unread)
+	warnings = slices.Concat(warnings, withLines(unknown, data), unread)
 	given := map[string]bool{}
 	for key := range doc {
 		given[key] = true

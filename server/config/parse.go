@@ -64,7 +64,7 @@ func Load(in Input) (Options, []Warning, error) {
 	o.EnsureDefaults()
 	if in.Host {
 		if err := o.validateHost(); err != nil {
-			return o, warnings, err
+			return o, warnings, o.placed(err)
 		}
 	}
 	if showsPassword(in.Args) {
@@ -75,7 +75,7 @@ func Load(in Input) (Options, []Warning, error) {
 	if in.Host && o.BackupDestination().IsSet() {
 		checked.BackupIdentityFile = "" // a host needs it for "keelson store restore", and reads it at its start
 	}
-	return o, slices.Concat(warnings, o.advice(), o.peersAdvice(), o.backupAdvice()), checked.Validate()
+	return o, slices.Concat(warnings, o.advice(), o.peersAdvice(), o.backupAdvice()), o.placed(checked.Validate())
 }
 
 // Parse reads the options from a configuration file if one is named, else from arguments and environment.
