@@ -8,45 +8,69 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
-// withCertificate starts a server that also has a port with TLS. The cure renews its certificate.
-func withCertificate(t *testing.T) (s *server, path string, renew cure) {
+// withCertificate starts a server that also has a port with TLS. The function renews its certificate.
+func withCertificate(t *testing.T) (s *server, path string, renew func()) {
 	s, path = newServer(t), filepath.Join(t.TempDir(), "server")
-	renew = func(string) { assert.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
-	renew("")
+	renew = func() { assert.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
+	renew()
 	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--listen-client-urls=http://"+s.Endpoint+",https://"+ports.Address(t))
 	s.ready().awaitStatus(status.sound)
 	return s, path, renew
 }
 
-func certificateExpiring(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.CertificateExpiring, certificateExpiring)
+
+func certificateExpiring(t *testing.T) situation {
 	s, path, renew := withCertificate(t)
 	assert.OK(t, testcert.SelfSigned("server", func(c *testcert.Cert) {
 		c.NotBefore, c.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().AddDate(0, 0, 20)
 	}).Write(path))
-	return s, renew
+	return situation{server: s, hands: operator.Hands{remedy.ActionRenew: operator.Only(t, path+".crt", renew)}}
 }
 
-func certificateUnusable(t *testing.T) (*server, cure) {
-	s, path, renew := withCertificate(t)
-	for file, text := range map[string]string{".crt": "no certificate", ".key": testcert.SelfSigned("other").KeyPEM()} {
-		assert.OK(t, os.WriteFile(path+file, []byte(text), 0o600))
-		s.shows(condition.CertificateUnusable)
-		renew("")
+var _ = bringsAbout(condition.CertificateUnusable,
+	spoiled(".crt", os.Remove),
+	spoiled(".crt", func(path string) error { return os.WriteFile(path, []byte("no certificate"), 0o600) }),
+	spoiled(".key", func(path string) error {
+		return os.WriteFile(path, []byte(testcert.SelfSigned("other").KeyPEM()), 0o600)
+	}))
+
+// spoiled changes one of the TLS files. The operator has a copy of both.
+func spoiled(file string, spoil func(path string) error) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		s, path, _ := withCertificate(t)
+		copies := map[string][]byte{}
+		for _, name := range []string{path + ".crt", path + ".key"} {
+			data, err := os.ReadFile(name)
+			assert.OK(t, err)
+			copies[name] = data
+		}
+		assert.OK(t, spoil(path+file))
+		putBack := func(step remedy.Step, _ string) {
+			if copies[step.Target] == nil {
+				t.Fatalf("%s is no TLS file", step.Target)
+			}
+			assert.OK(t, os.WriteFile(step.Target, copies[step.Target], 0o600))
+		}
+		return situation{server: s, hands: operator.Hands{remedy.ActionPutBack: putBack, remedy.ActionCorrect: putBack}}
 	}
-	assert.OK(t, os.Remove(path+".crt"))
-	return s, renew
 }
+
+var _ = bringsAbout(condition.CheckHangs, checkHangs)
 
 // checkHangs puts a pipe in place of the note of damaged entries. Reading it waits, as on a mount that does not answer.
-func checkHangs(t *testing.T) (*server, cure) {
+func checkHangs(t *testing.T) situation {
 	s := serve(t)
 	s.stop()
 	path := filepath.Join(s.DataDir, "member", "suspects")
 	assert.OK(t, syscall.Mkfifo(path, 0o600))
-	return s.start().ready(), func(string) { assert.OK(t, os.WriteFile(path, nil, 0o600)) }
+	repair := operator.Only(t, s.DataDir, func() { assert.OK(t, os.WriteFile(path, nil, 0o600)) })
+	return situation{server: s.start().ready(), hands: operator.Hands{remedy.ActionRepairDisk: repair}}
 }

@@ -3,25 +3,11 @@ package conditions
 import (
 	"testing"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
-
-// corrupt raises the alarm by hand. test/conformance/corrupt has members whose data differ.
-func corrupt(t *testing.T) (*server, cure) {
-	s := serve(t)
-	member := s.state().Header.MemberId
-	alarm := func(action pb.AlarmRequest_AlarmAction) {
-		_, err := pb.NewMaintenanceClient(s.conn).Alarm(await.Context(t), &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT})
-		assert.OK(t, err)
-	}
-	alarm(pb.AlarmRequest_ACTIVATE)
-	return s, func(string) { alarm(pb.AlarmRequest_DEACTIVATE) }
-}
 
 func oneDown(t *testing.T, of int) (*server, cure) {
 	all := cluster(t, of)

@@ -25,6 +25,8 @@ type situation struct {
 	hands operator.Hands
 	// choices has the operator's value for each word in capitals, such as DIR.
 	choices map[string]string
+	// keepsKeys is set if the loss that the way names is not that of a key.
+	keepsKeys bool
 }
 
 // situations has the ways to bring about each condition. The files of this package fill it.
@@ -64,7 +66,7 @@ func (s situation) isCured(name condition.Name) {
 	s.awaitStatus(status.sound)
 	after := s.revisions()
 	for key, revision := range before {
-		if after[key] < revision && way.Loses == "" {
+		if after[key] < revision && (way.Loses == "" || s.keepsKeys) {
 			s.t.Errorf("the key %q of revision %d is lost, and the plan has named no loss: %v", key, revision, remedy.Plan{way})
 		}
 	}

@@ -5,19 +5,20 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+	"strconv"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
-// crowdedDisk starts a server on a disk of its own. Another file then takes all but some bytes, until the cure deletes it.
-func crowdedDisk(t *testing.T, left int64) (*server, cure) {
+// crowdedDisk starts a server on a disk of its own. Another file then takes all but some bytes, until the operator deletes it.
+func crowdedDisk(t *testing.T, left int64) situation {
 	s := newServer(t)
 	s.Wrapper = []string{"unshare", "--map-root-user", "--mount", "sh", "-c", `mount -t tmpfs -o size=64m,mode=700 disk "$0" && exec "$@"`, s.DataDir}
 	s.start().ready().put("k", 1)
@@ -29,104 +30,120 @@ func crowdedDisk(t *testing.T, left int64) (*server, cure) {
 	info, err := os.Stat(other)
 	assert.OK(t, err)
 	assert.OK(t, os.Truncate(other, info.Size()-left))
-	return s, func(string) { assert.OK(t, os.Remove(other)) }
+	free := operator.Only(t, s.DataDir, func() { assert.OK(t, os.Remove(other)) })
+	return situation{server: s, hands: operator.Hands{remedy.ActionFreeSpace: free}}
 }
 
-func diskLow(t *testing.T) (*server, cure) { return crowdedDisk(t, 5e6) }
+var (
+	_ = bringsAbout(condition.DiskLow, diskLow)
+	_ = bringsAbout(condition.DiskFull, diskFull)
+	_ = bringsAbout(condition.SlowDisk, slowDisk)
+	_ = bringsAbout(condition.NoSpace, noSpace, fullOfLiveKeys, withWay(1, fullOfLiveKeys))
+	_ = bringsAbout(condition.NearlyFull, nearlyFull)
+	_ = bringsAbout(condition.FullSoon, fullSoon, withWay(1, fullSoon))
+	_ = bringsAbout(condition.AtQuota, atQuota, withWay(1, atQuota))
+	_ = bringsAbout(condition.OldBytes, oldBytes)
+	_ = bringsAbout(condition.NoCompaction, noCompaction)
+	_ = bringsAbout(condition.Retained, retained)
+	_ = bringsAbout(condition.FreeSpace, freeSpace)
+)
 
-func diskFull(t *testing.T) (*server, cure) {
-	s, cure := crowdedDisk(t, 0)
+// withWay returns the same situation for another way, which may lose what it names.
+func withWay(way int, arrange func(*testing.T) situation) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		s := arrange(t)
+		s.way, s.keepsKeys = way, false
+		return s
+	}
+}
+
+func diskLow(t *testing.T) situation { return crowdedDisk(t, 5e6) }
+
+func diskFull(t *testing.T) situation {
+	s := crowdedDisk(t, 0)
 	s.fill()
-	return s, cure
+	return s
 }
 
-func slowDisk(t *testing.T) (*server, cure) {
+func slowDisk(t *testing.T) situation {
 	proxy, err := pg.StartProxy(pg.Run(t, pg.Options{}))
 	assert.OK(t, err)
 	t.Cleanup(func() { proxy.Close() })
 	s := serve(t, "--datastore="+proxy.URL("postgres"))
 	proxy.Delay(60 * time.Millisecond)
 	s.put("k", 12)
-	return s, func(string) {
+	return situation{server: s, hands: operator.Hands{remedy.ActionFasterDisk: operator.Only(t, remedy.Database, func() {
 		proxy.Delay(0)
 		s.pass(6 * time.Minute)
-	}
-}
-
-func storageFailing(t *testing.T) (*server, cure) {
-	s := serve(t)
-	s.put("saved", 1)
-	for _, path := range []string{datadir.Database.In(s.DataDir), s.DataDir + "/member"} {
-		assert.OK(t, os.Rename(path, path+".aside"))
-		s.shows(condition.StorageFailing)
-		assert.OK(t, os.Rename(path+".aside", path))
-		s.ends(condition.StorageFailing)
-	}
-	assert.OK(t, os.RemoveAll(s.DataDir))
-	return s, func(command string) {
-		snapshot := filepath.Join(paste(t, command), "snapshot.db")
-		s.Kill()
-		s.DataDir += "/new"
-		paste(t, condition.Command("keelson", "restore", "--from", snapshot, "--data-dir", s.DataDir))
-		if out, _ := s.start().ready().run("get", "saved", "--keys-only"); !strings.HasPrefix(out, "saved") {
-			t.Errorf("the key is lost: %s", out)
-		}
-	}
+	})}}
 }
 
 // smallQuota has room for 100 values.
 const smallQuota = "--quota-backend-bytes=5000000"
 
-func noSpace(t *testing.T) (*server, cure) {
+func noSpace(t *testing.T) situation {
 	s := serve(t, smallQuota)
 	s.fill()
-	return s, nil
+	return situation{server: s, keepsKeys: true}
 }
 
-func nearlyFull(t *testing.T) (*server, cure) {
+// fullOfLiveKeys leaves a store in which keelson reclaim alone frees nothing.
+func fullOfLiveKeys(t *testing.T) situation {
+	s := serve(t, smallQuota)
+	for i := 0; len(s.state().Errors) == 0; i++ {
+		_, _ = s.tryPut(fmt.Sprint("large/", i)) // the status shows the alarm
+	}
+	deleteKeys := func(remedy.Step, string) { s.mustRun("del", "--prefix", "large/") }
+	return situation{server: s, keepsKeys: true, hands: operator.Hands{
+		remedy.ActionDeleteKeys: deleteKeys, remedy.ActionWait: func(remedy.Step, string) { s.ready() },
+	}}
+}
+
+func nearlyFull(t *testing.T) situation {
 	s := serve(t)
 	s.put("k", 100)
 	size := s.start().ready().state().DbSize
-	return s.start(fmt.Sprint("--quota-backend-bytes=", size*100/95)).ready(), nil
+	return situation{server: s.start(fmt.Sprint("--quota-backend-bytes=", size*100/95)).ready(), keepsKeys: true}
 }
 
-func fullSoon(t *testing.T) (*server, cure) {
+func fullSoon(t *testing.T) situation {
 	s := serve(t, smallQuota)
 	s.pass(2 * time.Minute)
 	s.put("k", 10)
-	return s, func(command string) {
-		paste(t, command)
-		s.pass(2 * time.Minute)
-	}
+	return situation{server: s, hands: operator.Hands{remedy.ActionThrottle: func(remedy.Step, string) { s.pass(2 * time.Minute) }}}
 }
 
-func atQuota(t *testing.T) (*server, cure) {
+func atQuota(t *testing.T) situation {
 	s := serve(t)
-	s.mustRun("quota", "set", "a/", "--keys=1")
-	s.put("a/k", 1)
-	return s, func(string) { s.mustRun("quota", "set", "a/", "--keys=10") }
+	s.mustRun("quota", "set", "a/", "--keys=1", "--bytes=1MB", "--write-rate=10MB/s", "--each")
+	s.put("a/b/k", 1)
+	return situation{server: s, hands: operator.Hands{remedy.ActionDeleteKeys: func(step remedy.Step, _ string) {
+		prefix, err := strconv.Unquote(step.Target)
+		assert.OK(t, err)
+		s.mustRun("del", "--prefix", prefix)
+	}}}
 }
 
-func oldBytes(t *testing.T) (*server, cure) {
+func oldBytes(t *testing.T) situation {
 	s := serve(t, smallQuota)
 	s.put("k", 40)
-	return s, nil
+	return situation{server: s, keepsKeys: true}
 }
 
-func noCompaction(t *testing.T) (*server, cure) {
-	s, _ := oldBytes(t)
+func noCompaction(t *testing.T) situation {
+	s := oldBytes(t)
 	s.pass(20 * time.Minute)
-	return s, nil
+	return s
 }
 
-func retained(t *testing.T) (*server, cure) {
+func retained(t *testing.T) situation {
 	s := serve(t, smallQuota, "--history-retention=1h")
 	s.compact(s.put("k", 60))
-	return s, func(string) { s.start(smallQuota, "--history-retention=0") }
+	return situation{server: s, keepsKeys: true, choices: map[string]string{"DURATION": "0"}}
 }
 
-func freeSpace(t *testing.T) (*server, cure) {
+func freeSpace(t *testing.T) situation {
 	s := serve(t, smallQuota, "--history-retention=0")
 	s.compact(s.put("k", 60))
-	return s, nil
+	return situation{server: s, keepsKeys: true}
 }

@@ -1,19 +1,181 @@
 package conditions
 
 import (
+	"context"
+	"encoding/json"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/child"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/operator"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
-// urlUnusable deletes a socket's file, as a cleaner of /tmp does.
-func urlUnusable(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.URLUnusable, socketDeleted, wrongPortAdvertised)
+
+// socketDeleted deletes a socket's file, as a cleaner of /tmp does.
+func socketDeleted(t *testing.T) situation {
 	s, path := newServer(t), filepath.Join(t.TempDir(), "s")
-	restart := func(string) { s.start("--listen-client-urls=http://" + s.Endpoint + ",unix://" + path).ready() }
-	restart("")
-	s.awaitStatus(status.sound)
+	s.start("--listen-client-urls=http://" + s.Endpoint + ",unix://" + path).ready().awaitStatus(status.sound)
 	assert.OK(t, os.Remove(path))
-	return s, restart
+	return situation{server: s}
+}
+
+func wrongPortAdvertised(t *testing.T) situation {
+	return situation{server: serve(t, "--advertise-client-urls=http://"+ports.Address(t))}
+}
+
+// leased is a server on a machine with a network of its own, whose address the test changes.
+type leased struct {
+	*server
+	enter []string
+	// login has the flags for TLS, and scheme fits them.
+	login  []string
+	scheme string
+}
+
+const oldAddress, newAddress = "10.1.0.5", "10.1.0.77"
+
+func newLeased(t *testing.T) *leased {
+	holder := child.Run(t, exec.Command("unshare", "--map-root-user", "--net", "sleep", "600"))
+	await.Until(t, "the network", func() bool {
+		name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", holder.Pid()))
+		return string(name) == "sleep\n"
+	})
+	l := &leased{server: newServer(t), scheme: "http://"}
+	l.enter = []string{"nsenter", fmt.Sprint("--target=", holder.Pid()), "--user", "--net", "--preserve-credentials"}
+	l.Wrapper = l.enter
+	l.inside("ip", "link", "set", "lo", "up")
+	l.inside("ip", "address", "add", oldAddress+"/32", "dev", "lo")
+	return l
+}
+
+func (l *leased) command(words ...string) *exec.Cmd {
+	if words[0] == "keelson" {
+		words = append([]string{launch.Binary(l.t, keelson)}, words[1:]...)
+	}
+	return exec.CommandContext(l.t.Context(), l.enter[0], slices.Concat(l.enter[1:], words)...)
+}
+
+func (l *leased) inside(words ...string) {
+	l.t.Helper()
+	if out, err := l.command(words...).CombinedOutput(); err != nil {
+		l.t.Fatalf("%v: %v: %s", words, err, out)
+	}
+}
+
+func (l *leased) client(url string, args ...string) []string {
+	return slices.Concat([]string{"keelson"}, args, l.login, []string{"--endpoints=" + url})
+}
+
+func (l *leased) awaitStatus(want func(status) bool) (st status) {
+	l.t.Helper()
+	l.await("the status", func(ctx context.Context) error {
+		out, _ := l.command(l.client(l.scheme+"127.0.0.1:2379", "status", "--json")...).Output() // the text tells
+		if st = (status{}); json.Unmarshal(out, &st) == nil && want(st) {
+			return nil
+		}
+		wait.Sleep(ctx, betweenCommands)
+		return fmt.Errorf("%s", out)
+	})
+	return st
+}
+
+// getsNewAddress changes the address of a running server, calls meanwhile, and follows one way of the plan.
+func (l *leased) getsNewAddress(way int, meanwhile func()) {
+	t, url := l.t, l.scheme+oldAddress+":2379"
+	l.awaitStatus(func(st status) bool { return st.sound() && st.Keys != nil })
+	l.inside(l.client(url, "put", "k", "v")...)
+	l.inside("ip", "address", "del", oldAddress+"/32", "dev", "lo")
+	l.inside("ip", "address", "add", newAddress+"/32", "dev", "lo")
+	meanwhile()
+	found := l.awaitStatus(func(st status) bool { return st.has(condition.URLUnusable) }).find(condition.URLUnusable)
+	if want := oldAddress + " is no longer an address of this machine, which has " + newAddress; !strings.HasSuffix(found.Text, want) {
+		t.Errorf("the text is %q, want %q", found.Text, want)
+	}
+	hands := situation{server: l.server}.everyHand()
+	setFlag := hands[remedy.ActionSet]
+	hands[remedy.ActionSet] = func(step remedy.Step, machine string) {
+		if step.File == "" {
+			setFlag(step, machine)
+			return
+		}
+		text, err := os.ReadFile(step.File)
+		assert.OK(t, err)
+		text = regexp.MustCompile(`(?m)^`+step.Target+`:.*$`).ReplaceAll(text, nil)
+		assert.OK(t, os.WriteFile(step.File, fmt.Appendf(text, "%s: %s\n", step.Target, step.Value), 0o600))
+	}
+	hands[remedy.ActionAssign] = func(step remedy.Step, _ string) { l.inside("ip", "address", "add", step.Target+"/32", "dev", "lo") }
+	hands[remedy.ActionRedirect] = func(step remedy.Step, _ string) { url = step.Value }
+	operator.Follow(t, condition.URLUnusable, found.Plan[way], hands)
+	assert.Equal(t, *l.awaitStatus(func(st status) bool { return st.sound() && st.Keys != nil }).Keys, 1)
+	l.inside(l.client(url, "put", "k", "v")...)
+}
+
+func TestAddressByDHCP(t *testing.T) {
+	t.Parallel()
+	for way := range 2 {
+		t.Run(fmt.Sprint("flags/", way), func(t *testing.T) {
+			t.Parallel()
+			l := newLeased(t)
+			clients, peers := "http://"+oldAddress+":2379", "http://"+oldAddress+":2380"
+			l.start("--advertise-client-urls="+clients, "--listen-client-urls=http://127.0.0.1:2379,"+clients,
+				"--listen-peer-urls="+peers, "--initial-advertise-peer-urls="+peers, "--initial-cluster=n0="+peers)
+			l.getsNewAddress(way, func() {})
+		})
+	}
+	t.Run("init, and a reboot", func(t *testing.T) {
+		t.Parallel()
+		l := newLeased(t)
+		_, start := l.setUp()
+		l.getsNewAddress(1, start)
+	})
+}
+
+// setUp runs keelson init, and starts the server.
+func (l *leased) setUp() (dir string, restart func()) {
+	dir = l.t.TempDir()
+	l.inside("keelson", "init", "--dir="+dir, "--name=n0", "--address="+oldAddress)
+	in := func(name string) string { return filepath.Join(dir, "pki", name) }
+	l.scheme, l.login = "https://", []string{"--cacert=" + in(trust.CAFile), "--cert=" + in(trust.AdminFile), "--key=" + in(trust.KeyFile)}
+	restart = func() { l.startAs(launch.Verbatim, "--config-file="+filepath.Join(dir, "keelson.yaml")) }
+	restart()
+	return dir, restart
+}
+
+func TestOnlyCopyAfterInit(t *testing.T) {
+	t.Parallel()
+	l, workDir := newLeased(t), t.TempDir()
+	dir, _ := l.setUp()
+	serves := func(st status) bool { return st.sound() && st.Keys != nil }
+	l.awaitStatus(serves)
+	l.inside(l.client("https://127.0.0.1:2379", "put", "k", "v")...)
+	assert.OK(t, os.RemoveAll(filepath.Join(dir, "data")))
+	found := l.awaitStatus(func(st status) bool { return st.has(condition.StorageFailing) }).find(condition.StorageFailing)
+	hands := situation{server: l.server}.everyHand()
+	hands[remedy.ActionStop] = l.byHand()[remedy.ActionStop]
+	hands[remedy.ActionRun] = func(step remedy.Step, _ string) {
+		cmd := l.command(step.Words...)
+		if cmd.Dir = workDir; !step.Connects {
+			cmd.Args = append(cmd.Args, "--yes") // the test has no terminal
+		}
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %v: %s", step.Words, err, out)
+		}
+	}
+	operator.Follow(t, condition.StorageFailing, found.Plan[0], hands)
+	assert.Equal(t, *l.awaitStatus(serves).Keys, 1)
 }

@@ -109,7 +109,8 @@ type finding struct {
 func (s *server) awaitFindings(want func([]finding) bool) {
 	s.t.Helper()
 	_, text, _ := awaitJSON(s, func(r struct{ Findings []finding }) bool { return r.Findings != nil && want(r.Findings) }, "top")
-	if strings.Contains(text, "etcdctl") {
+	ofCorrupt := strings.Contains(text, `"fenced"`) || strings.Contains(text, `"corrupt"`) // only etcdctl disarms that alarm
+	if strings.Contains(text, "etcdctl") && !ofCorrupt {
 		s.t.Errorf("top needs etcdctl: %s", text)
 	}
 }

@@ -7,7 +7,9 @@ package machine
 
 import (
 	"context"
+	"errors"
 	"net"
+	"net/netip"
 	"time"
 )
 
@@ -17,6 +19,11 @@ type Network interface {
 	Dial(ctx context.Context, dialer *net.Dialer, network, address string) (net.Conn, error)
 	LookupHost(ctx context.Context, host string) ([]string, error)
 	LookupAddr(ctx context.Context, address string) ([]string, error)
+}
+
+// Interfaces is a Network that can list the machine's own addresses.
+type Interfaces interface {
+	InterfaceAddrs() ([]net.Addr, error)
 }
 
 // Clock is a wall clock. It may be wrong, and may jump in both directions.
@@ -70,6 +77,21 @@ func (m Machine) Net() Network {
 	return m.Network
 }
 
+// Addresses returns the machine's IP addresses, each with the length of its network. It fails if the Network has no Interfaces.
+func (m Machine) Addresses() (all []netip.Prefix, _ error) {
+	network, ok := m.Net().(Interfaces)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	addrs, err := network.InterfaceAddrs()
+	for _, a := range addrs {
+		if prefix, err := netip.ParsePrefix(a.String()); err == nil {
+			all = append(all, prefix)
+		}
+	}
+	return all, err
+}
+
 // Now reads the wall clock.
 func (m Machine) Now() time.Time {
 	if m.Clock == nil {
@@ -87,6 +109,8 @@ func (m Machine) Yield() {
 }
 
 type system struct{ *net.Resolver }
+
+func (system) InterfaceAddrs() ([]net.Addr, error) { return net.InterfaceAddrs() }
 
 func (system) Listen(ctx context.Context, config *net.ListenConfig, network, address string) (net.Listener, error) {
 	return config.Listen(ctx, network, address)

@@ -165,7 +165,7 @@ func TestLockedOutByServersFiles(t *testing.T) {
 
 	const mine = " --cert=mine.crt --key=mine.key"
 	pki.Save("server", ca.Server("127.0.0.1", testcert.BothUses, testcert.Expired))
-	m.once("status --local", 1, "certificate_expiring", "/server.crt has expired", "Replace the file", "together with --local")
+	m.once("status --local", 1, "certificate_expiring", "/server.crt has expired", "renewed", "together with --local")
 	m.once("status --endpoints "+url+mine, 1, "/server.crt has expired", "run: keelson status --local"+mine)
 	m.once("status --local --cacert mine.crt"+mine, 1, "run: keelson status --local"+mine)
 	m.once("status --local"+mine, 1, "The store has 1 key")

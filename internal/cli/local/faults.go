@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // CurrentConditions returns the conditions of the nameplate, and the faults of the TLS files that the server has not noticed yet.
@@ -15,31 +17,35 @@ import (
 func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
 	all := slices.Clone(s.Conditions)
 	seen := map[string]bool{} // several flags may name one file
-	add := func(name condition.Name, text, remedy string) {
+	add := func(name condition.Name, text string, plan remedy.Plan) {
 		reported := slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(name) })
 		if !reported && !seen[text] {
-			all = append(all, nameplate.Condition{Name: string(name), Severity: string(name.Kind().Severity), Since: now, Text: text, Remedy: remedy})
+			plan = plan.At(remedy.Site{Name: s.Name})
+			all = append(all, nameplate.Condition{
+				Name: string(name), Severity: string(name.Kind().Severity), Since: now, Text: text, Remedy: plan.Line(s.Name), Plan: plan.Encode(),
+			})
 		}
 		seen[text] = true
 	}
 	// One valid certificate is enough: after a rotation the old CA stays in the file.
-	judge := func(path string, certs []*x509.Certificate, err error) {
+	judge := func(paths []string, certs []*x509.Certificate, err error) {
+		path := paths[0]
 		switch {
 		case errors.Is(err, errNotPlain): // a pipe can be read only once
 		case err != nil:
-			add(condition.CertificateUnusable, err.Error(), "Fix the file. Until then the server uses the version that it read earlier")
+			add(condition.CertificateUnusable, err.Error(), health.RepairTLS(err, paths...))
 		case !slices.ContainsFunc(certs, func(c *x509.Certificate) bool { return whyInvalid(c, now) == "" }):
 			add(condition.CertificateExpiring, "the certificate in "+path+" "+whyInvalid(certs[0], now),
-				"Replace the file with a renewed one. The server reads it without a restart")
+				health.Renewal(now, map[*x509.Certificate]string{certs[0]: path}))
 		}
 	}
 	for _, files := range s.KeyPairs {
 		_, chain, err := s.loadPair(files)
-		judge(files.CertFile, chain[:min(1, len(chain))], err)
+		judge([]string{files.CertFile, files.KeyFile}, chain[:min(1, len(chain))], err)
 	}
 	if s.ClientCAFile != "" {
 		certs, err := s.authorities(x509.ExtKeyUsageClientAuth)
-		judge(s.ClientCAFile, certs, err)
+		judge([]string{s.ClientCAFile}, certs, err)
 	}
 	return all
 }

@@ -73,6 +73,7 @@ func newAssembly(opts config.Options, host Host) *assembly {
 		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
 	}
 	a.conditions.Locate(siteOf(&opts, host))
+	a.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	a.conditions.Reword(host.Reword)
 	a.remedies = restore.Remedies{Flags: &a.opts, Server: true}
 	return a

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
@@ -50,6 +51,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 			Counted: a.counted, Registry: a.metrics, Guest: !a.host.OwnsProcess, Version: a.host.Version,
 			SlowRequest: f.WarningUnaryRequestDuration, SlowApply: f.WarningApplyDuration, NamePrefixes: f.MetricsNamePrefixes,
 		},
+		Installed:        installedFlag(f),
 		ProgressInterval: f.WatchProgressNotifyInterval,
 		SnapshotDir:      snapshotDirsOf(f, a.logger).choose,
 		Tracer:           a.tracer,
@@ -85,8 +87,9 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 
 // watchFiles adds the evidence that the data directory would start the server.
 func (a *assembly) watchFiles(o *store.Options) {
-	dir := directoryProof{datastore.Dirs(&a.opts)}
+	dir := directoryProof{datastore.Dirs(&a.opts), o.Installed}
 	o.Files = a.logFiles
+	o.Restore = func(snapshot string) []remedy.Step { return restoreSteps(&a.opts, snapshot) }
 	a.check(dir.checkLoss)
 	a.prove(condition.Restart, "the data directory", dir.prove)
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -29,7 +31,7 @@ func (a *assembly) watchCertificates() {
 		return
 	}
 	f := &a.opts
-	all := certificateFiles{reload: a.reloadTLS}
+	all := certificateFiles{reload: a.reloadTLS, options: f}
 	all.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
 	all.add(f.PeerTLS, f.ListenPeerURLs)
 	a.check(all.check)
@@ -68,6 +70,10 @@ func (a *assembly) reloadTLS() error {
 // certificateFiles names the certificates that a server needs.
 type certificateFiles struct {
 	chains, authorities []string
+	// others are the keys and the revocation lists.
+	others []string
+	// options are the server's settings. Optional.
+	options *config.Options
 	// reload returns why the server does not use the files on the disk, or nil.
 	reload func() error
 }
@@ -77,6 +83,7 @@ func (c *certificateFiles) add(files config.TLS, urls config.URLs) {
 	if slices.ContainsFunc(urls, secure) {
 		c.chains = append(c.chains, files.CertFile, files.ClientCertFile)
 		c.authorities = append(c.authorities, files.TrustedCAFile)
+		c.others = append(c.others, files.KeyFile, files.ClientKeyFile, files.CRLFile)
 	}
 }
 
@@ -118,9 +125,11 @@ func (c certificateFiles) anyInvalid() bool {
 
 func (c certificateFiles) expiring() []condition.Condition {
 	var texts []string
+	due := map[*x509.Certificate]string{}
 	for cert, path := range c.deciding() {
 		if text := DescribeExpiry(cert); text != "" {
 			texts = append(texts, "the certificate in "+path+" "+text)
+			due[cert] = path
 		}
 	}
 	if len(texts) == 0 {
@@ -129,24 +138,46 @@ func (c certificateFiles) expiring() []condition.Condition {
 	slices.Sort(texts)
 	return []condition.Condition{{
 		Name: condition.CertificateExpiring, Text: strings.Join(slices.Compact(texts), ", and "),
-		Remedy: "Replace the file with a renewed one. The server reads it without a restart",
+		Plan: c.renewal(due),
 	}}
+}
+
+// renewal knows that the operator does not write the files in --pki-dir.
+func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan {
+	if c.options == nil || c.options.PKIDir == "" {
+		return health.Renewal(time.Now(), due)
+	}
+	plan := remedy.Do(remedy.Follow(condition.CertificateUnusable).Noting("the server renews its certificates as soon as it can"))
+	for cert := range due {
+		if time.Until(cert.NotBefore) > 0 {
+			return remedy.Do(remedy.SetClock())
+		}
+		if cert.IsCA {
+			rotate := remedy.Run("begin a rotation of the CA", "keelson", "cert", "rotate-ca").Noting("that command says how to finish it")
+			if dir := setUpDir(c.options); dir != "" {
+				rotate.Words = append(rotate.Words, "--dir="+dir)
+			}
+			plan = remedy.Do(rotate)
+		}
+	}
+	return plan
 }
 
 // unusable finds bad files. Package listen goes on with what it had, so only the next start would show them.
 func (c certificateFiles) unusable() []condition.Condition {
+	paths := slices.Concat(c.chains, c.authorities, c.others)
 	switch err := c.reload(); {
 	case err == nil, outOfFiles(err): // url_unusable reports the latter
 		return nil
 	case errors.Is(err, listen.ErrRenewalRefused):
 		return []condition.Condition{{
 			Name: condition.CertificateUnusable, Text: err.Error(),
-			Remedy: "Fix the files, or put the old ones back. The server uses the old files only until it restarts, so restart it only if the change is intended",
+			Plan: health.RepairTLS(err, paths...).OrIf("the change is intended", remedy.Restart()),
 		}}
 	default:
 		return []condition.Condition{{
 			Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-			Remedy: "Fix the file. Until then the server uses the version that it read before",
+			Plan: health.RepairTLS(err, paths...),
 		}}
 	}
 }

@@ -14,16 +14,25 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // A knock is a new connection that ends as soon as the server has answered. The kernel completes a TCP handshake even for a server that
 // accepts nothing, so a dial alone proves too little. A knock ends before gRPC sees it. So it is in no metric, and causes no warning.
+//
+// A slow answer is not a missing one. A knock is late if it has run out of time after it has connected, while it waits for DNS, or
+// while this process gets too little CPU time. A late knock leaves the promise unknown, and is no fault of its URL.
 
 const (
 	// knockTimeout limits both attempts at one URL. It leaves a status the time to examine a failure.
 	knockTimeout = 2 * time.Second
+	// longKnockTimeout is for the regular checks of a URL whose last knock was late. Beyond that time an answer counts as missing.
+	longKnockTimeout = 8 * time.Second
+	// A process is starved if pauses of pulseInterval overrun by starvedAfter in all, during one round of knocks.
+	pulseInterval, starvedAfter = 50 * time.Millisecond, knockTimeout / 4
 	// knockPause is the time between the attempts. A server that stops or starts can fail the first in any way.
 	knockPause = 100 * time.Millisecond
 	// proxyDelay is how long greet withholds its SETTINGS.
@@ -34,25 +43,104 @@ const (
 
 var (
 	errNotGRPC = errors.New("the response is not gRPC")
+	errStarved = errors.New("this machine is too busy")
 
 	knocksCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not finished in time"}
 )
 
-// knockAll knocks at all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
-func knockAll[T any](ctx context.Context, targets []T, knock func(context.Context, T) error) []error {
-	ctx, cancel := context.WithTimeout(ctx, knockTimeout)
-	defer cancel()
+// knocking is one round of knocks.
+type knocking[T any] struct {
+	machine machine.Machine
+	// within limits both attempts at a target.
+	within time.Duration
+	knock  func(context.Context, T) error
+}
+
+// at knocks at all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
+func (k knocking[T]) at(ctx context.Context, targets []T) []error {
 	errs := make([]error, len(targets))
+	if len(targets) == 0 {
+		return errs
+	}
+	lost := measureStarving(ctx, k.machine)
+	ctx, cancel := context.WithTimeout(ctx, k.within)
+	defer cancel()
 	var all sync.WaitGroup
 	for i, target := range targets {
 		all.Go(func() {
-			if errs[i] = knock(ctx, target); errs[i] != nil && wait.Sleep(ctx, knockPause) {
-				errs[i] = knock(ctx, target)
+			if errs[i] = k.knock(ctx, target); errs[i] != nil && wait.Sleep(ctx, knockPause) {
+				if again := k.knock(ctx, target); !timedOut(again) { // the second attempt may have had too little time
+					errs[i] = again
+				}
 			}
 		})
 	}
 	all.Wait()
+	if lost() < starvedAfter {
+		return errs
+	}
+	for i, err := range errs {
+		if timedOut(err) || hungUp(err) { // the other side gives up on a slow handshake
+			errs[i] = errors.Join(errStarved, err)
+		}
+	}
 	return errs
+}
+
+// measureStarving returns a function that ends the measurement, and returns the time that this process has waited for a CPU.
+func measureStarving(ctx context.Context, m machine.Machine) (lost func() time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	last, total := time.Now(), make(chan time.Duration, 1)
+	go func() {
+		var sum time.Duration
+		for running := true; running; {
+			running = wait.Sleep(ctx, pulseInterval)
+			m.Yield()
+			now := time.Now()
+			sum += max(now.Sub(last)-pulseInterval, 0)
+			last = now
+		}
+		total <- sum
+	}()
+	return func() time.Duration {
+		cancel()
+		return <-total
+	}
+}
+
+// failedDial returns the error of a knock that has not connected, or nil.
+func failedDial(err error) *net.OpError {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" {
+		return failed
+	}
+	return nil
+}
+
+func failedLookup(err error) *net.DNSError {
+	lookup, _ := errors.AsType[*net.DNSError](err)
+	return lookup
+}
+
+// late reports whether a knock may only have been too impatient.
+func late(err error) bool {
+	return errors.Is(err, errStarved) || timedOut(err) && (failedDial(err) == nil || failedLookup(err) != nil)
+}
+
+// keptOut reports whether a connection was dropped or refused, as a firewall does.
+func keptOut(err error) bool {
+	failed := failedDial(err)
+	return failed != nil && failed.Net != "unix" && failedLookup(err) == nil && !outOfFiles(err) && !errors.Is(err, syscall.ENETUNREACH)
+}
+
+// lateKnock returns the evidence of a late knock.
+func lateKnock(target string, err error) condition.Evidence {
+	text := target + " takes new connections, but is slow to respond"
+	if lookup := failedLookup(err); lookup != nil {
+		text = "DNS is slow to respond for " + lookup.Name
+	} else if errors.Is(err, errStarved) {
+		text = "this machine is too busy to test new connections"
+	}
+	return condition.Evidence{State: condition.NotKnown, Text: text}
 }
 
 // outOfTime reports whether ctx has ended. A dial can notice the deadline a moment before ctx.Err does.
@@ -124,12 +212,14 @@ func outOfFiles(err error) bool {
 
 // describeKnock returns the cause of a failed knock. It omits the source port, because a condition is logged whenever its text changes.
 func describeKnock(err error) string {
-	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+	if lookup := failedLookup(err); lookup != nil {
 		return "DNS gives no address for " + lookup.Name
 	}
 	switch errno, ok := errors.AsType[syscall.Errno](err); {
 	case hungUp(err):
 		return "the other side closes the connection"
+	case late(err):
+		return "the other side takes the connection, but never responds"
 	case timedOut(err):
 		return "nothing responds"
 	case ok:
@@ -148,12 +238,10 @@ func withoutSecrets(text string) string {
 	return u.String()
 }
 
-const moreFilesRemedy = "Close idle clients, or raise the server's limit of open files"
-
 // urlUnusable returns the condition for a failed knock.
-func urlUnusable(target string, err error, remedy string) condition.Condition {
+func urlUnusable(target string, err error, plan remedy.Plan) condition.Condition {
 	if outOfFiles(err) {
-		remedy = moreFilesRemedy
+		plan = remedy.If("clients hold connections that they do not need", remedy.StopOther("those clients")).Or(remedy.Do(remedy.RaiseLimit(), remedy.Restart()))
 	}
-	return condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeKnock(err), Remedy: remedy}
+	return condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeKnock(err), Plan: plan}
 }

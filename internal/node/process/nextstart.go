@@ -17,7 +17,7 @@ func NextStart(ctx context.Context, o config.Options, site remedy.Site) []namepl
 	stopped.stopped = true
 	found := stopped.prove(ctx, condition.Full).Against
 	if hasFiles(&o) && len(found) == 0 {
-		found = directoryProof{datastore.Dirs(&o)}.prove(ctx, condition.Full).Against
+		found = directoryProof{Dirs: datastore.Dirs(&o)}.prove(ctx, condition.Full).Against
 	}
 	for i, c := range found {
 		if len(c.Plan) > 0 {

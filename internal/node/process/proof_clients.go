@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +18,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -23,7 +27,7 @@ import (
 // This file shows that a new client could connect. The server knocks at its own sockets, and at the URLs that it advertises.
 //
 // Behind NAT a server may be unable to reach a URL that its clients can. So a failure counts as "not shown" if the URL has never
-// worked from here, and mayBeTranslated sees signs of NAT. Every other failure breaks the promise.
+// worked from here, and mayBeTranslated sees signs of NAT. Every other failure breaks the promise, unless the knock was only late.
 
 var (
 	errNameMissing  = errors.New("its certificate lacks the name")
@@ -33,6 +37,7 @@ var (
 )
 
 type clientURLSettings struct {
+	options                   *config.Options // for the plans
 	machine                   machine.Machine
 	tls                       config.TLS
 	advertiseBound            bool
@@ -46,7 +51,11 @@ type clientProof struct {
 	// bound returns the server's sockets, and whether it takes clients on them.
 	bound       func() (endpoints, bool)
 	inContainer bool
-	worked      map[clientTarget]bool
+	own         *ownAddresses
+	// members returns the number of the store's servers.
+	members func() int
+	// worked has the targets that have ever answered, slow those whose last knock was late, and mute those that were late at a long knock too.
+	worked, slow, mute map[clientTarget]bool
 }
 
 // clientTarget is a socket or an advertised URL.
@@ -56,13 +65,32 @@ type clientTarget struct {
 	name                  string // the host that the certificate must name, if any
 }
 
+func (t clientTarget) host() string {
+	host, _, _ := net.SplitHostPort(t.address) // a socket's path has none
+	return host
+}
+
+func (t clientTarget) hasIP() bool { return ipOf(t.host()).IsValid() }
+
+// ip returns the address at which a knock has failed. It is invalid if that is not known.
+func (t clientTarget) ip(err error) netip.Addr {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && !t.hasIP() {
+		if to, ok := failed.Addr.(*net.TCPAddr); ok && to != nil {
+			return to.AddrPort().Addr().Unmap()
+		}
+	}
+	return ipOf(t.host())
+}
+
 func (a *assembly) proveClientURLs() condition.Proof {
-	return newClientProof(clientURLSettingsOf(&a.opts, a.host), func() (endpoints, bool) { return a.front.endpoints, a.front.accepting.Load() })
+	p := newClientProof(clientURLSettingsOf(&a.opts, a.host), func() (endpoints, bool) { return a.front.endpoints, a.front.accepting.Load() })
+	p.members = func() int { return len(a.group.Members()) }
+	return p.proof()
 }
 
 // ServingProof returns the host's evidence for condition.Serves. It holds for all stores. Call Listen first.
 func (h *Hosting) ServingProof() condition.Proof {
-	urls := newClientProof(clientURLSettingsOf(&h.opts, h.host), func() (endpoints, bool) { return h.clients, true })
+	urls := newClientProof(clientURLSettingsOf(&h.opts, h.host), func() (endpoints, bool) { return h.clients, true }).proof()
 	own := certificateFiles{chains: []string{h.opts.ClientTLS.CertFile}}
 	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
 		if own.anyInvalid() && !errors.Is(h.clients.checkTLS(), listen.ErrRenewalRefused) {
@@ -72,10 +100,15 @@ func (h *Hosting) ServingProof() condition.Proof {
 	}
 }
 
-func newClientProof(s clientURLSettings, bound func() (endpoints, bool)) condition.Proof {
-	p := &clientProof{clientURLSettings: s, bound: bound, inContainer: s.machine.Network == nil && inContainer(), worked: map[clientTarget]bool{}}
-	return sparingly(p.prove, func() string { return "" })
+func newClientProof(s clientURLSettings, bound func() (endpoints, bool)) *clientProof {
+	return &clientProof{
+		clientURLSettings: s, bound: bound, inContainer: s.machine.Network == nil && inContainer(),
+		own: newOwnAddresses(s.machine), members: func() int { return 1 },
+		worked: map[clientTarget]bool{}, slow: map[clientTarget]bool{}, mute: map[clientTarget]bool{},
+	}
 }
+
+func (p *clientProof) proof() condition.Proof { return sparingly(p.prove, p.own.refresh) }
 
 func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 	sockets, accepting := p.bound()
@@ -83,26 +116,53 @@ func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 		return condition.Evidence{State: condition.NotKnown, Text: "the server admits no clients yet"}
 	}
 	targets := append(targetsOf(sockets), p.advertised()...)
-	errs := knockAll(ctx, targets, p.knock)
+	own := len(targetsOf(sockets))
+	round := knocking[clientTarget]{p.machine, knockTimeout, p.knock}
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > longKnockTimeout &&
+		slices.ContainsFunc(targets, func(t clientTarget) bool { return p.slow[t] && !p.mute[t] }) {
+		round.within = longKnockTimeout
+	}
+	errs := round.at(ctx, targets)
 	all := []condition.Evidence{condition.KeptUnless()}
 	hasPort := func(u url.URL) bool { return u.Port() == p.advertiseURLs[0].Port() }
 	if !p.advertiseBound && p.advertisesDefault() && !slices.ContainsFunc(p.listenURLs, hasPort) {
 		all = append(all, condition.Evidence{State: condition.NotShown, Text: "--advertise-client-urls has its default, but the server listens elsewhere"})
 	}
+	// Only a prompt server shows that a silent URL leads somewhere else.
+	patient := round.within == longKnockTimeout && !slices.ContainsFunc(errs[:own], late)
 	for i, t := range targets {
-		switch err := errs[i]; {
-		case err == nil:
-			p.worked[t] = true
-		case t.advertised && !p.worked[t] && p.mayBeTranslated(err):
-			text := "the server cannot reach its own URL " + t.url + ", which may be due to NAT: " + describeKnock(err)
-			all = append(all, condition.Evidence{State: condition.NotShown, Text: text})
-		case outOfTime(ctx):
-			all = append(all, knocksCutShort)
-		default:
-			all = append(all, condition.KeptUnless(urlUnusable(t.url, err, p.remedy(t, err))))
+		err := errs[i]
+		p.worked[t] = p.worked[t] || err == nil
+		if !errors.Is(err, errStarved) && !outOfTime(ctx) {
+			p.slow[t] = late(err)
+			p.mute[t] = late(err) && (p.mute[t] || patient)
+		}
+		if err != nil {
+			all = append(all, p.judge(ctx, t, err))
 		}
 	}
 	return condition.Weigh(all...)
+}
+
+// judge returns the evidence of a failed knock.
+func (p *clientProof) judge(ctx context.Context, t clientTarget, err error) condition.Evidence {
+	ip := t.ip(err)
+	switch {
+	case p.hasLost(ip, t) && (failedDial(err) != nil || !late(err)) && !outOfFiles(err):
+		return condition.KeptUnless(p.lostAddress(ip, t))
+	case t.advertised && !p.worked[t] && p.mayBeTranslated(err) && (p.inContainer || !p.own.isNear(ip)):
+		text := "the server cannot reach its own URL " + t.url + ", which may be due to NAT: " + describeKnock(err)
+		return condition.Evidence{State: condition.NotShown, Text: text}
+	case outOfTime(ctx):
+		return knocksCutShort
+	case late(err) && (!p.mute[t] || errors.Is(err, errStarved)):
+		return lateKnock(t.url, err)
+	}
+	c := urlUnusable(t.url, err, p.plan(t, err))
+	if failedDial(err) != nil && p.own.lacks(ip) {
+		c.Text += fmt.Sprintf(", and %s is not an address of this machine, which has %s", ip, p.own)
+	}
+	return condition.KeptUnless(c)
 }
 
 func targetsOf(sockets endpoints) (all []clientTarget) {
@@ -180,8 +240,8 @@ func (p *clientProof) reachesOtherPort(conn net.Conn) bool {
 // mayBeTranslated reports whether NAT can explain an error. That is so in a container that listens on all addresses, as with
 // "docker run -p". It is also so for a silent public address, as in a cloud, unless the server listens only on loopback or public ones.
 func (p *clientProof) mayBeTranslated(err error) bool {
-	failed, ok := errors.AsType[*net.OpError](err)
-	if !ok || failed.Op != "dial" || failed.Net == "unix" {
+	failed := failedDial(err)
+	if failed == nil || failed.Net == "unix" {
 		return false
 	}
 	to, _ := failed.Addr.(*net.TCPAddr)
@@ -204,18 +264,85 @@ func inContainer() bool {
 	return os.Getpid() == 1 || os.Getenv("KUBERNETES_SERVICE_HOST") != "" || marked && os.Getpid() <= lastEarlyPID
 }
 
-func (p *clientProof) remedy(t clientTarget, err error) string {
+func (p *clientProof) plan(t clientTarget, err error) remedy.Plan {
+	certificate := cmp.Or(absoluteIfSet(p.tls.CertFile), "the certificate")
+	renew := func(with string) remedy.Step { return remedy.Renew(certificate, with).Noting(health.NoRestart) }
+	ip := t.ip(err)
 	switch {
 	case errors.Is(err, errNameMissing):
-		return "Renew " + cmp.Or(p.tls.CertFile, "the certificate") + " with that name, or restart with the right --advertise-client-urls"
-	case errors.Is(err, errNoServerAuth), errors.Is(err, errExpired):
-		return "Renew " + cmp.Or(p.tls.CertFile, "the certificate")
-	case t.advertised:
-		return "Restart with the right --advertise-client-urls and --listen-client-urls. If they are right, fix DNS or the firewall"
-	case timedOut(err):
-		return moreFilesRemedy + ". If it has few connections, fix this machine's firewall"
-	case t.network == "unix":
-		return "Make sure that its directory exists. Then restart the server, which creates the socket again"
+		return remedy.If("clients use that name", renew("a certificate that also names "+t.name)).OrIf("the name is wrong", p.advertise(t, "URL")...)
+	case errors.Is(err, errNoServerAuth):
+		return remedy.Do(renew("a certificate with the key usage serverAuth"))
+	case errors.Is(err, errExpired):
+		return remedy.Do(renew(""))
+	case failedLookup(err) != nil:
+		return remedy.If("the name is right", remedy.Resolve(t.host(), "this machine")).OrIf("it is wrong", p.advertise(t, "URL")...)
+	case !t.advertised && t.network == "unix":
+		restart := remedy.Restart().Noting("it creates the socket again")
+		if _, err := os.Stat(filepath.Dir(t.address)); err != nil {
+			return remedy.Do(remedy.PutBack(absoluteIfSet(filepath.Dir(t.address))), restart)
+		}
+		return remedy.Do(restart)
+	case keptOut(err) && (!t.advertised || p.own.has(ip) && p.listensAt(ip, t)):
+		return remedy.Do(remedy.Open(t.address, "the clients and the server itself").Noting("the server listens there, so a firewall keeps them out"))
+	case !t.advertised:
+		return remedy.Do(correctSettings(p.options), remedy.Restart())
+	case p.own.has(ip) || t.network == "unix" || errors.Is(err, errOtherPort):
+		return p.matchListener(t, ip)
 	}
-	return "Fix this machine's addresses or firewall, or the server's TLS flags"
+	plan := remedy.If("a load balancer or a proxy has that address", remedy.Redirect("it", p.directURL(ip)))
+	if failedDial(err) != nil && p.own.lacks(ip) {
+		return plan.Or(p.regain(ip, t))
+	}
+	return plan.OrIf("the URL is wrong", p.advertise(t, "URL")...)
+}
+
+// listensAt reports whether the server has a socket for clients at one of its own addresses, with a target's port.
+func (p *clientProof) listensAt(ip netip.Addr, t clientTarget) bool {
+	_, port, _ := net.SplitHostPort(t.address)
+	return slices.ContainsFunc(p.listenURLs, func(u url.URL) bool { return u.Port() == port && covers(u, ip) })
+}
+
+// covers reports whether a listening URL takes connections to an address of this machine.
+func covers(u url.URL, ip netip.Addr) bool {
+	bound := ipOf(u.Hostname())
+	return !isSocket(u) && (u.Hostname() == "" || bound.IsUnspecified() || bound == ip || u.Hostname() == "localhost" && ip.IsLoopback())
+}
+
+// matchListener returns the plan for an advertised URL of this machine that fits none of the server's sockets.
+func (p *clientProof) matchListener(t clientTarget, ip netip.Addr) remedy.Plan {
+	i := slices.IndexFunc(p.listenURLs, func(u url.URL) bool { return covers(u, ip) })
+	switch {
+	case t.network == "unix":
+		return remedy.Do(p.advertise(t, "URL")...)
+	case i >= 0:
+		return remedy.Do(p.advertise(t, p.listenURLs[i].Scheme+"://"+net.JoinHostPort(t.host(), p.listenURLs[i].Port()))...)
+	}
+	scheme, _, _ := strings.Cut(t.url, ":")
+	_, port, _ := net.SplitHostPort(t.address)
+	more := shown(p.listenURLs) + "," + scheme + "://" + net.JoinHostPort(cmp.Or(ip, netip.IPv4Unspecified()).String(), port)
+	return remedy.If("clients should reach the server there", remedy.Set("listen-client-urls", more), remedy.Restart()).
+		OrIf("the URL is wrong", p.advertise(t, "URL")...)
+}
+
+// advertise returns the steps that replace one of the advertised URLs.
+func (p *clientProof) advertise(t clientTarget, instead string) []remedy.Step {
+	all := strings.Split(shown(p.advertiseURLs), ",")
+	if i := slices.Index(all, t.url); i >= 0 {
+		all[i] = instead
+	}
+	set := remedy.Set("advertise-client-urls", strings.Join(all, ","))
+	if instead == "URL" {
+		set.Note = "the server listens on " + shown(p.listenURLs)
+	}
+	return []remedy.Step{set, remedy.Restart()}
+}
+
+// directURL returns a URL at which a proxy at some address would reach the server.
+func (p *clientProof) directURL(proxy netip.Addr) string {
+	own := p.own.successor(proxy)
+	if i := slices.IndexFunc(p.listenURLs, func(u url.URL) bool { return covers(u, own) }); own.IsValid() && i >= 0 {
+		return p.listenURLs[i].Scheme + "://" + net.JoinHostPort(own.String(), p.listenURLs[i].Port())
+	}
+	return "this server"
 }

@@ -1,10 +1,13 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"slices"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/mounts"
@@ -13,10 +16,15 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // directoryProof looks at what lies beside the database and the Raft log, as a start does. The store examines those two.
-type directoryProof struct{ datadir.Dirs }
+type directoryProof struct {
+	datadir.Dirs
+	// installed is the result of installedFlag.
+	installed string
+}
 
 func (d directoryProof) prove(context.Context, condition.Effort) condition.Evidence {
 	c, err := d.Inspect()
@@ -28,21 +36,38 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 		return condition.KeptUnless(found...)
 	case err != nil:
 		return restartUnsafe("the next start would not serve this data: "+err.Error(),
-			"If that file was put there by mistake, move it away. Otherwise see docs/emergencies/does-not-start.md")
+			d.removeObstacle(c, err))
 	}
 	path := datadir.Lineage.In(d.DataDir)
 	if data, err := os.ReadFile(path); err == nil && lineage.DecodePending(data).Lineage == nil {
-		return restartUnsafe(path+" is damaged, so the next start would ignore it", "Delete that file. The cluster needed it only until it had elected its first leader")
+		return restartUnsafe(path+" is damaged, so the next start would ignore it",
+			remedy.Do(remedy.MoveAway(restore.Absolute(path)).Noting("the cluster needed it only until it had elected its first leader")))
 	}
 	for _, dir := range []string{d.DataDir, c.RaftPath} {
 		if mounts.OutOfInodes(dir) {
-			return restartUnsafe("the disk of "+restore.Absolute(dir)+" has run out of inodes", "Delete other files on that disk. df -i shows how many are free")
+			return restartUnsafe("the disk of "+restore.Absolute(dir)+" has run out of inodes",
+				remedy.Do(remedy.FreeSpace(restore.Absolute(dir)).Noting("each file takes an inode, and df -i shows how many are free")))
 		}
 	}
 	if mounts.InMemory(datadir.Database.In(d.DataDir)) || mounts.InMemory(c.RaftPath) {
 		return condition.Evidence{State: condition.NotSetUp, Text: "its files are in memory (tmpfs), so a reboot deletes them"}
 	}
 	return condition.KeptUnless()
+}
+
+// removeObstacle returns the plan for an error of checkNotes.
+func (d directoryProof) removeObstacle(c datadir.Contents, err error) remedy.Plan {
+	paths := []string{datadir.Forcing.Beside(c.RaftPath)}
+	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering, datadir.Repairing} {
+		paths = append(paths, note.In(d.DataDir))
+	}
+	target := "that file"
+	if i := slices.IndexFunc(paths, func(path string) bool { there, _ := datadir.Exists(path); return there }); i >= 0 {
+		target = restore.Absolute(paths[i])
+	} else if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		target = restore.Absolute(failed.Path)
+	}
+	return remedy.If("that file was put there by mistake", remedy.MoveAway(target).Noting("each such file is explained in docs/emergencies/does-not-start.md"))
 }
 
 // checkNotes returns why a start would refuse the directory, or set its data aside.
@@ -64,15 +89,16 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 	if there, _ := datadir.Exists(datadir.Lost.In(d.DataDir)); !there {
 		return nil
 	}
+	accept := remedy.Run("accept the loss", "keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir))
 	return []condition.Condition{{
 		Name: condition.WritesLost, Reason: reason.RaftLogCut,
 		Text: "at startup, acknowledged writes were missing from the end of the Raft log, and the store has continued without them",
-		Remedy: "Examine the disk. Restore a backup that has those writes. " +
-			"To continue without them, log in to this server's machine and run: " +
-			condition.Command("keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir)),
+		Plan: remedy.If("a backup has those writes", remedy.Run("restore it", "keelson", "restore", cmp.Or(d.installed, "--local"), "--from=BACKUP")).
+			Losing("the writes since that start").
+			OrIf("you can do without them", accept.Noting("a disk that has lost writes may do so again")).Losing("those writes"),
 	}}
 }
 
-func restartUnsafe(text, remedy string) condition.Evidence {
-	return condition.KeptUnless(condition.Condition{Name: condition.RestartUnsafe, Text: text, Remedy: remedy})
+func restartUnsafe(text string, plan remedy.Plan) condition.Evidence {
+	return condition.KeptUnless(condition.Condition{Name: condition.RestartUnsafe, Text: text, Plan: plan})
 }

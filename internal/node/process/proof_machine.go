@@ -22,6 +22,11 @@ import (
 
 // This file checks what a start needs of the machine: its addresses, and the server's binary.
 
+// absentAddress is the error for an IP address that cannot be bound.
+type absentAddress struct{ ip string }
+
+func (e *absentAddress) Error() string { return e.ip + " is not an address of this machine" }
+
 // checkAddresses binds each IP address for a moment. It also tries the port, if that is new.
 func checkAddresses(running, next config.URLs) error {
 	for _, u := range next {
@@ -42,7 +47,9 @@ func checkAddresses(running, next config.URLs) error {
 		}
 		if err == nil {
 			socket.Close()
-		} else if errno, _ := errors.AsType[syscall.Errno](err); errno == syscall.EADDRNOTAVAIL || errno == syscall.EADDRINUSE {
+		} else if errno, _ := errors.AsType[syscall.Errno](err); errno == syscall.EADDRNOTAVAIL {
+			return fmt.Errorf("listen on %s: %w", u.Host, &absentAddress{u.Hostname()})
+		} else if errno == syscall.EADDRINUSE {
 			return fmt.Errorf("listen on %s: %w", u.Host, errno)
 		}
 	}

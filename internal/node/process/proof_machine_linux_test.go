@@ -38,7 +38,7 @@ func TestAddressesOfNextStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	for host, want := range map[string]string{"127.0.0.1:2379": "<nil>", "192.0.2.1:2379": "cannot assign", taken.Addr().String(): "in use"} {
+	for host, want := range map[string]string{"127.0.0.1:2379": "<nil>", "192.0.2.1:2379": "not an address of this machine", taken.Addr().String(): "in use"} {
 		if err := checkAddresses(config.Default().ListenClientURLs, config.URLs{{Scheme: "http", Host: host}}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %s", host, err, want)
 		}

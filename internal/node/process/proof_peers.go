@@ -7,13 +7,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -32,6 +36,7 @@ var errWrongSource = errors.New("it probably lacks the address that this member 
 // peerProof has the state of that proof, for one promise.
 type peerProof struct {
 	cluster *cluster.Cluster
+	name    string // of this member
 	tls     peerTLS
 	promise condition.Promise
 	// accepted is the last configuration that another member has accepted.
@@ -39,7 +44,7 @@ type peerProof struct {
 }
 
 func (a *assembly) provePeerURLs(c *cluster.Cluster, promise condition.Promise) condition.Proof {
-	p := &peerProof{cluster: c, tls: a.peerTLS, promise: promise}
+	p := &peerProof{cluster: c, name: a.opts.Name, tls: a.peerTLS, promise: promise}
 	return sparingly(p.prove, func() string {
 		contacts, _ := c.Contacts()
 		if slices.ContainsFunc(contacts, func(to cluster.Contact) bool { return !to.Connected && usesTLS(to) }) {
@@ -57,11 +62,17 @@ func (p *peerProof) prove(ctx context.Context) condition.Evidence {
 	config := p.tls.client.Config()
 	contacts, dialing := p.cluster.Contacts()
 	contacts = slices.DeleteFunc(contacts, func(to cluster.Contact) bool { return !to.Connected && !usesTLS(to) })
-	errs := knockAll(ctx, contacts, func(ctx context.Context, to cluster.Contact) error { return knockAtPeer(ctx, dialing, to) })
+	knock := func(ctx context.Context, to cluster.Contact) error { return knockAtPeer(ctx, dialing, to) }
+	errs := knocking[cluster.Contact]{dialing.Machine, knockTimeout, knock}.at(ctx, contacts)
 	var faults []condition.Condition
+	var doubts []condition.Evidence
 	for i, to := range contacts {
 		if errs[i] == nil {
 			p.accepted = config
+		} else if late(errs[i]) {
+			if to.Connected && p.stillAnswers(ctx, to) {
+				doubts = append(doubts, lateKnock(to.Name+" at "+withoutSecrets(to.URL), errs[i]))
+			}
 		} else if c, ok := p.fault(ctx, to, errs[i]); ok && c.Causes != nil {
 			faults = slices.Insert(faults, 0, c)
 		} else if ok {
@@ -75,7 +86,7 @@ func (p *peerProof) prove(ctx context.Context) condition.Evidence {
 	case len(faults) == 0 && untested && p.promise == condition.Restart:
 		return condition.Evidence{State: condition.NotKnown, Text: "no other member is up to test the peer certificate"}
 	}
-	return condition.Weigh(condition.KeptUnless(faults...)) // keeps the first of each name
+	return condition.Weigh(append(doubts, condition.KeptUnless(faults...))...) // keeps the first of each name
 }
 
 func knockAtPeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) error {
@@ -85,7 +96,7 @@ func knockAtPeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) 
 	}
 	defer conn.Close()
 	if err = greet(ctx, conn); hungUp(err) && usesTLS(to) {
-		return errWrongSource
+		return errors.Join(errWrongSource, err)
 	}
 	return err
 }
@@ -100,34 +111,63 @@ func (p *peerProof) fault(ctx context.Context, to cluster.Contact, err error) (c
 	}
 	target := to.Name + " at " + withoutSecrets(to.URL)
 	if alertIn(err) != "" {
-		return urlUnusable(target, err, "Give all members the same TLS versions and cipher suites"), true
+		const note = "all members need a TLS version and a cipher suite in common"
+		return urlUnusable(target, err, remedy.Do(
+			remedy.Correct("--tls-min-version, --tls-max-version or --cipher-suites").Noting(note), remedy.Restart())), true
 	}
+	return urlUnusable(target, err, p.reach(to, err)), to.Connected && p.stillAnswers(ctx, to)
+}
+
+func (p *peerProof) stillAnswers(ctx context.Context, to cluster.Contact) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	remedy := "Fix DNS or the firewall before any member restarts. If the peer URL has changed, restart " + to.Name + " with it, or change it back"
-	return urlUnusable(target, err, remedy), to.Connected && p.cluster.StillAnswers(ctx, to.ID)
+	return p.cluster.StillAnswers(ctx, to.ID)
+}
+
+// reach returns the plan for a member that answers on an open connection, but takes no new one. It runs, so it listens.
+func (p *peerProof) reach(to cluster.Contact, err error) remedy.Plan {
+	const note = "until then the members stay connected only as long as neither restarts"
+	address := withoutSecrets(to.URL)
+	if u, err := url.Parse(to.URL); err == nil && u.Host != "" {
+		address = u.Host
+	}
+	relisten := []remedy.Step{remedy.Set("listen-peer-urls", "URL").On(to.Name).Noting("it must cover " + address), remedy.Restart().On(to.Name)}
+	switch lookup := failedLookup(err); {
+	case lookup != nil:
+		return remedy.Do(remedy.Resolve(lookup.Name, "the address of "+to.Name).Noting(note))
+	case keptOut(err):
+		return remedy.If(to.Name+" listens at that address", remedy.Open(address, p.name).On(to.Name).Noting(note)).OrIf("its peer URL has changed", relisten...)
+	case errors.Is(err, syscall.ENETUNREACH):
+		return remedy.Do(remedy.Correct("the route to " + address).Noting(note))
+	}
+	return remedy.If("a proxy has that address", remedy.Redirect("the proxy", "the peer port of "+to.Name)).OrIf("the peer URL has changed", relisten...)
 }
 
 func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.Condition, bool) {
-	const noRestart = ". That needs no restart"
-	own := cmp.Or(p.tls.files.ClientCertFile, p.tls.files.CertFile, "--peer-cert-file")
+	files := p.tls.files
+	own := cmp.Or(files.ClientCertFile, files.CertFile, "--peer-cert-file")
+	theirs := func(with string) remedy.Step {
+		return remedy.Renew("the peer certificate", with).On(to.Name).Noting(health.NoRestart)
+	}
+	correct := func(path string) remedy.Step { return remedy.Correct(path).Noting(health.NoRestart) }
 	c := condition.Condition{Name: condition.CertificateUnusable}
 	switch {
 	case errors.Is(err, listen.ErrRevoked):
-		c.Text = "the peer certificate of " + to.Name + " is revoked by " + p.tls.files.CRLFile
-		c.Remedy = "Renew that certificate, or fix the revocation list" + noRestart
+		c.Text = "the peer certificate of " + to.Name + " is revoked by " + files.CRLFile
+		c.Plan = remedy.Do(theirs("")).OrIf("it was revoked by mistake", correct(files.CRLFile))
 	case errors.Is(err, listen.ErrClientRejected):
 		c.Text = "the peer certificate of " + to.Name + " has none of the allowed names"
-		c.Remedy = "Renew it with a name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname" + noRestart
+		c.Plan = remedy.Do(theirs("one that has a name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname"))
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		c.Text = "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
-		c.Remedy = "Replace that certificate. If it is right, fix this member's " + cmp.Or(p.tls.files.TrustedCAFile, "--peer-trusted-ca-file") + noRestart
+		c.Plan = remedy.Do(theirs("a valid one")).OrIf("that certificate is right", correct(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
 	case errors.Is(err, errWrongSource), strings.Contains(alertIn(err), "certificate"):
-		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), err.Error())
+		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), errWrongSource.Error())
 		if flaw := p.tls.client.Flaw(); flaw != nil {
 			c.Text = "the member " + to.Name + " refuses this member: " + flaw.Error()
 		}
-		c.Remedy = "Replace " + own + ". If it is right, fix the peer CAs or the revocation list of " + to.Name + noRestart
+		c.Plan = remedy.Do(remedy.Renew(own, "a valid certificate").Noting(health.NoRestart)).
+			OrIf("that certificate is right", correct("the peer CAs or the revocation list").On(to.Name))
 	}
 	return c, c.Text != ""
 }

@@ -3,12 +3,16 @@ package process
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -17,6 +21,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -66,24 +72,31 @@ func (p *settingsProof) readOnce(path string) bool {
 }
 
 func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) condition.Evidence {
-	const fails, fix = "the next start would fail: ", "Fix that file or setting before the server restarts"
+	const fails = "the next start would fail: "
 	piped := condition.Evidence{State: condition.NotShown, Text: "a setting comes from a pipe, which cannot be read again"}
 	result, next := condition.KeptUnless(), p.running
 	var err error
 	if p.readOnce(next.ConfigFile) {
 		result = piped
 	} else if next, err = p.running.Reload(); err != nil {
-		return restartUnsafe(fails+"--config-file "+p.running.ConfigFile+": "+strings.TrimPrefix(err.Error(), p.running.ConfigFile+": "), fix)
+		if !errors.As(err, new(*config.FileError)) && !errors.As(err, new(*fs.PathError)) {
+			err = &config.FileError{Path: p.running.ConfigFile, Err: err}
+		}
+		return restartUnsafe(fails+err.Error(), p.repair(err, nil))
 	}
 	if key := p.leadsAway(&next); key != "" {
-		return restartUnsafe(fmt.Sprintf("with the %s that is now in %s, the server would not come back as the same server after a restart", key, next.ConfigFile),
-			"Undo that setting. If it is part of a planned change, finish the change and restart the server")
+		place := next.ConfigFile
+		if line := next.LineOf(key); line > 0 {
+			place = fmt.Sprintf("line %d of %s", line, place)
+		}
+		return restartUnsafe(fmt.Sprintf("with the %s that is now in %s, the server would not come back as the same server after a restart", key, place),
+			remedy.If("the change is a mistake", correctSettings(&next)).OrIf("it is planned, and all else is ready for it", remedy.Restart()))
 	}
 	for _, step := range p.steps(&next) {
 		if slices.ContainsFunc(step.files, p.readOnce) {
 			result = piped
 		} else if err := step.run(); err != nil {
-			return restartUnsafe(fails+err.Error(), fix)
+			return restartUnsafe(fails+err.Error(), p.repair(err, step.files))
 		}
 	}
 	if flag := p.untestable(&next); flag != "" {
@@ -99,8 +112,54 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 		return condition.Evidence{State: condition.NotKnown, Text: "the database has not responded to a new connection in time"}
 	default:
 		return restartUnsafe("a new connection to the database fails: "+strings.Join(strings.Fields(err.Error()), " "),
-			"Fix the password, the role, pg_hba.conf or the network, as the message says. Until then, do not restart the server")
+			p.reconnect(&next, err))
 	}
+}
+
+// repair returns the plan for a step of the start that has failed, given the files that it reads.
+func (p *settingsProof) repair(err error, files []string) remedy.Plan {
+	settings := correctSettings(&p.running)
+	if absent, ok := errors.AsType[*absentAddress](err); ok {
+		return remedy.If("no other machine uses "+absent.ip, remedy.Assign(absent.ip)).OrIf("the address is wrong", settings, remedy.Restart())
+	}
+	if errors.As(err, new(*config.FileError)) {
+		return remedy.Do(settings)
+	}
+	steps := health.RepairFiles(err, append(slices.Clone(files), p.program.path)...)
+	switch {
+	case len(steps) == 0:
+		return remedy.Do(settings)
+	case errors.Is(err, fs.ErrNotExist) && p.running.ConfigFile != "" && steps[0].Target != p.running.ConfigFile && steps[0].Target != p.program.path:
+		return remedy.If("that path is right", steps...).OrIf("it is a typo", settings)
+	}
+	return remedy.Do(steps...)
+}
+
+// reconnect returns the plan for a database that serves the open connections, but takes no new one.
+func (p *settingsProof) reconnect(next *config.Options, err error) remedy.Plan {
+	const note = "until then the server works only as long as its connections stay open, so a restart would fail"
+	const wrongPassword, notAdmitted = "28P01", "28000"
+	var state string
+	if refusal, ok := errors.AsType[interface {
+		error
+		SQLState() string
+	}](err); ok {
+		state = refusal.SQLState()
+	}
+	step := remedy.RepairPlace(remedy.Database)
+	switch lookup, unresolved := errors.AsType[*net.DNSError](err); {
+	case state == wrongPassword && next.DatastorePasswordFile != "":
+		step = remedy.Correct(restore.Absolute(next.DatastorePasswordFile))
+	case state == wrongPassword:
+		step = remedy.Correct("the database's password in the server's settings")
+	case state == notAdmitted:
+		step = remedy.Correct("the role or its line in pg_hba.conf").On(remedy.Database)
+	case unresolved:
+		step = remedy.Resolve(lookup.Name, "the database's address")
+	case errors.Is(err, syscall.ECONNREFUSED):
+		step = remedy.Open(databaseOf(next), next.Name).On(remedy.Database)
+	}
+	return remedy.Do(step.Noting(note))
 }
 
 // reachFlags matches the flags that decide who can reach a server, and whom it trusts.

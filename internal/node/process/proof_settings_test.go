@@ -54,9 +54,10 @@ func TestSettingsProof(t *testing.T) {
 		{"config", strings.Replace(base, ": a\n", ": b\n", 1), "the name"},
 		{"config", strings.Replace(base, "wal-dir: wal\n", "", 1), "the wal-dir"},
 		{"config", "", "the data-dir"},
+		{"config", strings.Replace(base, ": data", ": other", 1), "line 2 of"},
 		{"config", "datastore: 'memory:'", "the datastore"},
 		{"config", base + "force-new-cluster: true", "force-new-cluster"},
-		{"config", base + "{", "--config-file"},
+		{"config", base + "{", "config: line 10: "},
 		{"config", base + "election-timeout: 1", "election-timeout"},
 		{"config", base + "log-outputs: [missing/log]", "--log-outputs"},
 		{"config", base + "peer-transport-security: {cert-file: typo.crt, key-file: typo.key}", "typo.crt"},
@@ -91,7 +92,7 @@ func TestDirectoryProof(t *testing.T) {
 		"raft.forcing": "interrupted", "wal/0.wal": "of an etcd", "lineage-v1": "is damaged", "raft.pact/x": "not from this server",
 		"raft.pact": "", "notes": "", "README": "",
 	} {
-		d := directoryProof{datadir.Dirs{DataDir: t.TempDir()}}
+		d := directoryProof{Dirs: datadir.Dirs{DataDir: t.TempDir()}}
 		putFile(t, datadir.Database.In(d.DataDir), "x")
 		putFile(t, filepath.Join(datadir.MemberDir(d.DataDir), file), "x")
 		expectFinding(t, d.prove, want)

@@ -127,7 +127,7 @@ func TestPeerCertificateOfWrongCA(t *testing.T) {
 				t.Errorf("n%d has only %v", i, n.Conditions().All())
 			}
 			for _, found := range n.Conditions().All() {
-				if strings.Contains(found.Remedy, "network") {
+				if strings.Contains(found.FullRemedy(), "network") {
 					t.Errorf("n%d says: %v", i, found)
 				}
 			}
@@ -196,24 +196,22 @@ func TestRotationOfPeerCA(t *testing.T) {
 func TestAdvertisedClientURLs(t *testing.T) {
 	const plain, secure, notShown = "http://0.0.0.0:70", "https://0.0.0.0:70", "not shown"
 	for name, c := range map[string]struct{ listen, advertise, want string }{
-		"right":           {secure, "https://127.0.0.1:70", ""},
-		"default":         {"http://127.0.0.1:70", "http://localhost:2379", notShown},
-		"any port":        {"http://127.0.0.1:0", "http://127.0.0.1:1", ""},
-		"wrong port":      {plain, "http://u:secret@127.0.0.1:71", "http://127.0.0.1:71 fails: connection refused"},
-		"wrong host":      {plain, "http://typo.test:70", "DNS"},
-		"wrong scheme":    {secure, "http://127.0.0.1:70", "url_unusable"},
-		"accepts nothing": {plain, "http://127.0.0.1:72", "nothing responds"},
-		"metrics port":    {plain, "http://127.0.0.1:73", "metrics"},
-		"missing name":    {secure, "https://localhost:70", "lacks the name localhost"},
-		"public":          {plain, "http://192.0.2.1:70", notShown},
-		"only loopback":   {"http://127.0.0.1:70", "http://192.0.2.1:70", "nothing responds"},
+		"right":         {secure, "https://127.0.0.1:70", ""},
+		"default":       {"http://127.0.0.1:70", "http://localhost:2379", notShown},
+		"any port":      {"http://127.0.0.1:0", "http://127.0.0.1:1", ""},
+		"wrong port":    {plain, "http://u:secret@127.0.0.1:71", "http://127.0.0.1:71 fails: connection refused"},
+		"wrong host":    {plain, "http://typo.test:70", "make DNS resolve typo.test"},
+		"wrong scheme":  {secure, "http://127.0.0.1:70", "url_unusable"},
+		"metrics port":  {plain, "http://127.0.0.1:73", "metrics"},
+		"missing name":  {secure, "https://localhost:70", "lacks the name localhost"},
+		"public":        {plain, "http://192.0.2.1:70", notShown},
+		"only loopback": {"http://127.0.0.1:70", "http://192.0.2.1:70", "nothing responds"},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
 			m, d := nt.NewMembers(t, 1), testcert.NewDir(t, t.TempDir())
 			wall := &firewall{Network: m.Machine.Network}
 			wall.blocked.Store("192.0.2.1:70")
 			m.Machine.Network = wall
-			bubble.Listen(t, "127.0.0.1:72")
 			d.Issue("s", "127.0.0.1")
 			n, _ := m.StartOne(t, 0, "--listen-client-urls="+c.listen, "--advertise-client-urls="+c.advertise,
 				"--listen-metrics-urls=http://127.0.0.1:73", "--cert-file="+d.File("s.crt"), "--key-file="+d.File("s.key"))
@@ -225,6 +223,18 @@ func TestAdvertisedClientURLs(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Only the regular checks wait long enough to tell a silent URL from a slow one.
+func TestURLThatAcceptsNothing(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		bubble.Listen(t, "127.0.0.1:72")
+		n, _ := nt.NewMembers(t, 1).StartOne(t, 0, "--listen-client-urls=http://0.0.0.0:70", "--advertise-client-urls=http://127.0.0.1:72")
+		time.Sleep(5 * time.Second)
+		assert.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotKnown)
+		time.Sleep(time.Minute)
+		wantPromises(t, n, "never responds. Set --advertise-client-urls=http://127.0.0.1:70", "")
+	})
 }
 
 func TestExpiryOfServerCertificate(t *testing.T) {

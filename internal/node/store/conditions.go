@@ -1,9 +1,11 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math"
 	"slices"
 	"strings"
@@ -20,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/sqllog"
@@ -35,10 +38,6 @@ const (
 	proofTimeout = 10 * time.Second
 	// probeTimeout limits the test whether a failed storage works again.
 	probeTimeout = time.Second
-
-	diskFullRemedy = "Delete other files on that disk, or enlarge it. Do not delete the server's own files. Writes then resume without a restart"
-	reserveRemedy  = "Delete other files on that disk, enlarge it, or free old versions with keelson reclaim. Writes then resume without a restart"
-	hangRemedy     = "Check that disk. The server resumes when the disk responds again"
 )
 
 // watchConditions registers the store's own checks and proofs, and the given ones. The result ends their conditions.
@@ -72,21 +71,82 @@ func one(name condition.Name, text, remedy string, command ...string) []conditio
 	return []condition.Condition{{Name: name, Text: text, Remedy: remedy, Command: command}}
 }
 
-func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
-	disk := "the database"
-	if len(s.opts.Dirs) > 0 {
-		disk = "the disk of " + strings.Join(s.opts.Dirs, " or ")
+func planned(name condition.Name, text string, plan remedy.Plan) []condition.Condition {
+	return []condition.Condition{{Name: name, Text: text, Plan: plan}}
+}
+
+func (s *Store) setup() health.Setup {
+	return health.Setup{
+		Dirs: s.opts.Dirs, Self: s.MemberID(), Members: s.Group.Members(),
+		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Installed: cmp.Or(s.opts.Installed, "--local"),
 	}
+}
+
+// placeOf returns the directory that an error is about, or remedy.Database. The error may be nil.
+func (s *Store) placeOf(err error) string {
+	if len(s.opts.Dirs) == 0 {
+		return remedy.Database
+	}
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		for _, dir := range slices.Backward(s.opts.Dirs) {
+			if strings.HasPrefix(failed.Path, dir+"/") {
+				return dir
+			}
+		}
+	}
+	return strings.Join(s.opts.Dirs, " or ")
+}
+
+// fullestPlace is like placeOf, for a disk that is full.
+func (s *Store) fullestPlace() string {
+	if len(s.opts.Dirs) < 2 {
+		return s.placeOf(nil)
+	}
+	free := func(dir string) int64 {
+		bytes, _, _ := mounts.Room(dir) // a disk that cannot be measured counts as full
+		return bytes
+	}
+	return slices.MinFunc(s.opts.Dirs, func(a, b string) int { return cmp.Compare(free(a), free(b)) })
+}
+
+func diskOf(place string) string {
+	if place == remedy.Database {
+		return place
+	}
+	return "the disk of " + place
+}
+
+func freeSpace(place string) remedy.Plan {
+	return remedy.Do(remedy.FreeSpace(place).Noting("the server needs all of its own files, and continues without a restart"))
+}
+
+// freeOrReclaim is for a disk that has room for a compaction.
+func freeOrReclaim(place string) remedy.Plan {
+	return freeSpace(place).Or(health.Reclaim("the store itself fills that disk"))
+}
+
+func awaitDisk(place string) remedy.Plan {
+	return remedy.Do(remedy.RepairDisk(place).Noting("the server continues when the disk responds again"))
+}
+
+// StalledStart returns the condition of a server that repeats its first write. No check runs before that write is done.
+func StalledStart() condition.Condition {
+	const text = "the first write to the disk has timed out, so the server cannot start yet"
+	return condition.Condition{Name: condition.StorageFailing, Text: text, Plan: awaitDisk(health.TheDataDirectory)}
+}
+
+func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	// This comes first, because the other tests would hang too. A member that waits for room also counts as stalled.
 	if s.hangs() && !errors.Is(s.diskFailure(), drivers.ErrNoSpace) {
-		return one(condition.StorageFailing, disk+" hangs", hangRemedy)
+		return planned(condition.StorageFailing, diskOf(s.placeOf(nil))+" hangs", awaitDisk(s.placeOf(nil)))
 	}
 	if found := s.checkPaths(ctx); found != nil {
 		return found
 	}
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
-			return one(condition.StorageFailing, err.Error(), "Check that disk, and the kernel's log. Do not restart the server yet: see docs/emergencies/damaged.md")
+			const note = "the kernel's log has the details. Until then the server may be unable to restart, and its memory may have the only copy of some data"
+			return planned(condition.StorageFailing, err.Error(), remedy.Do(remedy.RepairDisk(cmp.Or(s.opts.Database, s.placeOf(err))).Noting(note)))
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -95,21 +155,30 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if err != nil {
 		err = s.failure() // the probe may only have run out of time
 	}
+	place := s.placeOf(err)
 	switch {
 	case errors.Is(err, mounts.ErrReserve):
-		return one(condition.DiskFull, disk+" is full, so writes fail", reserveRemedy)
+		place = s.fullestPlace()
+		return planned(condition.DiskFull, diskOf(place)+" is full, so writes fail", freeOrReclaim(place))
 	case errors.Is(err, drivers.ErrNoSpace):
-		return one(condition.DiskFull, disk+" is full, so writes fail", diskFullRemedy)
+		place = s.fullestPlace()
+		return planned(condition.DiskFull, diskOf(place)+" is full, so writes fail", freeSpace(place))
 	case errors.Is(err, sqllog.ErrTimeout) && s.mayRelax():
-		return one(condition.StorageFailing, disk+" hangs", hangRemedy+". "+health.RelaxRemedy)
+		return planned(condition.StorageFailing, diskOf(place)+" hangs", awaitDisk(place).Or(health.Relax()))
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
 	}
-	cause := etcdv3.Explain(err)
+	cause, repair := etcdv3.Explain(err), remedy.RepairDisk(place)
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && s.raft != nil {
 		cause += " (" + errno.Error() + ")"
 	}
-	return one(condition.StorageFailing, disk+" fails: "+cause, "Check the disk or the database. The server's log has the details")
+	switch {
+	case place == remedy.Database:
+		repair = remedy.RepairPlace(place)
+	case errors.Is(err, fs.ErrPermission):
+		repair = remedy.Permit(place)
+	}
+	return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(repair.Noting("the server's log has the details")))
 }
 
 func (s *Store) hangs() bool {
@@ -131,8 +200,7 @@ func (s *Store) checkRoom(context.Context) (found []condition.Condition) {
 			fullest = &usagepb.Disk{FreeBytes: free, TotalBytes: total}
 		}
 		if (mounts.Space{Free: free, Total: total}).Low() && !errors.Is(s.failure(), drivers.ErrNoSpace) {
-			found = one(condition.DiskLow, fmt.Sprintf("the disk of %s has only %s free", dir, humanize.Bytes(uint64(free))),
-				"Delete other files on that disk, or enlarge it. keelson reclaim frees the space that the store does not need")
+			found = planned(condition.DiskLow, fmt.Sprintf("the disk of %s has only %s free", dir, humanize.Bytes(uint64(free))), freeOrReclaim(dir))
 		}
 	}
 	s.disk.Store(fullest)
@@ -195,6 +263,7 @@ func (s *Store) checkQuotas(context.Context) []condition.Condition {
 func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Condition {
 	ix := s.Data.Index()
 	var fullest string
+	var limit mvcc.Quota
 	var count int
 	var most float64
 	for _, q := range ix.Quotas() {
@@ -208,7 +277,7 @@ func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Conditi
 			}
 			count++
 			if share > most {
-				fullest, most = use.Range.Start, share
+				fullest, limit, most = use.Range.Start, q, share
 			}
 		}
 	}
@@ -219,5 +288,23 @@ func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Conditi
 	if count > 1 {
 		text += fmt.Sprintf(" (%d prefixes are close to their quotas)", count)
 	}
-	return one(condition.AtQuota, text, "Delete keys under that prefix, or raise the quota with keelson quota set. keelson quota list shows all quotas")
+	deleting := remedy.If("you can do without some of those keys", remedy.DeleteKeys(fmt.Sprintf("%.200q", fullest))).Losing("those keys")
+	return planned(condition.AtQuota, text, deleting.Or(remedy.Do(doubling(limit, most))))
+}
+
+// doubling returns the step that makes a quota twice as large as itself, or as its use if that is more. The command replaces all limits.
+func doubling(q mvcc.Quota, share float64) remedy.Step {
+	factor := 2 * int64(math.Ceil(max(share, 1)))
+	words := []string{"keelson", "quota", "set", q.Prefix}
+	add := func(wanted bool, flag string) {
+		if wanted {
+			words = append(words, flag)
+		}
+	}
+	add(q.Each, "--each")
+	add(q.Exact, "--exact")
+	add(q.Bytes > 0, fmt.Sprint("--bytes=", factor*q.Bytes))
+	add(q.Keys > 0, fmt.Sprint("--keys=", factor*q.Keys))
+	add(q.WriteRate > 0, fmt.Sprintf("--write-rate=%d/s", q.WriteRate))
+	return remedy.Call("raise the quota", words...).Noting("keelson quota list shows all quotas")
 }

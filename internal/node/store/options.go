@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -49,6 +50,10 @@ type Options struct {
 	Ready chan struct{}
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
+	// Installed is the flag that leads keelson restore to the server's settings. Default: --local.
+	Installed string
+	// Restore returns the steps that give a stopped single server the data of a snapshot file. Optional.
+	Restore func(snapshot string) []remedy.Step
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.
 	Database string
 	// PendingLineage is what a restore of several members has left beside the log. Optional.

@@ -1,14 +1,23 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Files compares a log's files with what the running server has written. Each method reads more than the one before, and none writes.
@@ -51,7 +60,7 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 	case err != nil:
 		return condition.Evidence{State: condition.NotKnown, Text: "the tables cannot be checked: " + explainForOperator(err).Error()}
 	case fault != "":
-		return condition.KeptUnless(one(condition.RestartUnsafe, fault, "Run that statement in the database, as its administrator")...)
+		return condition.KeptUnless(planned(condition.RestartUnsafe, fault, remedy.Do(remedy.Execute("that statement")))...)
 	}
 	return condition.KeptUnless()
 }
@@ -80,38 +89,82 @@ func (s *Store) checkPaths(ctx context.Context) []condition.Condition {
 	defer cancel()
 	err := s.opts.Files.VerifyPaths(ctx)
 	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "stat" && Obstacle(err) != nil { // each write looks at the path too
-		return one(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), permissionRemedy)
+		return planned(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), Obstacle(err)[0].Plan)
 	}
 	return s.altered(err)
 }
 
 // altered returns the condition for a datadir.AlteredError, and nil for any other error.
 func (s *Store) altered(err error) []condition.Condition {
-	switch {
-	case !errors.As(err, new(*datadir.AlteredError)):
+	altered, ok := errors.AsType[*datadir.AlteredError](err)
+	if !ok {
 		return nil
-	case len(s.Group.Members()) > 1:
-		return one(condition.StorageFailing, err.Error(),
-			"Move the original file back, or replace this member as docs/every-day/members.md says. If no other member is healthy, first save a snapshot from this one")
 	}
-	return one(condition.StorageFailing, err.Error()+", and only the running server may still have its data",
-		"Do not restart it yet. If a mount, a link or a move is the cause, undo that. "+
-			"Otherwise save a snapshot. Then stop the server, and use keelson restore on an empty data directory. "+
-			"If the snapshot fails, see docs/emergencies/damaged.md",
-		"keelson", "snapshot", "save", "snapshot.db", "--lost-quorum")
+	const snapshot = "snapshot.db"
+	save := []string{"keelson", "snapshot", "save", snapshot, "--lost-quorum"}
+	putBack := remedy.If("the original still exists, as after a move or an unmount", remedy.PutBack(topmostMissing(altered.Path)))
+	setup := s.setup()
+	self := slices.IndexFunc(setup.Members, func(m *pb.Member) bool { return m.ID == setup.Self })
+	setup.Dirs = slices.DeleteFunc(slices.Clone(setup.Dirs), isMissing)
+	if len(setup.Members) > 1 && self >= 0 {
+		return planned(condition.StorageFailing, err.Error(), putBack.OrIf("the other members are healthy", setup.Rebuild(setup.Members[self])...).
+			OrIf("no other member is healthy",
+				remedy.Run("save this member's data before its server stops", append(save, "--local")...),
+				remedy.Stop().On(remedy.AllServers),
+				remedy.Run("restore the snapshot", "keelson", "restore", setup.Installed, "--from="+snapshot).Noting("that command says how the other members rejoin"),
+			).Losing("any writes that this member has not received"))
+	}
+	steps := []remedy.Step{
+		remedy.Call("save the data while the server still runs", save...).
+			Noting("if that fails, a stop may lose the data, and docs/emergencies/damaged.md says what is left"),
+		remedy.Stop(),
+	}
+	if self >= 0 && setup.Members[self].Name != "" { // the restore needs the file there
+		steps[0] = steps[0].On(setup.Members[self].Name)
+	}
+	if s.opts.Restore != nil {
+		steps = append(steps, s.opts.Restore(snapshot)...)
+	}
+	return []condition.Condition{{
+		Name: condition.StorageFailing, Reason: reason.OnlyCopy, Text: err.Error() + ", and only the running server may still have its data",
+		Plan: remedy.Do(append(steps, remedy.Start())...).Or(putBack),
+	}}
 }
 
-const permissionRemedy = "Give the server's user access to that path again"
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// topmostMissing returns the highest directory above a path that is gone, or else the path.
+func topmostMissing(path string) string {
+	path = absolute(path)
+	for isMissing(filepath.Dir(path)) {
+		path = filepath.Dir(path)
+	}
+	return path
+}
+
+func absolute(path string) string {
+	abs, _ := filepath.Abs(path) // fails only without a working directory
+	return cmp.Or(abs, path)
+}
 
 // Obstacle returns the condition for a stray file, a missing permission or a read-only mount. It returns nil for any other error.
 func Obstacle(err error) []condition.Condition {
-	switch {
-	case errors.As(err, new(*datadir.StrayError)):
-		return one(condition.RestartUnsafe, err.Error(), "Move that file out of its directory")
+	const fails = "the next start would fail: "
+	path := health.TheDataDirectory
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		path = absolute(failed.Path)
+	}
+	switch stray, isStray := errors.AsType[*datadir.StrayError](err); {
+	case isStray:
+		return planned(condition.RestartUnsafe, err.Error(), remedy.Do(remedy.MoveAway(absolute(stray.Path))))
 	case errors.Is(err, fs.ErrPermission):
-		return one(condition.RestartUnsafe, "the next start would fail: "+err.Error(), permissionRemedy)
+		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.Permit(path)))
 	case errors.Is(err, syscall.EROFS):
-		return one(condition.RestartUnsafe, "the next start would fail: "+err.Error(), "Look for disk errors in the kernel's log, and mount that file system read-write")
+		const note = "its file system is mounted read-only. If disk errors are the cause, the kernel's log shows them"
+		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.RepairPlace(path).Noting(note)))
 	}
 	return nil
 }

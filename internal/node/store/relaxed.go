@@ -34,7 +34,7 @@ func (s *Store) begin(ctx context.Context) error {
 		case err == nil:
 			return nil
 		case errors.Is(errors.Join(err, s.diskFailure()), drivers.ErrNoSpace):
-			waiting.Report(one(condition.DiskFull, "the disk is full, so the server cannot start", diskFullRemedy)...)
+			waiting.Report(planned(condition.DiskFull, "the disk is full, so the server cannot start", freeSpace(s.fullestPlace()))...)
 		case errors.Is(err, sqllog.ErrTimeout):
 			waiting.Report(StalledStart())
 		case !errors.Is(err, drivers.ErrNotLeader):

@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/node/locks"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/history"
@@ -96,11 +95,6 @@ func (s *Store) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	case <-ctx.Done():
 	}
 	return nil
-}
-
-// StalledStart returns the condition of a server that repeats its first write. No check runs before that write is done.
-func StalledStart() condition.Condition {
-	return condition.Condition{Name: condition.StorageFailing, Text: "the first write to the disk has timed out, so the server cannot start yet", Remedy: hangRemedy}
 }
 
 // spawners start the tasks that do not end with the serving.

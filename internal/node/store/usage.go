@@ -20,7 +20,7 @@ func (s *Store) usageOptions() usage.Options {
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
 		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.opts.Reporting.Backups,
-		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, View: s.opts.Reporting.View,
+		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, View: s.opts.Reporting.View, Setup: s.setup,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
 	if s.equals != nil {

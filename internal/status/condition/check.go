@@ -1,12 +1,14 @@
 package condition
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Part reports all conditions of one part of a server at once. A condition holds while any part reports it, and shows the text
@@ -106,8 +108,25 @@ func (l *List) addHung(delta int) {
 	}
 	l.Set(Condition{
 		Name: CheckHangs, Text: "one of the server's health checks is stuck, so the list of conditions may be incomplete or stale",
-		Remedy: "Look for a disk, mount or database that does not respond. The goroutines in keelson status --report show where the check is stuck",
+		Plan: l.planForHang(),
 	})
+}
+
+// Uses tells the list what its checks read: the server's directory or remedy.Database, and the places of its backup and its witness.
+// It must be called before the list is used.
+func (l *List) Uses(storage string, places ...string) { l.storage, l.places = storage, places }
+
+func (l *List) planForHang() remedy.Plan {
+	const note = "the goroutines in keelson status --report show where the check is stuck"
+	repair := remedy.RepairDisk(cmp.Or(l.storage, "the data directory")).Noting(note)
+	if len(l.places) == 0 {
+		return remedy.Do(repair)
+	}
+	plan := remedy.If(repair.Target+" does not respond", repair)
+	for _, place := range l.places {
+		plan = plan.OrIf(place+" does not respond", remedy.RepairPlace(place))
+	}
+	return plan
 }
 
 // Refresh runs all checks at once. It returns when they have ended, or when ctx ends. A check that is late still reports.

@@ -117,6 +117,8 @@ type List struct {
 	logger  *slog.Logger
 	machine machine.Machine
 	site    remedy.Site
+	storage string
+	places  []string
 	reword  func(string) string // may be nil
 
 	mu      sync.Mutex

@@ -87,7 +87,7 @@ func TestJoin(t *testing.T) {
 func TestSlowDiskSuggestsRelaxedWrites(t *testing.T) {
 	for _, may := range []bool{false, true} {
 		found := Judge(&usagepb.OverviewResponse{Sync: &usagepb.SyncTime{MaxUs: 10e6}, SyncMode: &usagepb.SyncMode{MayRelax: may}})
-		if slices.ContainsFunc(found, func(c condition.Condition) bool { return strings.Contains(c.Remedy, "--sync=relaxed") }) != may {
+		if slices.ContainsFunc(found, func(c condition.Condition) bool { return strings.Contains(c.FullRemedy(), "--sync=relaxed") }) != may {
 			t.Errorf("if the server may relax is %v: %v", may, found)
 		}
 	}
@@ -98,7 +98,12 @@ func TestNoSpaceNamesBothSteps(t *testing.T) {
 	o := well("a")
 	o.Alarms = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
 	found := Judge(o)
-	if len(found) != 1 || !strings.Contains(found[0].Remedy, "raise --quota-backend-bytes") || !strings.Contains(found[0].Remedy, "disarm") {
+	if len(found) != 1 || !strings.Contains(found[0].FullRemedy(), "--quota-backend-bytes=2000000000") || !strings.Contains(found[0].Error(), "disarm") {
 		t.Errorf("got %v, want the advice to make room and to disarm the alarm", found)
+	}
+	for _, o.LiveBytes = range []int64{0, o.QuotaBytes} {
+		if _, command := Judge(o)[0].Released(); !slices.Equal(command, []string{"keelson", "reclaim"}) {
+			t.Errorf("with %d live bytes, the released command is %q", o.LiveBytes, command)
+		}
 	}
 }

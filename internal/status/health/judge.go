@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -28,6 +30,7 @@ const (
 	muchWaste    = 100e6            // bytes, unless a quarter of the quota is less
 	noCompaction = 15 * time.Minute // kube-apiserver compacts every five minutes
 	backupSlack  = 10 * time.Minute
+	mostlyLive   = 0.8 // of the quota: a compaction then cannot free enough
 	half         = 0.5
 	quarter      = 0.25
 
@@ -38,16 +41,18 @@ const (
 	slowOnce = 5 * time.Second
 )
 
-var reclaim = []string{"keelson", "reclaim"}
-
 type judge struct {
 	*usagepb.OverviewResponse
+	setup Setup
 	found []condition.Condition
 }
 
 // Judge returns the conditions that follow from the numbers of an overview.
-func Judge(o *usagepb.OverviewResponse) []condition.Condition {
-	j := &judge{OverviewResponse: o}
+func Judge(o *usagepb.OverviewResponse) []condition.Condition { return Setup{}.Judge(o) }
+
+// Judge is like the function Judge. Its plans name the server's own paths and members.
+func (s Setup) Judge(o *usagepb.OverviewResponse) []condition.Condition {
+	j := &judge{OverviewResponse: o, setup: s}
 	j.leader()
 	j.alarms()
 	if !o.GetResponder().GetRestricted() {
@@ -61,6 +66,18 @@ func Judge(o *usagepb.OverviewResponse) []condition.Condition {
 
 func (j *judge) add(name condition.Name, text, remedy string, command ...string) {
 	j.found = append(j.found, condition.Condition{Name: name, Text: text, Remedy: remedy, Command: command})
+}
+
+func (j *judge) report(name condition.Name, text string, plan remedy.Plan) {
+	j.found = append(j.found, condition.Condition{Name: name, Text: text, Plan: plan})
+}
+
+// change returns the steps that give all servers a setting.
+func (j *judge) change(set remedy.Step) []remedy.Step {
+	if len(j.Servers) > 1 {
+		return []remedy.Step{set.On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)}
+	}
+	return []remedy.Step{set, remedy.Restart()}
 }
 
 // age returns the time since a moment on the server's clock.
@@ -98,22 +115,91 @@ func (j *judge) alarmed(kind string) bool {
 	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == kind })
 }
 
-const makeRoom = "If live keys fill the store, delete some or raise --quota-backend-bytes. Then reclaim the space of old versions"
+func (j *judge) raiseQuota() []remedy.Step {
+	return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(2*max(j.QuotaBytes, j.SizeBytes))))
+}
+
+// makeRoom is the plan for a store at its quota. A small size of the current keys does not show that keelson reclaim is enough: their
+// rows take more, and another member may have less room.
+func (j *judge) makeRoom() remedy.Plan {
+	deleting := func(clause string) remedy.Plan {
+		return Reclaim(clause, remedy.DeleteKeys("the largest prefixes").Noting("keelson size lists them")).Losing("those keys, and the old versions of all keys")
+	}
+	if j.ofQuota(j.LiveBytes) >= mostlyLive {
+		return Reclaim("", j.raiseQuota()...).Or(deleting("you can do without some keys"))
+	}
+	return Reclaim("").Or(Reclaim("that frees too little", j.raiseQuota()...)).Or(deleting("it frees too little, and you can do without some keys"))
+}
+
+// becauseOfLive continues the text of a condition, if the current keys fill the store.
+func (j *judge) becauseOfLive() string {
+	if j.ofQuota(j.LiveBytes) >= mostlyLive {
+		return ", and the current keys alone take " + size(j.LiveBytes)
+	}
+	return ""
+}
 
 func (j *judge) alarms() {
 	if slices.ContainsFunc(j.Alarms, j.isFence) {
-		j.add(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return stale data",
-			"If keelson cutover has succeeded, point all clients at the new store, and stop this one. Otherwise start the standby, which then removes the fence. "+
-				"If the standby is gone for good, see docs/advanced/move.md")
+		j.report(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return stale data", j.leaveFence())
 	}
 	if slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && !j.isFence(a) }) {
-		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differs from the others, as "+
-			"docs/emergencies/damaged.md says. Keep its data directory: if it was the other members that lost their disks, it has the only copy")
+		j.report(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), j.replaceCorrupt())
 	}
 	if j.alarmed("NOSPACE") {
-		// The size of this server does not tell whether there is room: another member, or a large write, may have raised the alarm.
-		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", makeRoom+". The alarm stays until this command disarms it", reclaim...)
+		j.report(condition.NoSpace, "the alarm NOSPACE stops all writes until keelson reclaim disarms it"+j.becauseOfLive(), j.makeRoom())
 	}
+}
+
+// leaveFence has several ways, because only the standby knows whether it has taken over.
+func (j *judge) leaveFence() remedy.Plan {
+	stop := remedy.Stop()
+	if len(j.Servers) > 1 {
+		stop = stop.On(remedy.AllServers)
+	}
+	return remedy.If("keelson cutover has succeeded", remedy.Redirect("all clients", "the new store"), stop).
+		OrIf("the standby is down", remedy.StartOther("the standby").Noting("it removes the fence, unless it has taken over")).
+		OrIf("the standby is lost for good", remedy.StopOther("the standby, so that it can never start again"), j.disarm()).
+		Losing("any writes that the standby has taken after a cutover")
+}
+
+// disarm uses etcdctl, because no command of Keelson ends the alarm CORRUPT.
+func (j *judge) disarm() remedy.Step {
+	var urls []string
+	for _, s := range j.Servers {
+		urls = append(urls, s.ClientUrls...)
+	}
+	step := remedy.Run("disarm the alarm", "etcdctl", "alarm", "disarm")
+	if len(urls) > 0 {
+		step.Words = append(step.Words, "--endpoints="+strings.Join(urls, ","))
+	}
+	if slices.ContainsFunc(urls, func(url string) bool { return strings.HasPrefix(url, "https:") }) {
+		step.Note = "the command needs a client's --cacert, --cert and --key"
+	}
+	return step
+}
+
+func (j *judge) isCorrupt(member uint64) bool {
+	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && a.MemberId == member })
+}
+
+func (j *judge) replaceCorrupt() remedy.Plan {
+	const onlyCopy = "if the other members have lately lost their disks, the data that you move away is the only copy: see docs/emergencies/damaged.md"
+	members := j.setup.Members
+	if len(members) == 0 {
+		return remedy.Quote("Replace the member whose data differs from the others, and keep its data directory. "+remedy.Capital(onlyCopy), nil)
+	}
+	corrupt := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return !j.isCorrupt(m.ID) })
+	if len(corrupt) == 0 || 2*len(corrupt) > len(members) || j.SharedDatabase {
+		restore := remedy.Run("restore the backup to a moment before the damage", "keelson", "restore", j.setup.Installed, "--to=MOMENT")
+		return remedy.Do(restore).Losing("the writes after that moment").OrIf("the alarm was raised by hand, and the data is intact", j.disarm())
+	}
+	var steps []remedy.Step
+	for _, m := range corrupt {
+		steps = append(steps, j.setup.Rebuild(m)...)
+	}
+	steps[slices.IndexFunc(steps, func(s remedy.Step) bool { return s.Action == remedy.ActionMoveAway })].Note = onlyCopy
+	return remedy.Do(steps...)
 }
 
 func (j *judge) isFence(a *usagepb.RaisedAlarm) bool {
@@ -123,7 +209,7 @@ func (j *judge) isFence(a *usagepb.RaisedAlarm) bool {
 func (j *judge) corruptMembers() string {
 	var names []string
 	for _, s := range j.Servers {
-		if slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && a.MemberId == s.MemberId }) {
+		if j.isCorrupt(s.MemberId) {
 			names = append(names, s.Name)
 		}
 	}
@@ -148,11 +234,12 @@ func (j *judge) fullness() {
 	switch {
 	case j.alarmed("NOSPACE"):
 	case j.ofQuota(j.SizeBytes) >= NearlyFull:
-		j.add(condition.NearlyFull, fmt.Sprintf("the store uses %d%% of its quota", j.SizeBytes*100/j.QuotaBytes), makeRoom, reclaim...)
+		j.report(condition.NearlyFull, fmt.Sprintf("the store uses %d%% of its quota%s", j.SizeBytes*100/j.QuotaBytes, j.becauseOfLive()), j.makeRoom())
 	case FullSoon(j.OverviewResponse):
 		fullIn := time.Duration(j.Growth.GetFullInMs()) * time.Millisecond
-		j.add(condition.FullSoon, "at this rate the store will be full in "+units.Roughly(fullIn),
-			"Find the client that writes the most and slow it down, or raise --quota-backend-bytes", "keelson", "top", "--once")
+		j.report(condition.FullSoon, "at this rate the store will be full in "+units.Roughly(fullIn),
+			remedy.Do(remedy.Call("find the client that writes the most", "keelson", "top", "--once"), remedy.Throttle("that client")).
+				OrIf("the growth is intended", j.raiseQuota()...))
 	}
 }
 
@@ -187,18 +274,32 @@ func (j *judge) waste() {
 	switch {
 	case j.OldBytes < OldBytesLimit(j.OverviewResponse):
 	case j.lacksCompaction():
-		j.add(condition.NoCompaction, fmt.Sprintf("the store has not been compacted for %s, and old versions take %s", units.Roughly(j.uncompacted()), size(j.OldBytes)),
-			"Compact the store now, and set --auto-compaction-retention", reclaim...)
+		j.report(condition.NoCompaction, fmt.Sprintf("the store has not been compacted for %s, and old versions take %s", units.Roughly(j.uncompacted()), size(j.OldBytes)),
+			remedy.Do(slices.Insert(j.change(remedy.Set("auto-compaction-retention", "5m")), 0, reclaim)...).Losing(oldVersions))
 	default:
-		j.add(condition.OldBytes, fmt.Sprintf("old versions take %s, more than the live keys", size(j.OldBytes)), "Compact the store now, and more often from now on", reclaim...)
+		j.report(condition.OldBytes, fmt.Sprintf("old versions take %s, more than the live keys", size(j.OldBytes)),
+			remedy.Do(reclaim.Noting("they pile up again unless the store is compacted more often")).Losing(oldVersions))
 	}
 	if kept := j.Retained.GetBytes(); j.ofQuota(kept) >= half {
-		j.add(condition.Retained, "history that is kept after compaction takes "+size(kept), "Lower --history-retention, or check that the continuous backup keeps up")
+		j.report(condition.Retained, "history that is kept after compaction takes "+size(kept), j.keepLess())
 	}
 	// Postgres estimates the size in use from the number of rows, which can be less than the keys take.
 	if free := j.SizeBytes - max(j.SizeInUseBytes, j.LiveBytes); free >= j.much() && free > j.SizeInUseBytes {
-		j.add(condition.FreeSpace, fmt.Sprintf("%s of the database's %s are free space", size(free), size(j.SizeBytes)), "Defragment the database to free that space", reclaim...)
+		j.report(condition.FreeSpace, fmt.Sprintf("%s of the database's %s are free space", size(free), size(j.SizeBytes)),
+			remedy.Do(remedy.Call("compact and defragment the database", reclaim.Words...)).Losing(oldVersions))
 	}
+}
+
+func (j *judge) keepLess() remedy.Plan {
+	retention := time.Duration(j.Retained.GetRetentionMs()) * time.Millisecond
+	switch {
+	case j.ContinuousBackup.GetFailing():
+		return remedy.Do(remedy.Follow(condition.BackupFailing))
+	case retention == 0:
+		return remedy.Do(remedy.Wait("the continuous backup has caught up"))
+	}
+	set := remedy.Set("history-retention", "DURATION").Noting("DURATION must be less than the present " + units.Roughly(retention))
+	return remedy.Do(j.change(set)...).Losing("the older history, for keelson history and keelson rewind")
 }
 
 func (j *judge) syncs() {
@@ -215,18 +316,19 @@ func (j *judge) syncs() {
 		return
 	}
 	if j.SharedDatabase {
-		j.add(condition.SlowDisk, "a commit takes "+slow, "Check the database's disk, and the network to it")
+		j.report(condition.SlowDisk, "a commit takes "+slow, remedy.Do(remedy.FasterDisk(remedy.Database).Noting("a slow network to the database has the same effect")))
 		return
 	}
-	remedy := "Give the server a faster disk, or one that nothing else uses"
-	if j.SyncMode.GetMayRelax() {
-		remedy += ". " + RelaxRemedy
+	dir := TheDataDirectory
+	if dirs := j.setup.Dirs; len(dirs) > 0 {
+		dir = dirs[len(dirs)-1] // it has the Raft log
 	}
-	j.add(condition.SlowDisk, "an fsync takes "+slow, remedy)
+	plan := remedy.Do(remedy.FasterDisk(dir))
+	if j.SyncMode.GetMayRelax() {
+		plan = plan.Or(Relax())
+	}
+	j.report(condition.SlowDisk, "an fsync takes "+slow, plan)
 }
-
-// RelaxRemedy is the advice for a slow disk under a single server.
-const RelaxRemedy = "With --sync=relaxed, Kubernetes tolerates a slow disk: see docs/set-up/sd-card.md"
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {

@@ -41,7 +41,7 @@ func TestFindings(t *testing.T) {
 		{"healthy, in a rollout", "", "", func(server) {}},
 		{"corrupt", "corrupt", "Replace the member", func(s server) { alarm(s, "CORRUPT") }},
 		{"full", "no_space", "/registry/pods/ has 5.0 MB", func(s server) { full(s, 0) }},
-		{"full of old versions", "no_space old_bytes", "old versions. The alarm stays until this command disarms it.\nkeelson reclaim\n", func(s server) { full(s, 100e6) }},
+		{"full of old versions", "no_space old_bytes", "but no current value.\nkeelson reclaim\n", func(s server) { full(s, 100e6) }},
 		{"full, just compacted", "no_space", "", func(s server) { full(s, 100e6); s.overview.CompactRevision = 90_000 }},
 		{"a full disk, a loop and a warning", "disk_full hot_key disk_low", "Text. Remedy.", func(s server) {
 			listed(s, "Remedy", condition.DiskLow, condition.NoBackup, condition.DiskFull)
@@ -85,7 +85,7 @@ func TestFindings(t *testing.T) {
 		{"no compaction", "no_compaction", "keelson reclaim", func(s server) { s.overview.CompactedUnixMs, s.space[""].Total.OldBytes = 0, 200e6 }},
 		{"small and never compacted", "", "", func(s server) { s.overview.CompactedUnixMs = 0 }},
 		{"old bytes", "old_bytes", "600 MB", func(s server) { s.space[""].Total.OldBytes = 600e6 }},
-		{"retained", "retained", "--history-retention", func(s server) { s.overview.Retained = &usagepb.Retained{Bytes: 1.1e9} }},
+		{"retained", "retained", "--history-retention", func(s server) { s.overview.Retained = &usagepb.Retained{RetentionMs: 3_600_000, Bytes: 1.1e9} }},
 		{"free space", "free_space", "keelson reclaim", func(s server) { s.overview.SizeBytes = 500e6 }},
 		{"slow disk", "slow_disk", "takes about 64ms", func(s server) { s.overview.Sync.MedianUs = 64_000 }},
 		{"one slow sync", "", "", func(s server) { s.overview.Sync = &usagepb.SyncTime{Count: 20, MedianUs: 1000, P99Us: 1e6} }},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -45,6 +46,8 @@ type Options struct {
 	Leader  func() uint64
 	// WhyNoLeader returns a better remedy for no_leader than the usual one, or "". Optional.
 	WhyNoLeader func() string
+	// Setup completes the plans of conditions. Optional.
+	Setup func() health.Setup
 	// SyncMode describes --sync. Optional.
 	SyncMode func() *usagepb.SyncMode
 	// SharedDatabase is set if all servers use one database.
@@ -78,7 +81,7 @@ type Service struct {
 
 // New returns the service of one store.
 func New(o Options) *Service {
-	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader}}
+	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader, setup: o.Setup}}
 }
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {

@@ -17,8 +17,9 @@ const takeoverMS = 120_000
 // measure, the latest check that has it decides.
 type verdicts struct {
 	part        *condition.Part
-	whyNoLeader func() string // may be nil
-	begun       atomic.Int64  // numbers the checks
+	whyNoLeader func() string       // may be nil
+	setup       func() health.Setup // may be nil
+	begun       atomic.Int64        // numbers the checks
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
@@ -41,7 +42,11 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	}
 	var found [condition.Bases][]condition.Condition
 	takingOver := v.takingOver(o)
-	for _, c := range health.Judge(o) {
+	var setup health.Setup
+	if v.setup != nil {
+		setup = v.setup()
+	}
+	for _, c := range setup.Judge(o) {
 		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
 			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
 		}
