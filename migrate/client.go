@@ -62,6 +62,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn,
 	switch {
 	case err == nil:
 		return conn, nil
+	case errors.As(err, new(*etcdclient.ConnectError)): // it names the cause
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty):
 		said = fmt.Errorf("%w: authentication is enabled there: give --user NAME:PASSWORD, or --to-user for the target", said)
 	case status.Code(err) == codes.Unavailable && secure && c.Cert == "":

@@ -263,8 +263,8 @@ func TestSnapshotSaveTLS(t *testing.T) {
 		}
 	}
 	for text, args := range map[string][]string{
-		"certificate signed by unknown authority": {"--endpoints", "https://" + address, "--cert", cert, "--key", key},
-		address + ": ": {"--endpoints", address, "--cacert", cert}, // the message depends on which side fails first
+		"signed by an unknown CA": {"--endpoints", "https://" + address, "--cert", cert, "--key", key},
+		address + ": ":            {"--endpoints", address, "--cacert", cert}, // the message depends on which side fails first
 	} {
 		if o := run(t, []string{longDial}, append([]string{"snapshot", "save", path}, args...)...); o.code != 1 || !strings.Contains(o.stderr, text) {
 			t.Errorf("%v: got %+v, want exit code 1 and the reason", args, o)

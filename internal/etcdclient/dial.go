@@ -4,12 +4,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
-	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -132,23 +129,21 @@ func (d *Dialer) OpenWithLimit(endpoint string, limit *StreamLimit) (*Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	config := d.config
 	opts := LimitWaits(d.CommandTimeout)
 	if network := d.Machine.Network; network != nil { // otherwise gRPC dials, because it knows proxies and Unix sockets
 		opts = append(opts, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			return network.Dial(ctx, new(net.Dialer), "tcp", address)
 		}))
 	}
-	if endpoint == d.Route.Endpoint {
+	if d.routes(endpoint) {
 		if d.Route.Refusal != nil {
 			return nil, d.Route.Refusal
 		}
 		opts = append(opts, grpc.WithContextDialer(d.Route.Dial))
-		config = config.Clone()
-		config.InsecureSkipVerify = d.SkipVerify || d.Route.ProvesServer
 	}
-	if !secure {
-		config = nil
+	var config *tls.Config
+	if secure {
+		config = d.configFor(endpoint)
 	}
 	if d.KeepaliveTime > 0 {
 		opts = append(opts, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: d.KeepaliveTime, Timeout: d.KeepaliveTimeout}))
@@ -160,49 +155,43 @@ func (d *Dialer) OpenWithLimit(endpoint string, limit *StreamLimit) (*Conn, erro
 	return newConn(target, creds, opts)
 }
 
-// Greet gives the first calls to an endpoint the time of DialTimeout. If they get no answer, the error says why.
-// Other errors are returned as they are.
-func (o *Options) Greet(ctx context.Context, endpoint string, calls func(context.Context) error) error {
-	bounded, cancel := WithTimeout(ctx, o.DialTimeout)
+func (d *Dialer) routes(endpoint string) bool { return endpoint == d.Route.Endpoint }
+
+func (d *Dialer) configFor(endpoint string) *tls.Config {
+	if !d.routes(endpoint) {
+		return d.config
+	}
+	config := d.config.Clone()
+	config.InsecureSkipVerify = d.SkipVerify || d.Route.ProvesServer
+	return config
+}
+
+// Greet gives the first calls to an endpoint the time of DialTimeout. If they get no answer, the error says why, and is a ConnectError
+// if the cause is known. Other errors are returned as they are.
+func (d *Dialer) Greet(ctx context.Context, endpoint string, calls func(context.Context) error) error {
+	bounded, cancel := WithTimeout(ctx, d.DialTimeout)
 	defer cancel()
 	err := calls(bounded)
 	switch code := status.Code(err); {
 	case err == nil, ctx.Err() != nil:
 	case bounded.Err() != nil, code == codes.DeadlineExceeded:
-		return fmt.Errorf("no response within --dial-timeout (%v): %w", o.DialTimeout, PlainError(err))
-	case code == codes.Unavailable && o.wantsTLS(bounded, endpoint, err):
-		return errors.New("the port requires TLS: give an endpoint with https:// or unixs://, and --cacert. The server may need --cert and --key too. " +
-			"On its own machine, most commands take --local instead")
+		silence := fmt.Sprintf("no response within --dial-timeout (%v)", d.DialTimeout)
+		if d.proxyFor(endpoint) != nil {
+			return d.proxyFailure(endpoint, "there was "+silence)
+		}
+		return fmt.Errorf("%s: %w", silence, PlainError(err))
+	case code == codes.Unavailable && !reason.FromServer(err):
+		if cause := d.findCause(bounded, endpoint); cause != nil {
+			return cause
+		}
 	}
 	return err
 }
 
-// probeTimeout limits the question whether a port speaks TLS.
-const probeTimeout = 5 * time.Second
-
-// wantsTLS reports whether a plain connection has failed with err because the port speaks TLS. It sends only the first message of a
-// handshake.
-func (o *Options) wantsTLS(ctx context.Context, endpoint string, err error) bool {
-	target, secure, _ := o.Target(endpoint)
-	if secure || reason.FromServer(err) {
-		return false
+// PlainError strips gRPC's prefix and status code from err. A ConnectError has neither, and stays as it is.
+func PlainError(err error) error {
+	if errors.As(err, new(*ConnectError)) {
+		return err
 	}
-	network, address := "tcp", strings.TrimPrefix(target, "passthrough:///")
-	if path, ok := strings.CutPrefix(target, "unix:"); ok {
-		network, address = "unix", path
-	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	conn, err := o.Machine.Net().Dial(ctx, new(net.Dialer), network, address)
-	if err != nil {
-		return false
-	}
-	defer conn.Close()
-	name, _, _ := net.SplitHostPort(address) // a socket's path has no host
-	// No authority is trusted, so the handshake ends at the server's certificate.
-	config := &tls.Config{ServerName: cmp.Or(name, "localhost"), RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}}
-	return errors.As(tls.Client(conn, config).HandshakeContext(ctx), new(*tls.CertificateVerificationError))
+	return errors.New(status.Convert(err).Message())
 }
-
-// PlainError strips gRPC's prefix and status code from err.
-func PlainError(err error) error { return errors.New(status.Convert(err).Message()) }

@@ -89,7 +89,7 @@ func (c *Host) ConnectHost(ctx context.Context) (*etcdclient.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		return c.ping(ctx, endpoint, conn)
+		return c.ping(ctx, dialer, endpoint, conn)
 	})
 }
 
@@ -118,12 +118,12 @@ func (c *Host) connectSocket(ctx context.Context) (*etcdclient.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.ping(ctx, "unix://"+c.Socket, conn)
+	return c.ping(ctx, &etcdclient.Dialer{Options: c.Options}, "unix://"+c.Socket, conn)
 }
 
 // ping returns conn if it leads to the admin service. Otherwise it closes conn.
-func (c *Host) ping(ctx context.Context, endpoint string, conn *etcdclient.Conn) (*etcdclient.Conn, error) {
-	err := c.Greet(ctx, endpoint, func(ctx context.Context) error {
+func (c *Host) ping(ctx context.Context, d *etcdclient.Dialer, endpoint string, conn *etcdclient.Conn) (*etcdclient.Conn, error) {
+	err := d.Greet(ctx, endpoint, func(ctx context.Context) error {
 		resp, err := adminpb.NewStoresClient(conn).Ping(ctx, new(adminpb.StorePingRequest))
 		c.Machine = resp.GetMachine()
 		return err

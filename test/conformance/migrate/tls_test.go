@@ -45,10 +45,10 @@ func TestTLS(t *testing.T) {
 
 	dir := filepath.Join(t.TempDir(), "data")
 	checkRefused(t, "with --cacert", from.URL(), "dir:"+dir)
-	checkRefused(t, "requires a client certificate, --cert and --key", from.URL(), "dir:"+dir, source[:2]...)
+	checkRefused(t, "--cert and --key", from.URL(), "dir:"+dir, source[:2]...)
 	checkRefused(t, "the port requires TLS", "http"+from.URL()[len("https"):], "dir:"+dir)
 	migrate(t, from.URL(), "dir:"+dir, source...)
-	checkRefused(t, "unknown authority", from.URL(), to.URL(), append(source, "--yes")...)
+	checkRefused(t, "unknown CA", from.URL(), to.URL(), append(source, "--yes")...)
 	migrate(t, from.URL(), to.URL(), append(source, target...)...)
 	if want, got := from.values(), to.values(); want != got || want == "" {
 		t.Errorf("the target has %s, want %s", got, want)
