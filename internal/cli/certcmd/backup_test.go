@@ -19,12 +19,12 @@ import (
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
-	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 func TestRevocationsTravelWithTheBackup(t *testing.T) {
 	slow.Test(t)
-	sighting.Demand(t, "ca_missing")
+	operator.Demand(t, "ca_missing")
 	key := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
 	bubble.Each(t, map[string]func(*testing.T){
 		"a continuous backup": func(t *testing.T) { rollBackRevocation(t, continuous) },
@@ -129,10 +129,12 @@ func rollBackRotation(t *testing.T) {
 	_, err := a.run(CertIssue, "app", "--out", t.TempDir())
 	assert.Fails(t, err, "only a retired CA")
 
-	contains(t, a.must(CertRotateCA), "no old certificate works")
+	contains(t, a.find(condition.CAMissing).Plan[0].Loses, "writes")
+	for _, client := range a.follow(condition.CAMissing, 1, nil) {
+		assert.OK(t, a.try(client))
+	}
 	assert.OK(t, a.try(a.issue("app", t.TempDir())))
 	a.refuses("a retired CA", old)
-	assert.Equal(t, a.condition(condition.CAMissing), "")
 }
 
 func rollBackFirstStep(t *testing.T) {
@@ -146,6 +148,7 @@ func rollBackFirstStep(t *testing.T) {
 	a.start().awaitVoters("a")
 	assert.OK(t, a.try(old))
 	contains(t, a.condition(condition.CAMissing), "certificates of that CA")
+	assert.OK(t, a.try(a.follow(condition.CAMissing, 1, nil)["the client app"]))
 }
 
 func rollBackEviction(t *testing.T) {
@@ -181,9 +184,9 @@ func damagedExcerpt(t *testing.T) {
 	a.start().awaitVoters("a")
 	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), other+" is damaged") })
 	nodetest.Must[*trust.Excerpt](t)(trust.DecodeExcerpt(nodetest.Must[[]byte](t)(os.ReadFile(own))))
-	assert.OK(t, os.RemoveAll(place+"/revocations"))
+	assert.OK(t, os.Remove(own))
+	a.follow(condition.BackupFailing, 1, nil)
 	await.Success(t, "a new copy", func(context.Context) error { _, err := os.Stat(own); return err })
-	await.Until(t, "the end of the warning", func() bool { return a.condition(condition.BackupFailing) == "" })
 }
 
 func excerptOfACopy(t *testing.T) {
@@ -204,8 +207,6 @@ func excerptOfACopy(t *testing.T) {
 	a.must(CertRevoke, "other") // after a change the server reads the backup at once
 	await.Until(t, "the warning", func() bool { return strings.Contains(a.condition(condition.BackupFailing), file) })
 	assert.OK(t, a.try(app))
-	a.stop()
-	a.start().awaitVoters("a")
+	a.follow(condition.BackupFailing, 1, nil)
 	a.refuses("a certificate that the backup revokes", app)
-	assert.Equal(t, a.condition(condition.BackupFailing), "")
 }

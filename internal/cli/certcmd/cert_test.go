@@ -18,21 +18,25 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/ports"
-	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 func TestCertificates(t *testing.T) {
-	sighting.Demand(t, "client_expiring", "rotation_unfinished")
+	operator.Demand(t, "client_expiring", "rotation_unfinished")
 	bubble.Each(t, map[string]func(*testing.T){
 		"revocation":                        revocation,
 		"rotation":                          rotation,
+		"the plan of a rotation":            followedRotation,
+		"the plans for a client":            followedExpiry,
+		"a lost key":                        lostKey,
 		"renewal":                           renewal,
 		"a client that expires":             expiringClient,
 		"a lost log undoes no revocation":   lostLog,
@@ -96,6 +100,45 @@ func rotation(t *testing.T) {
 		assert.Equal(t, ca.ID() != oldCA && ca.ID() == a.record().NewestCA(), true)
 	}
 	assert.Equal(t, c.condition(condition.RotationUnfinished), "")
+}
+
+func followedRotation(t *testing.T) {
+	a := newSite(t, "").machine("a").found()
+	old := a.issue("app", t.TempDir())
+	assert.OK(t, a.try(old))
+	a.issue("gone", t.TempDir())
+	a.must(CertRevoke, "gone")
+	a.must(CertRotateCA)
+	clients := a.follow(condition.RotationUnfinished, 0, nil)
+	assert.Equal(t, len(clients), 1)
+	assert.OK(t, a.try(clients["the client app"]))
+	a.refuses("the old CA", old)
+}
+
+func followedExpiry(t *testing.T) {
+	s := newSite(t, "")
+	a := s.machine("a").found()
+	healthy := a.issue("healthy", t.TempDir())
+	for way, name := range []string{"app", "gone"} {
+		a.issue(name, t.TempDir(), "--valid-for=50d")
+		s.ahead.Add(int64(45 * 24 * time.Hour))
+		assert.Equal(t, len(a.follow(condition.ClientExpiring, way, nil)), 1-way)
+	}
+	assert.OK(t, a.try(healthy))
+}
+
+func lostKey(t *testing.T) {
+	a := newSite(t, "").machine("a").found()
+	for _, name := range []string{trust.KeyFile, trust.SealFile} {
+		path := a.path("pki", name)
+		assert.OK(t, os.Rename(path, path+".copy"))
+		if name == trust.SealFile {
+			assert.OK(t, os.WriteFile(path, nil, 0o600))
+		}
+		a.follow(condition.CertificateUnusable, 0, operator.Hands{
+			remedy.ActionPutBack: operator.Only(t, path, func() { assert.OK(t, os.Rename(path+".copy", path)) }),
+		})
+	}
 }
 
 func (m *server) serverCertificate() *x509.Certificate {
@@ -169,9 +212,8 @@ func unwritableDirectory(t *testing.T) {
 	s.machine("c").join(a)
 	a.awaitLog("lacks the newest list")
 	a.awaitVoters("a")
-	assert.OK(t, os.Remove(obstacle))
+	a.follow(condition.CertificateUnusable, 0, nil)
 	a.awaitVoters("a b c")
-	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }
 
 func foreignFilesStay(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,12 +26,13 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
-	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
@@ -41,10 +43,11 @@ type site struct {
 	ahead    atomic.Int64
 	settings string // for all machines
 	made     int
+	named    map[string]*server // the newest machine of each name
 }
 
 func newSite(t *testing.T, settings string) *site {
-	s := &site{t: t, system: bubble.Machine(t), settings: settings}
+	s := &site{t: t, system: bubble.Machine(t), settings: settings, named: map[string]*server{}}
 	s.system.Clock = s
 	return s
 }
@@ -69,6 +72,7 @@ func (s *site) machine(name string) *server {
 
 func (s *site) machineAt(name string, at trust.Address) *server {
 	m := &server{site: s, Self: pki.Self{Name: name, Address: at}, dir: s.t.TempDir(), stop: func() {}}
+	s.named[name] = m
 	m.configure()
 	s.t.Cleanup(func() {
 		if m.stop(); s.t.Failed() && m.log != nil {
@@ -196,30 +200,80 @@ func (m *server) awaitLog(text string) {
 	await.Success(m.t, "the log of "+m.Name, func(context.Context) error { return m.log.Has(text) })
 }
 
-// awaitWaiting waits for a condition of a server that does not serve. Only its log has that.
-func (m *server) awaitWaiting(name condition.Name) {
-	m.t.Helper()
-	m.awaitLog("condition=" + string(name))
-	sighting.Record(m.t, name)
-}
-
 // condition returns the text of a condition, or "".
-func (m *server) condition(name condition.Name) string {
+func (m *server) condition(name condition.Name) string { return m.find(name).Text }
+
+func (m *server) find(name condition.Name) condition.Condition {
 	list := m.running.Load().Conditions()
 	list.Refresh(m.t.Context())
 	for _, c := range list.All() {
 		if c.Name == name {
-			sighting.Record(m.t, c.Name)
-			return c.Text
+			return c
 		}
 	}
-	return ""
+	return condition.Condition{}
+}
+
+// follow carries out one way of a condition's plan, and waits for the end of the condition. It returns the clients that have got new files.
+func (m *server) follow(name condition.Name, way int, more operator.Hands) (clients map[string]*tls.Config) {
+	m.t.Helper()
+	plan := m.find(name).Plan
+	if way >= len(plan) {
+		m.t.Fatalf("%s has no way %d: %v", name, way, plan)
+	}
+	clients = map[string]*tls.Config{}
+	var dir string
+	hands := operator.Hands{
+		remedy.ActionRun: func(step remedy.Step, _ string) {
+			words := slices.Clone(step.Words)
+			if i := slices.Index(words, "DIR"); i >= 0 {
+				dir = m.t.TempDir()
+				words[i] = dir
+			}
+			m.paste(words)
+		},
+		remedy.ActionRedirect: func(step remedy.Step, _ string) {
+			clients[step.Target] = m.clientIn(dir)
+			assert.OK(m.t, m.try(clients[step.Target]))
+		},
+		remedy.ActionStart: func(_ remedy.Step, machine string) {
+			if m.named[machine].running.Load() != nil {
+				m.t.Fatalf("the plan says to start %s, which runs", machine)
+			}
+			m.named[machine].start()
+		},
+		remedy.ActionRestart: func(_ remedy.Step, machine string) {
+			m.named[machine].stop()
+			m.named[machine].start().awaitVoters(machine)
+		},
+		remedy.ActionMoveAway: func(step remedy.Step, _ string) {
+			assert.OK(m.t, os.Rename(step.Target, filepath.Join(m.t.TempDir(), "away")))
+		},
+	}
+	maps.Copy(hands, more)
+	operator.Follow(m.t, name, plan[way], hands)
+	await.Until(m.t, "the end of "+string(name), func() bool { return m.condition(name) == "" })
+	return clients
+}
+
+// paste runs a command of a plan as it is.
+func (s *site) paste(words []string) {
+	s.t.Helper()
+	commands := map[string]*command.Command{"issue": CertIssue, "revoke": CertRevoke, "rotate-ca": CertRotateCA}
+	var out strings.Builder
+	if err := commands[words[2]].Run(s.t.Context(), &command.Program{Stdout: &out, Stderr: &out, Machine: s.system}, words[3:]); err != nil {
+		s.t.Fatalf("%q: %v\n%s", words, err, &out)
+	}
 }
 
 // issue returns a client's configuration. Like etcd's client, it reads the CA once, and the certificate for each connection.
 func (m *server) issue(name, dir string, args ...string) *tls.Config {
 	m.t.Helper()
 	m.must(CertIssue, append(args, name, "--out", dir)...)
+	return m.clientIn(dir)
+}
+
+func (m *server) clientIn(dir string) *tls.Config {
 	c := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
 	assert.OK(m.t, pemfile.AddAuthorities(c.RootCAs, filepath.Join(dir, "ca.crt"), x509.ExtKeyUsageServerAuth))
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {

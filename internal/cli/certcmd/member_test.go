@@ -13,18 +13,19 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
-	"github.com/keelson-io/keelson/test/kit/sighting"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 func TestMachines(t *testing.T) {
 	slow.Test(t)
-	sighting.Demand(t, "eviction_unfinished", "evicted")
+	operator.Demand(t, "eviction_unfinished")
 	bubble.Each(t, map[string]func(*testing.T){
 		"the second waits for a third":       secondWaits,
 		"a pair":                             pair,
@@ -253,8 +254,10 @@ func unfinishedEviction(t *testing.T) {
 	_, err = c.run(MemberInvite)
 	assert.Fails(t, err, "is leaving")
 	token := a.invite() // c could have written this one into the log
-	b.start().awaitVoters("a b")
-	c.awaitWaiting(condition.Evicted)
+	await.Until(t, "a plan that names b", func() bool { return a.find(condition.EvictionUnfinished).Plan[0].Steps[0].Action == remedy.ActionStart })
+	a.follow(condition.EvictionUnfinished, 0, nil)
+	b.awaitVoters("a b")
+	c.awaitLog("condition=evicted")
 	_, err = a.machine("d").newcomer(token).Check(t.Context())
 	assert.Fails(t, err, "is void")
 }

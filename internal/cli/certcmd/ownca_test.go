@@ -177,7 +177,7 @@ func constrainedNames(t *testing.T) {
 
 	a.must(CertRotateCA)
 	assert.OK(t, a.try(client))
-	a.must(CertRotateCA, "--finish", "--force")
+	a.follow(condition.CertificateUnusable, 0, nil)
 	assert.OK(t, a.serverCertificate().VerifyHostname("127.0.0.2"))
 	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }
@@ -194,7 +194,7 @@ func clientsOnlyCA(t *testing.T) {
 	assert.OK(t, os.RemoveAll(a.path("data")))
 	a.start().awaitVoters("a")
 	contains(t, a.condition(condition.CertificateUnusable), "lacks serverAuth")
-	a.must(CertRotateCA)
+	a.follow(condition.CertificateUnusable, 0, nil)
 	client := a.issue("app", t.TempDir())
 	await.Success(t, "a client of the new CA", func(context.Context) error { return a.try(client) })
 	assert.Equal(t, a.condition(condition.CertificateUnusable), "")

@@ -157,14 +157,14 @@ func (k *Keeper) uses(r *trust.Record) (all []Use) {
 	return all
 }
 
-// endingClients describes the certificates that end soon, and are in use or have no successor.
-func (k *Keeper) endingClients(r *trust.Record) string {
-	const most = 5
+// endingClients describes the certificates that end soon, and are in use or have no successor. It also returns their clients' names.
+func (k *Keeper) endingClients(r *trust.Record) (text string, names []string) {
 	now := k.system.Now()
 	var texts []string
 	add := func(c trust.Client) {
 		if ending := c.Ending(now); ending != "" {
 			texts = append(texts, fmt.Sprintf("the certificate of the client %s %s", printable.Name(c.Name), ending))
+			names = append(names, c.Name)
 		}
 	}
 	for _, c := range r.Clients {
@@ -178,8 +178,10 @@ func (k *Keeper) endingClients(r *trust.Record) string {
 		}
 	}
 	slices.Sort(texts)
-	if texts = slices.Compact(texts); len(texts) > most {
-		texts = append(texts[:most], "keelson cert list shows more")
+	if texts = slices.Compact(texts); len(texts) > mostClients {
+		texts = append(texts[:mostClients], "keelson cert list shows more")
 	}
-	return strings.Join(texts, ", and ")
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return strings.Join(texts, ", and "), names[:min(len(names), mostClients)]
 }

@@ -60,6 +60,11 @@ func (id *identity) certify() (err error) {
 	return err
 }
 
+// damagedKey is the error of a file that lacks its key.
+type damagedKey struct{ path, lacks string }
+
+func (d *damagedKey) Error() string { return d.path + " has no " + d.lacks }
+
 func readIdentity(dir string, m machine.Machine) (*identity, error) {
 	path := filepath.Join(dir, trust.KeyFile)
 	text, err := os.ReadFile(path)
@@ -72,14 +77,14 @@ func readIdentity(dir string, m machine.Machine) (*identity, error) {
 		id.key, _ = key.(crypto.Signer)
 	}
 	if id.key == nil {
-		return nil, fmt.Errorf("%s has no private key", path)
+		return nil, &damagedKey{path, "private key"}
 	}
 	path = filepath.Join(dir, trust.SealFile)
 	if text, err = os.ReadFile(path); err != nil {
 		return nil, err
 	}
 	if id.seal, err = age.ParseX25519Identity(strings.TrimSpace(string(text))); err != nil {
-		return nil, fmt.Errorf("%s has no secret key of age", path)
+		return nil, &damagedKey{path, "secret key of age"}
 	}
 	return id, id.certify()
 }

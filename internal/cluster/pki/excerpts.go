@@ -43,7 +43,13 @@ const (
 // backupRetry is the pause after a comparison has failed.
 var backupRetry = wait.Backoff{First: time.Second, Max: 15 * time.Second}
 
-var errDamagedExcerpt = errors.New("is damaged")
+// damagedExcerpt is the error of a file that cannot be decoded.
+type damagedExcerpt struct {
+	file  string
+	cause error
+}
+
+func (d *damagedExcerpt) Error() string { return fmt.Sprintf("%s is damaged (%v)", d.file, d.cause) }
 
 func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + excerptSuffix }
 
@@ -51,7 +57,16 @@ func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + exce
 type Excerpts = []*trust.Excerpt
 
 // ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
-func ReadExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err error) {
+func ReadExcerpts(ctx context.Context, place ExcerptStorage) (Excerpts, error) {
+	all, err := readExcerpts(ctx, place)
+	if errors.As(err, new(*damagedExcerpt)) {
+		err = fmt.Errorf("%w: put an intact copy there, or remove the file", err)
+	}
+	return all, err
+}
+
+// readExcerpts gives no advice, because the keeper has a plan.
+func readExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err error) {
 	for range listings {
 		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -76,7 +91,7 @@ func readExcerptsOnce(ctx context.Context, place ExcerptStorage) (all Excerpts, 
 		if e, err := trust.DecodeExcerpt(text); err == nil {
 			all = append(all, e)
 		} else {
-			damage = fmt.Errorf("%s%s %w (%v): put an intact copy there, or remove the file", place, name, errDamagedExcerpt, err)
+			damage = &damagedExcerpt{place.String() + name, err}
 		}
 	}
 	return all, cmp.Or(err, damage)
@@ -99,12 +114,12 @@ func (d *Dir) Foresee(excerpts Excerpts) (warnings []string) {
 		warnings = append(warnings, "the backup shows the eviction of "+trust.Names(r.Leaving())+", and the restore applies it")
 	}
 	if c, missing := missingCA(r, excerpts); missing {
-		warnings = append(warnings, c.Text+". "+c.Remedy)
+		warnings = append(warnings, c.Text+". After the restore, keelson status says how to get a CA that works")
 	}
 	return warnings
 }
 
-// missingCA returns the condition of a record that has missed a rotation.
+// missingCA returns the condition of a record that has missed a rotation, without its plan.
 func missingCA(r *trust.Record, excerpts Excerpts) (_ condition.Condition, missing bool) {
 	newer := r.MissingCA(excerpts)
 	if newer == nil && !r.Stranded() {
@@ -120,8 +135,6 @@ func missingCA(r *trust.Record, excerpts Excerpts) (_ condition.Condition, missi
 	return condition.Condition{
 		Name: condition.CAMissing,
 		Text: "the backup shows a CA rotation that this machine has missed. The machine lacks " + name + ", and refuses " + effect,
-		Remedy: "Start a machine that has the newer CA. If none is left, set the cluster up again from its backup, with a copy of that CA's " +
-			trust.SignerFile + " as keelson init --ca. Without such a copy, run keelson cert rotate-ca, and give each client a new certificate",
 	}, true
 }
 
@@ -217,7 +230,7 @@ func (k *Keeper) excerptUnsaved() bool {
 
 // compareWithBackup heeds the excerpts that were there at the start, and adds the server's own if it is missing.
 func (k *Keeper) compareWithBackup(ctx context.Context) error {
-	found, unread := ReadExcerpts(ctx, k.o.Backup)
+	found, unread := readExcerpts(ctx, k.o.Backup)
 	if unread == nil || len(found) > 0 {
 		k.backup.excerpts.Store(&found)
 		if !k.backup.caughtUp {
@@ -230,7 +243,7 @@ func (k *Keeper) compareWithBackup(ctx context.Context) error {
 		close(k.backup.heard)
 	}
 	own, ca := k.ownExcerpt()
-	if own == nil || unread != nil && !errors.Is(unread, errDamagedExcerpt) {
+	if own == nil || unread != nil && !errors.As(unread, new(*damagedExcerpt)) {
 		return unread
 	}
 	if !slices.ContainsFunc(found, func(e *trust.Excerpt) bool { return e.ID() == own.ID() }) {
@@ -247,7 +260,7 @@ func (k *Keeper) compareWithBackup(ctx context.Context) error {
 			}
 		}
 		if unread != nil { // the damaged file may have been this one
-			_, unread = ReadExcerpts(ctx, k.o.Backup)
+			_, unread = readExcerpts(ctx, k.o.Backup)
 		}
 	}
 	k.backup.saved = own.ID()
@@ -266,6 +279,7 @@ func (k *Keeper) heed(excerpts Excerpts) {
 // checkBackup returns the conditions that follow from the backup.
 func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
 	if c, missing := missingCA(r, *cmp.Or(k.backup.excerpts.Load(), new(Excerpts))); missing {
+		c.Plan = k.recoverCA(r)
 		found = append(found, c)
 	}
 	if foreign := r.Lacks(*cmp.Or(k.backup.unheeded.Load(), new(Excerpts))); len(foreign) > 0 {
@@ -273,13 +287,12 @@ func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
 			Name: condition.BackupFailing,
 			Text: fmt.Sprintf("%s%s revokes a certificate, retires a CA or evicts a machine, and this server has not heard of that from its cluster. "+
 				"The server applies the file at its next start", k.o.Backup, excerptName(foreign[0])),
-			Remedy: "If a copy of this cluster uses the same destination, stop the copy, and remove the file before any server restarts. " +
-				"Otherwise restore this server's connection to the other machines",
+			Plan: settleForeignExcerpt(k.o.Backup.String() + excerptName(foreign[0])),
 		})
 	} else if err := k.backup.failure.Load(); err != nil {
 		found = append(found, condition.Condition{
 			Name: condition.BackupFailing, Text: "the list of revoked certificates in the backup cannot be read or updated: " + (*err).Error(),
-			Remedy: "Fix the backup directory or bucket. The server needs its folder " + excerptFolder + ", and retries automatically",
+			Plan: k.repairExcerpts(*err),
 		})
 	}
 	return found

@@ -27,6 +27,9 @@ func (k *Keeper) keepExchanging(ctx context.Context) {
 			if k.absences.watch(to.KeyID); reached || !led { // a server without a leader may be the one that is cut off
 				k.absences.reset(to.KeyID)
 			}
+			if reached {
+				k.unreached.Delete(to.KeyID)
+			}
 			if to.KeyID == k.keyID || !r.Trusts(k.keyID) || reached {
 				continue
 			}
@@ -48,6 +51,11 @@ func (k *Keeper) exchange(ctx context.Context, to trust.Contact) {
 	resp, err := call(exchangeRequest{Fingerprint: trust.Fingerprint([]byte(k.known.Load().Encode()))})
 	if err == nil {
 		k.absences.reset(to.KeyID)
+	}
+	if isUnavailable(err) && !mayPass(err) {
+		k.unreached.Store(to.KeyID, nil)
+	} else {
+		k.unreached.Delete(to.KeyID)
 	}
 	if errors.Is(err, ErrEvicted) {
 		r := k.known.Load().Clone()

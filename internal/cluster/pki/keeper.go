@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // checkInterval is how often a keeper looks at its files and the clock. A clock that has just been set may need a renewal at once.
@@ -26,6 +27,8 @@ const checkInterval = 5 * time.Second
 type KeeperOptions struct {
 	Dir  string
 	Self Self
+	// Installation completes the commands of the plans.
+	Installation Installation
 	// Hosts are the names and addresses at which clients reach the server.
 	Hosts []string
 	// Witness is set if two machines make a pair.
@@ -66,8 +69,10 @@ type Keeper struct {
 	backup   backupState
 	absences absences
 	arrivals arrivals
-	refusals reminder.Limit
-	stop     func()
+	// unreached has the KeyID of each machine to which the last exchange could not connect.
+	unreached sync.Map
+	refusals  reminder.Limit
+	stop      func()
 }
 
 // OpenKeeper reads the directory, and renews what is outdated. The caller must call Close.
@@ -194,30 +199,27 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 	if c, failing := k.Failure(); failing {
 		found = append(found, c)
 	}
-	if objection := *cmp.Or(k.files.objection.Load(), new(error)); objection != nil { // it is no Failure, which would prevent a rotation
-		found = append(found, condition.Condition{
-			Name: condition.CertificateUnusable, Text: objection.Error(),
-			Remedy: "Replace the CA with keelson cert rotate-ca. For a forbidden address, you can instead restart with other advertise-client-urls",
-		})
-	}
 	r := k.known.Load()
+	if o := k.files.objection.Load(); o != nil { // it is no Failure, which would prevent a rotation
+		found = append(found, condition.Condition{Name: condition.CertificateUnusable, Text: o.Error(), Plan: k.liftObjection(r, o)})
+	}
 	found = append(found, k.checkBackup(r)...)
 	if r.Rotating() {
 		found = append(found, condition.Condition{
 			Name: condition.RotationUnfinished, Text: "a CA rotation has begun, and the old CA is still trusted",
-			Remedy: "Give each client a new certificate with keelson cert issue. Then run keelson cert rotate-ca --finish on a member",
+			Plan: k.finishRotation(r),
 		})
 	}
 	if leaving := r.Leaving(); len(leaving) > 0 {
 		found = append(found, condition.Condition{
 			Name: condition.EvictionUnfinished, Text: "the eviction of " + trust.Names(leaving) + " has not finished, so that key is still trusted",
-			Remedy: "Start the machines that remain in the cluster. The eviction needs a quorum of them, and then finishes automatically",
+			Plan: k.finishEviction(r),
 		})
 	}
-	if text := k.endingClients(r); text != "" {
+	if text, names := k.endingClients(r); text != "" {
 		found = append(found, condition.Condition{
 			Name: condition.ClientExpiring, Text: text,
-			Remedy: "On a member, run keelson cert issue with that name, and give the client the new files. If the client is gone, run keelson cert revoke",
+			Plan: k.renewOrRevoke(names),
 		})
 	}
 	return found
@@ -230,22 +232,22 @@ func (k *Keeper) Failure() (_ condition.Condition, failing bool) {
 	switch unsaved, unmerged := *k.unsaved.Load(), *cmp.Or(k.unmerged.Load(), new(error)); {
 	case unreadable != nil:
 		c.Text = "this machine's keys cannot be read, so the next start would fail: " + unreadable.Error()
-		c.Remedy = "Put the file back. If it is lost, stop the server, move its settings and directories away, and join again under the same name"
+		c.Plan = k.recoverKeys(unreadable)
 	case k.known.Load().Machines[k.keyID].Address != k.o.Self.Address:
 		c.Text = "the cluster knows this machine by a different address than the one in its settings: " + k.known.Load().Machines[k.keyID].ForMachines()
-		c.Remedy = "If a copy of this machine runs there, stop it. Then restart this server"
+		c.Plan = remedy.Do(remedy.StopOther("any copy of this machine that runs at that address"), remedy.Restart())
 	case errors.Is(unsaved, trust.ErrNoKey):
 		c.Text = unsaved.Error() + ", so it cannot renew its certificate"
-		c.Remedy = "Start the other machines. A machine that has the key then passes it on to this one"
+		c.Plan = k.obtainCA(k.known.Load())
 	case unsaved != nil:
 		c.Text = "the certificates and the list of machines cannot be kept up to date: " + unsaved.Error()
-		c.Remedy = "Free space on that disk, or fix the permissions. The server retries automatically"
+		c.Plan = k.makeWritable(unsaved)
 	case errors.Is(unmerged, trust.ErrForeign):
 		c.Text = "the store was set up with a different CA than the one in " + k.o.Dir + ", so certificates cannot be issued or revoked, and members cannot be changed"
-		c.Remedy = "Put the store's own --pki-dir back. On Postgres, set this server up again, with a copy of the first server's ca-and-key.pem as --ca"
+		c.Plan = k.leaveForeignRecord()
 	case unmerged != nil:
 		c.Text = "the log's record of certificates cannot be used: " + unmerged.Error()
-		c.Remedy = "Run the same version of Keelson on all machines"
+		c.Plan = remedy.Do(remedy.Upgrade(), remedy.Restart())
 	}
 	return c, c.Text != ""
 }

@@ -20,6 +20,8 @@ type Founder struct {
 	CA *trust.Signer
 	// Existing is the record of the store in Postgres, if it has one.
 	Existing *trust.Record
+	// ReplaceCA allows a new CA to take the place of all machines and CAs of Existing, if CA is nil (CE8).
+	ReplaceCA bool
 	// Excerpts are those in the backups that the server comes from, or continues.
 	Excerpts []*trust.Excerpt
 	Machine  machine.Machine
@@ -106,24 +108,75 @@ func (f Founder) record(ctx context.Context, id *identity) (_ *trust.Record, err
 	return trust.New(id.entry(f.Self), ca)
 }
 
+const copyIt = "Copy " + trust.SignerFile + " from one of its servers, and give that file as --ca"
+
 func (f Founder) addToExisting(ctx context.Context, id *identity) (*trust.Record, error) {
 	r := f.Existing.Clone()
 	clear(r.Invitations)
-	const copyIt = "Copy " + trust.SignerFile + " from one of its servers, and give that file as --ca"
+	const ifLost = ". If all its machines are lost, and no copy of that file is left, leave --ca out"
 	switch old, replaces := r.Named(f.Self.Name); {
+	case f.CA == nil && f.ReplaceCA:
+		return r, f.replaceAll(ctx, r, id)
 	case f.CA == nil:
 		return nil, errors.New("the store in this database has a CA already. " + copyIt)
 	case r.CAs[f.CA.ID()].Cert == nil:
-		return nil, errors.New("the store in this database has another CA than the one that was given. " + copyIt)
+		return nil, errors.New("the store in this database has another CA than the one that was given. " + copyIt + ifLost)
 	case f.CA.ID() != r.NewestCA():
-		return nil, errors.New("the store's CA was rotated since the given copy was made. " + copyIt)
+		return nil, errors.New("the store's CA was rotated since the given copy was made. " + copyIt + ifLost)
 	case replaces && id.answers(ctx, old):
-		return nil, fmt.Errorf("the server %s still runs at %s. Choose another name with --name, or stop that server first", old.Name, old.ForMachines())
+		return nil, fmt.Errorf("the server %s still runs at %s. Choose another name with --name", old.Name, old.ForMachines())
 	}
 	if err := r.Add(id.entry(f.Self)); err != nil {
 		return nil, err
 	}
 	return r, r.Share(f.CA)
+}
+
+func (f Founder) replaceAll(ctx context.Context, r *trust.Record, id *identity) error {
+	for _, m := range r.List() {
+		if id.answers(ctx, m) {
+			return fmt.Errorf("the store in this database has a CA already, and its server %s runs at %s. %s", m.Name, m.ForMachines(), copyIt)
+		}
+	}
+	ca, err := trust.NewSigner()
+	if err != nil {
+		return err
+	}
+	return r.ReplaceAll(id.entry(f.Self), ca)
+}
+
+// Standing is what a machine is to a cluster.
+type Standing int
+
+// A machine is a Stranger unless its record or a member knows better.
+const (
+	Stranger Standing = iota
+	Member
+	Evicted
+)
+
+// StandingIn returns what this machine is to the cluster of a token. It asks the token's members, because its own record may be old.
+// It changes nothing, and does not send the token's secret.
+func (d *Dir) StandingIn(ctx context.Context, token trust.Token) (standing Standing) {
+	ask := request{Exchange: &exchangeRequest{Fingerprint: trust.Fingerprint([]byte(d.record.Encode()))}}
+	for _, to := range token.Members {
+		_, listed := d.record.Machines[to.KeyID]
+		switch _, err := d.call(ctx, to, ask); {
+		case errors.Is(err, ErrEvicted):
+			return Evicted
+		case err == nil, listed:
+			standing = Member
+		}
+	}
+	return standing
+}
+
+// ServerRuns reports whether a server with this machine's key answers at the machine's address.
+func (d *Dir) ServerRuns(ctx context.Context) bool { return d.answers(ctx, d.record.Machines[d.keyID]) }
+
+// Others returns the names of the other active machines.
+func (d *Dir) Others() []string {
+	return namesOf(slices.DeleteFunc(d.record.Staying(), func(m trust.Machine) bool { return m.ID() == d.keyID }))
 }
 
 // Newcomer makes the directory of a machine that was invited. Each of its methods may be repeated.

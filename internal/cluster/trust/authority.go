@@ -170,3 +170,16 @@ func (r *Record) Retire() {
 	}
 	r.settle()
 }
+
+// ReplaceAll evicts every machine, retires every CA, and enters a first machine with a new CA (CE8).
+func (r *Record) ReplaceAll(first Machine, ca *Signer) error {
+	for id := range r.Machines {
+		r.Advance(id, Evicted)
+	}
+	r.CAs[ca.ID()] = Authority{Cert: ca.Cert.Raw, Chain: ca.Chain, Generation: r.CAs[r.NewestCA()].Generation + 1, Sealed: map[string][]byte{}}
+	r.Retire()
+	if err := r.Add(first); err != nil {
+		return err
+	}
+	return r.Share(ca)
+}

@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -33,6 +35,11 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
 		Settings: a.sharedSettings, Describe: describe,
+		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir)},
+	}
+	if f.Datastore != "" {
+		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
+		o.Installation.DatastoreName = f.DatastoreName
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()

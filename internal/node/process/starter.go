@@ -68,6 +68,9 @@ func (s *starter) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var err error
 		s.followRoll()
+		if s.facts.Evicted {
+			s.facts.Reenroll = s.keeper.Reenroll()
+		}
 		switch step := start.Next(&s.facts); step.Action {
 		case start.Serve:
 			return nil

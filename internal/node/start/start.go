@@ -24,6 +24,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -118,7 +119,7 @@ func Next(f *Facts) Step {
 	case f.Store != nil: // the last phase: the log is open, and the store is loaded
 		return f.checkStore()
 	case f.Evicted:
-		return wait(evicted)
+		return wait(f.evicted())
 	}
 	switch state := f.State(); {
 	case state == Empty, state == Former, state == Damaged:
@@ -141,9 +142,11 @@ func Next(f *Facts) Step {
 	return f.openLog()
 }
 
-var evicted = condition.Condition{
-	Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves no clients",
-	Remedy: "Stop the server. To use the machine again, run keelson join with a new invitation. That command says which files to move away first",
+func (f *Facts) evicted() condition.Condition {
+	return condition.Condition{
+		Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves no clients",
+		Plan: remedy.Do(remedy.Stop()).Or(f.Reenroll),
+	}
 }
 
 func do(a Action) Step    { return Step{Action: a} }

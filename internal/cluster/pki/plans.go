@@ -1,0 +1,290 @@
+package pki
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// This file has the plans of the keeper's conditions.
+
+// Installation has the settings that the commands of a plan name.
+type Installation struct {
+	// ConfigFile and DataDir are absolute. ConfigFile is empty if the server takes flags.
+	ConfigFile, DataDir string
+	// Datastore is the URL of the database without its password, or "". DatastoreName is the schema.
+	Datastore, DatastoreName string
+}
+
+const packagedSettings = "/etc/keelson"
+
+// command returns a step that runs a command which takes --dir.
+func (k *Keeper) command(purpose string, words ...string) remedy.Step {
+	words = append([]string{"keelson"}, words...)
+	if file := k.o.Installation.ConfigFile; file != "" && filepath.Dir(file) != packagedSettings {
+		words = append(words, "--dir", filepath.Dir(file))
+	}
+	return remedy.Run(purpose, words...)
+}
+
+// others returns the machines of a list without this one.
+func (k *Keeper) others(all []trust.Machine) []trust.Machine {
+	return slices.DeleteFunc(all, func(m trust.Machine) bool { return m.ID() == k.keyID })
+}
+
+func namesOf(all []trust.Machine) (names []string) {
+	for _, m := range all {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// silent returns the names of those machines that could not be reached at the last attempt.
+func (k *Keeper) silent(all []trust.Machine) []string {
+	return namesOf(slices.DeleteFunc(k.others(all), func(m trust.Machine) bool {
+		_, unreached := k.unreached.Load(m.ID())
+		return !unreached
+	}))
+}
+
+// mostClients limits the clients that a text or a plan names.
+const mostClients = 5
+
+// renewClient returns the steps that give one client a new certificate.
+func (k *Keeper) renewClient(name string) []remedy.Step {
+	client := "the client " + printable.Name(name)
+	return []remedy.Step{
+		k.command("issue a new certificate for "+client, "cert", "issue", name, "--out", "DIR"),
+		remedy.Redirect(client, "the new files in DIR").Noting("a client may need a restart to use them"),
+	}
+}
+
+// renewClients returns those steps for each client whose certificate is in use and chosen.
+func (k *Keeper) renewClients(r *trust.Record, chosen func(trust.Client) bool) (steps []remedy.Step) {
+	names, now := map[string]bool{}, k.system.Now()
+	for _, c := range r.Clients {
+		if chosen(c) && c.Name != "" && !c.Revoked && now.Before(c.Expires) && (c.CA == r.NewestCA() || !r.Succeeded(c)) {
+			names[c.Name] = true
+		}
+	}
+	for _, u := range k.uses(r) {
+		if chosen(u.Client) && u.Open > 0 {
+			names[u.Name] = true
+		}
+	}
+	if len(names) > mostClients {
+		return []remedy.Step{
+			k.command("issue a new certificate for each client", "cert", "issue", "NAME", "--out", "DIR").Noting("keelson cert list shows their names"),
+			remedy.Redirect("each client", "its new files"),
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		steps = append(steps, k.renewClient(name)...)
+	}
+	return steps
+}
+
+func (k *Keeper) retireOldCA() remedy.Step {
+	return k.command("stop trusting the old CA", "cert", "rotate-ca", "--finish")
+}
+
+func (k *Keeper) finishRotation(r *trust.Record) remedy.Plan {
+	old := func(c trust.Client) bool { return c.CA != r.NewestCA() }
+	return remedy.Do(append(k.renewClients(r, old), k.retireOldCA())...)
+}
+
+// replaceCA returns the steps of a whole rotation.
+func (k *Keeper) replaceCA(r *trust.Record) []remedy.Step {
+	steps := []remedy.Step{k.command("create a new CA", "cert", "rotate-ca")}
+	if r.Stranded() { // the record has dropped the clients of its retired CAs
+		return append(steps, k.command("issue a new certificate for each client", "cert", "issue", "NAME", "--out", "DIR"), remedy.Redirect("each client", "its new files"))
+	}
+	return append(append(steps, k.renewClients(r, func(trust.Client) bool { return true })...), k.retireOldCA())
+}
+
+// liftObjection is for a CA whose limits make a certificate useless.
+func (k *Keeper) liftObjection(r *trust.Record, o *objection) remedy.Plan {
+	var plan remedy.Plan
+	switch {
+	case r.Rotating() && o.address:
+		plan = k.finishRotation(r)
+	case o.rotatable || !o.address:
+		plan = remedy.Do(k.replaceCA(r)...)
+	}
+	if o.address {
+		plan = plan.OrIf("the clients can use an address that the CA allows", remedy.Set("advertise-client-urls", "URLS"), remedy.Restart())
+	}
+	return plan
+}
+
+func (k *Keeper) finishEviction(r *trust.Record) remedy.Plan {
+	down := k.silent(r.Staying())
+	if log := k.log.Load(); len(down) == 0 && (log == nil || !(*log).HasLeader()) { // the removal may need the vote of the leaving member
+		down = k.silent(r.Leaving())
+	}
+	if len(down) == 0 {
+		return remedy.Do(remedy.Wait("the leader has removed " + remedy.List(namesOf(r.Leaving()))))
+	}
+	return remedy.Do(remedy.Start().On(down...).Noting("the eviction needs a quorum, and then finishes automatically"))
+}
+
+func (k *Keeper) renewOrRevoke(names []string) remedy.Plan {
+	var renew, revoke []remedy.Step
+	for _, name := range names {
+		renew = append(renew, k.renewClient(name)...)
+		revoke = append(revoke, k.command("revoke the certificates of "+printable.Name(name), "cert", "revoke", name))
+	}
+	if len(names) > 1 {
+		return remedy.Do(renew...).OrIf("these clients are gone for good", revoke...)
+	}
+	return remedy.Do(renew...).OrIf("that client is gone for good", revoke...)
+}
+
+// setAside returns the steps after which init or join can set this machine up.
+func (k *Keeper) setAside() (steps []remedy.Step) {
+	in := k.o.Installation
+	for _, path := range []string{in.ConfigFile, k.o.Dir, in.DataDir} {
+		if path != "" && exists(path) {
+			steps = append(steps, remedy.MoveAway(path))
+		}
+	}
+	return steps
+}
+
+// setUp returns a step that runs init or join with this machine's name and address.
+func (k *Keeper) setUp(purpose string, words ...string) remedy.Step {
+	words = append(words, "--name", k.o.Self.Name)
+	if u, err := url.Parse(k.o.Self.ClientURL); err == nil {
+		words = append(words, "--address", u.Host)
+	}
+	return k.command(purpose, words...)
+}
+
+// initAgain returns a step that runs init with this machine's backup.
+func (k *Keeper) initAgain(note string, flags ...string) remedy.Step {
+	if k.o.Backup != nil {
+		flags = append(flags, "--backup-to", k.o.Backup.String())
+	}
+	return k.setUp("set the server up again", append([]string{"init"}, flags...)...).
+		Noting(note + ". The old keelson.yaml has any further flags, such as those for passwords and keys")
+}
+
+// setUpAgain returns the steps that give this machine new keys, and keep the store's data.
+func (k *Keeper) setUpAgain(r *trust.Record) []remedy.Step {
+	in, members := k.o.Installation, k.others(r.Staying())
+	steps := append([]remedy.Step{remedy.Stop()}, k.setAside()...)
+	switch {
+	case in.Datastore != "":
+		return append(steps, k.initAgain("CA_FILE is a copy of the store's newest "+trust.SignerFile+", which each of its servers has",
+			"--datastore", in.Datastore, "--datastore-name", in.DatastoreName, "--ca", "CA_FILE"))
+	case len(members) == 0:
+		return append(steps, k.initAgain("OLD_PKI_DIR and OLD_DATA_DIR are the directories that were moved away", "--ca", "OLD_PKI_DIR", "--from", "OLD_DATA_DIR"))
+	}
+	invite := remedy.Run("get a token", "keelson", "member", "invite").On(members[0].Name)
+	return slices.Concat([]remedy.Step{invite}, steps, []remedy.Step{k.setUp("join again", "join", "TOKEN")})
+}
+
+// Reenroll returns the way back for a machine that was evicted.
+func (k *Keeper) Reenroll() remedy.Plan {
+	return remedy.If("this machine is to serve again", k.setUpAgain(k.known.Load())...)
+}
+
+// recoverKeys is for an error of readIdentity.
+func (k *Keeper) recoverKeys(err error) remedy.Plan {
+	path := k.o.Dir
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		path = failed.Path
+	} else if damaged, ok := errors.AsType[*damagedKey](err); ok {
+		path = damaged.path
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		return remedy.Do(remedy.Permit(path))
+	}
+	return remedy.Do(remedy.PutBack(path)).OrIf("that file is lost", k.setUpAgain(k.known.Load())...)
+}
+
+// obtainCA is for a machine that lacks the key of the newest CA.
+func (k *Keeper) obtainCA(r *trust.Record) remedy.Plan {
+	down := k.silent(r.Staying())
+	if k.o.Self.PeerURL == "" { // servers on Postgres do not call each other. One that ran would have passed the key on
+		down = namesOf(k.others(r.Staying()))
+	}
+	if len(down) == 0 {
+		return remedy.Do(remedy.Wait("another machine has passed the key on"))
+	}
+	return remedy.Do(remedy.Start().On(down...).Noting("a machine that has the key then passes it on"))
+}
+
+// makeWritable is for an error of a write to the directory.
+func (k *Keeper) makeWritable(err error) remedy.Plan {
+	step := remedy.RepairDisk(k.o.Dir)
+	switch failed, _ := errors.AsType[*fs.PathError](err); {
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		step = remedy.FreeSpace(k.o.Dir)
+	case errors.Is(err, fs.ErrPermission):
+		step = remedy.Permit(k.o.Dir)
+	case failed != nil && failed.Path != k.o.Dir && isDirectory(failed.Path):
+		step = remedy.MoveAway(failed.Path)
+	}
+	return remedy.Do(step.Noting("the server retries automatically"))
+}
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+// leaveForeignRecord is for a directory that belongs to another cluster than the log.
+func (k *Keeper) leaveForeignRecord() remedy.Plan {
+	putBack := []remedy.Step{remedy.Stop(), remedy.PutBack(k.o.Dir).Noting("that is the directory with which this store has run before"), remedy.Start()}
+	if k.o.Installation.Datastore == "" {
+		return remedy.Do(putBack...)
+	}
+	return remedy.Do(k.setUpAgain(k.known.Load())...).OrIf("this machine's earlier directory still exists", putBack...)
+}
+
+// recoverCA is for a record that has missed a rotation.
+func (k *Keeper) recoverCA(r *trust.Record) (plan remedy.Plan) {
+	others := namesOf(k.others(r.Staying()))
+	if len(others) > 0 {
+		plan = k.obtainCA(r)
+		plan[0].If = "another machine still has the newer CA"
+	}
+	if k.o.Backup != nil {
+		flags, note := []string{"--ca", "CA_FILE"}, "CA_FILE is that copy. The server then restores its backup"
+		if in := k.o.Installation; in.Datastore != "" {
+			flags = append(flags, "--datastore", in.Datastore, "--datastore-name", "NEW_SCHEMA")
+		}
+		if len(others) > 0 {
+			note += ", and the other machines must be added again"
+		}
+		steps := slices.Concat([]remedy.Step{remedy.Stop().On(namesOf(r.Staying())...)}, k.setAside(), []remedy.Step{k.initAgain(note, flags...)})
+		plan = plan.OrIf("you have a copy of the newer CA's "+trust.SignerFile, steps...).Losing("any writes that the backup lacks")
+	}
+	return plan.OrIf("the newer CA is lost", k.replaceCA(r)...)
+}
+
+// settleForeignExcerpt is for a file in the backup that says more than the record.
+func settleForeignExcerpt(file string) remedy.Plan {
+	return remedy.If("a copy of this cluster uses the same destination",
+		remedy.StopOther("that copy"), remedy.MoveAway(file).Noting("the server notices that within five minutes"),
+	).OrIf("no such copy exists", remedy.Restart().Noting("the server then applies the file, which cannot be undone"))
+}
+
+// repairExcerpts is for an error of compareWithBackup.
+func (k *Keeper) repairExcerpts(err error) remedy.Plan {
+	if damaged, ok := errors.AsType[*damagedExcerpt](err); ok {
+		return remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
+			Or(remedy.Do(remedy.MoveAway(damaged.file))).Losing("any revocations that only this file has")
+	}
+	return remedy.Do(remedy.RepairPlace(k.o.Backup.String()).Noting("the server needs the folder " + excerptFolder + " there, and retries automatically"))
+}
