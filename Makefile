@@ -57,7 +57,7 @@ PORT := 2379
 
 .PHONY: run
 run: build ## Serve etcd's API on 127.0.0.1:2379 over SQLite under ./default.etcd. PORT=3379 changes the port.
-	$(BIN)/keelson --data-dir=default.etcd --log-format=console \
+	@$(BIN)/keelson --data-dir=default.etcd --log-format=console --log-level=warn \
 		--listen-client-urls=http://127.0.0.1:$(PORT) --advertise-client-urls=http://127.0.0.1:$(PORT)
 
 .PHONY: lint

@@ -18,8 +18,8 @@ import (
 
 // Program holds the inputs and outputs of one run, so that tests can replace them.
 type Program struct {
-	// Name is what the program was called as.
-	Name           string
+	// Name is what the program was called as. Path is the same with its directory, if that was typed.
+	Name, Path     string
 	Args           []string
 	Environ        []string
 	Stdin          io.Reader
@@ -38,6 +38,8 @@ type Program struct {
 	RealNames func(message string) string
 
 	bar *display.ProgressLine
+	// background has the lines of NoteOnFailure.
+	background []string
 }
 
 // Getenv returns the value of a variable, or "".
@@ -70,6 +72,12 @@ func (p *Program) Note(lines ...string) {
 		fmt.Fprintln(p.Stderr, printable.Escape(line))
 	}
 }
+
+// NoteOnFailure keeps a line that is of use only beside an error, such as which server --local has found.
+func (p *Program) NoteOnFailure(line string) { p.background = append(p.background, line) }
+
+// Failed prints the lines of NoteOnFailure. It is called before the command's error is printed.
+func (p *Program) Failed() { p.Note(p.background...) }
 
 // Progress returns the status line. It is cleared when the command ends.
 func (p *Program) Progress() *display.ProgressLine {
@@ -105,9 +113,12 @@ func (p *Program) Printer() display.Printer {
 	return display.Printer{JSON: p.WantsJSON(), Stdout: p.Stdout, Bar: p.Progress()}
 }
 
-// Ask prints a question, and returns the line that the user types. It returns "" at once unless the input and the errors are on a terminal.
+// CanAsk reports whether the input and the errors are on a terminal.
+func (p *Program) CanAsk() bool { return IsTerminal(p.Stdin) && IsTerminal(p.Stderr) }
+
+// Ask prints a question, and returns the line that the user types. It returns "" at once unless CanAsk.
 func (p *Program) Ask(ctx context.Context, question string) string {
-	if !IsTerminal(p.Stdin) || !IsTerminal(p.Stderr) {
+	if !p.CanAsk() {
 		return ""
 	}
 	fmt.Fprint(p.Stderr, question)
@@ -128,8 +139,9 @@ func (p *Program) Ask(ctx context.Context, question string) string {
 }
 
 // Confirm asks whether to go on, for a command that has --yes and has changed nothing yet. It returns an error unless the user agrees.
+// Every confirmation uses it, after the command has printed what it would do.
 func (p *Program) Confirm(ctx context.Context) error {
-	if !IsTerminal(p.Stdin) || !IsTerminal(p.Stderr) {
+	if !p.CanAsk() {
 		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
 	}
 	if answer := strings.ToLower(p.Ask(ctx, "Continue? Type yes: ")); answer != "yes" && answer != "y" {

@@ -25,7 +25,7 @@ type logSinks struct {
 	toJournal  func(message string, priority journal.Priority, fields map[string]string) error
 }
 
-// newLogger makes the logger that the options ask for: JSON lines with etcd's keys, or text.
+// newLogger makes the logger that the options ask for: JSON lines with etcd's keys, or text for people.
 func newLogger(opts config.Options, sinks logSinks) (*slog.Logger, func() error, error) {
 	level, err := opts.Level()
 	if err != nil {
@@ -34,7 +34,7 @@ func newLogger(opts config.Options, sinks logSinks) (*slog.Logger, func() error,
 	h := &slog.HandlerOptions{Level: level, AddSource: true, ReplaceAttr: etcdKeys}
 	format := func(w io.Writer) slog.Handler {
 		if opts.LogFormat == config.LogConsole {
-			return slog.NewTextHandler(w, h)
+			return newConsoleHandler(w, level)
 		}
 		return slog.NewJSONHandler(w, h)
 	}

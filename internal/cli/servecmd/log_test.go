@@ -2,6 +2,7 @@ package servecmd
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,13 +11,17 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/journal"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // logger returns a logger and a close function, which the caller must call. The callback modifies the default options.
@@ -122,7 +127,7 @@ func TestJournal(t *testing.T) {
 		priority string
 	}{{slog.LevelDebug, "7"}, {slog.LevelInfo, "6"}, {slog.LevelWarn, "4"}, {slog.LevelError, "3"}} {
 		l.Log(t.Context(), c.level, "two\nlines", "b", 2)
-		if !strings.HasPrefix(got, c.priority+" keelson ") || !strings.HasSuffix(got, `msg="two\nlines" a=1 g.b=2`) {
+		if !strings.HasPrefix(got, c.priority+" keelson ") || !strings.HasSuffix(got, ` two\nlines  a=1 g.b=2`) {
 			t.Errorf("%v: the journal got %q", c.level, got)
 		}
 	}
@@ -143,4 +148,38 @@ func TestJournalMissing(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "there is no systemd journal") {
 		t.Errorf("got %v, want an error about the missing journal", err)
 	}
+}
+
+func TestConsole(t *testing.T) {
+	dir, url := t.TempDir(), "http://"+ports.Address(t)
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	defer stop()
+	out := &stopAtWelcome{stop: stop}
+	args := []string{"--data-dir=" + dir, "--log-format=console", "--listen-client-urls=" + url, "--advertise-client-urls=" + url}
+	if err := serve(ctx, &command.Program{Path: "bin/keelson", Stderr: out}, args); err != nil {
+		t.Fatal(err, out.text)
+	}
+	for _, want := range []string{"API at " + url + ".", "in " + dir + ".", "\n  bin/keelson put greeting hello --endpoints=" + url + "\n", " INFO  starting  version="} {
+		if !strings.Contains(out.text, want) {
+			t.Errorf("%q is missing in:\n%s", want, out.text)
+		}
+	}
+	if strings.Contains(out.text, "default name") || strings.Contains(out.text, "max-txn-ops") {
+		t.Errorf("the log has the warning about the name, or all settings:\n%s", out.text)
+	}
+}
+
+type stopAtWelcome struct {
+	mu   sync.Mutex
+	text string
+	stop func()
+}
+
+func (s *stopAtWelcome) Write(line []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.text += string(line); strings.Contains(s.text, "Try this") {
+		s.stop()
+	}
+	return len(line), nil
 }

@@ -1,6 +1,7 @@
 package servecmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/coreos/go-systemd/v22/journal"
 
@@ -75,8 +77,9 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 	}
 	defer closeLog()
 	LogGRPC(logger)
+	needsName := !in.Host && !(opts.LogFormat == config.LogConsole && isAlone(&opts)) // hosts are told apart by their URLs
 	for _, w := range warnings {
-		if !in.Host || w.Flag != "name" { // hosts are told apart by their URLs
+		if w.Flag != "name" || needsName {
 			logger.Warn(w.Text, "flag", w.Flag)
 		}
 	}
@@ -100,12 +103,33 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 		return command.ErrReported
 	}
 	defer node.Close()
+	if n, ok := node.(*server.Node); ok && hasReader(&opts) {
+		defer welcomeWhenReady(p, &opts, n)()
+	}
 	if err := node.Run(ctx); err != nil && ctx.Err() == nil || errors.Is(err, drivers.ErrUnsynced) {
 		logger.Error("the server failed", "error", err)
 		return command.ErrReported
 	}
 	logger.Info("stopped")
 	return nil
+}
+
+// welcomeWhenReady prints the welcome once the server serves, unless stop is called first.
+func welcomeWhenReady(p *command.Program, opts *config.Options, n *server.Node) (stop func()) {
+	stopped := make(chan struct{})
+	ready, urls := n.Ready(), n.ClientURLs()
+	var printing sync.WaitGroup
+	printing.Go(func() {
+		select {
+		case <-ready:
+			fmt.Fprint(p.Stderr, welcome(opts, urls, cmp.Or(p.Path, "keelson")))
+		case <-stopped:
+		}
+	})
+	return func() {
+		close(stopped)
+		printing.Wait()
+	}
 }
 
 // open opens the server. If etcd wrote the data directory, that directory is converted first.
@@ -132,7 +156,11 @@ func logSettings(logger *slog.Logger, opts *config.Options) {
 	for _, s := range opts.Settings() {
 		attrs = append(attrs, slog.Any(s.Flag, s.Value))
 	}
-	logger.Info("starting an etcd server", attrs...)
+	level := slog.LevelInfo
+	if opts.LogFormat == config.LogConsole { // the line would fill a terminal
+		level = slog.LevelDebug
+	}
+	logger.Log(context.Background(), level, "starting an etcd server", attrs...)
 }
 
 // spareProcessor raises GOMAXPROCS by one, unless the environment sets it. A thread that waits for the disk blocks its processor (the
