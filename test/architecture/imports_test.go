@@ -168,7 +168,7 @@ var allowed = map[string]string{
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/backup/source server/config internal/backup/destination/s3`,
-	"internal/cli/certcmd": "internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
+	"internal/cli/certcmd": "internal/cli/flaggroup internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/datastore
@@ -203,7 +203,8 @@ var allowed = map[string]string{
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
+	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local
+		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
 		internal/cli/display internal/etcdclient internal/move/standby
 		internal/cluster/pki internal/cluster/sharedsettings migrate server/config internal/backup/destination`,

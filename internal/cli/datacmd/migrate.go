@@ -4,12 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -25,7 +22,6 @@ type migrateCommand struct {
 	client                   flaggroup.Client
 	source                   flaggroup.Source // for a backup
 	at                       source.Moment
-	opened                   []io.Closer
 	opts                     migrate.Options
 	check                    bool
 	host                     flaggroup.Host // for the target store:NAME
@@ -83,7 +79,7 @@ wrong usage.`,
 func (c *migrateCommand) Define(f *command.Flags) {
 	o := &c.opts
 	o.Member = config.Default()
-	o.QuietTime = 3 * time.Second // Kubernetes' controllers renew their leases every 2 seconds
+	o.QuietTime = flaggroup.QuietTime
 	f.Own("--from SOURCE", "the store to copy", &c.from)
 	f.Own("--to TARGET", "where to put the copy", &c.to)
 	f.Own("--check", "compare an earlier migration's source with the store that was made from it. Write nothing", &c.check)
@@ -220,53 +216,19 @@ func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
 	return nil
 }
 
-// openBackup returns a moment of the source as a file.
-func (c *migrateCommand) openBackup(ctx context.Context, p *command.Program) (*etcdfile.File, error) {
-	o := c.source.Named(c.opts.From.Where)
-	o.TempDir = c.opts.TempDir
-	from, err := flaggroup.FindSource(ctx, p, o)
-	if err != nil {
-		return nil, err
-	}
-	c.opened = append(c.opened, from)
-	if !p.Flags.Given("at") {
-		if err := from.CheckNewest(ctx); err != nil {
-			return nil, err
-		}
-	}
-	state, err := from.Open(ctx, c.at)
-	if err != nil {
-		return nil, err
-	}
-	c.opened = append(c.opened, state)
-	p.Note(state.Notes...)
-	p.Note("The source is "+state.Title+".", display.DescribeAge(state.At.Time),
-		"A migration keeps the revision. If clients have seen later ones, restart them, or use keelson restore.")
-	return state.AsFile(ctx, o.TempDir)
-}
-
-func (c *migrateCommand) closeBackup() {
-	for _, opened := range slices.Backward(c.opened) {
-		_ = opened.Close() // it was only read, and the migration has closed its file
-	}
-}
-
 func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
 	if err := c.complete(p.Flags); err != nil {
 		return err
 	}
-	defer c.closeBackup()
-	c.opts.OpenBackup = func(ctx context.Context) (*etcdfile.File, error) { return c.openBackup(ctx, p) }
-	out := &migrateOutput{p.Printer()}
-	c.opts.Plan, c.opts.Lost, c.opts.Progress = func(plan migrate.Plan) { out.plan(c, plan) }, out.lost, out.Bar.Meter(display.Count)
-	c.opts.Logger = slog.New(slog.DiscardHandler)
+	backup := flaggroup.BackupAsFile{Program: p, Options: c.source.Named(c.opts.From.Where)}
+	backup.Options.TempDir = c.opts.TempDir
+	if p.Flags.Given("at") {
+		backup.At = &c.at
+	}
+	defer backup.Close()
+	c.opts.OpenBackup = backup.Open
 	if c.check {
-		found, err := migrate.Check(ctx, c.opts)
-		out.Bar.Clear()
-		if err == nil || errors.Is(err, migrate.ErrDiffers) || errors.Is(err, migrate.ErrInconclusive) {
-			out.comparison(c, &found)
-		}
-		return errors.Join(err, out.Err)
+		return CheckMigration(ctx, p.Printer(), c.opts)
 	}
 	if c.opts.To.Kind == migrate.HostedStore {
 		conn, err := c.host.ConnectHost(ctx)
@@ -276,8 +238,25 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 		defer conn.Close()
 		c.opts.Host = conn
 	}
+	return RunMigration(ctx, p.Printer(), c.opts)
+}
+
+// CheckMigration calls migrate.Check, and prints the comparison.
+func CheckMigration(ctx context.Context, to display.Printer, o migrate.Options) error {
+	out := newMigrateOutput(to, &o)
+	found, err := migrate.Check(ctx, o)
+	out.Bar.Clear()
+	if err == nil || errors.Is(err, migrate.ErrDiffers) || errors.Is(err, migrate.ErrInconclusive) {
+		out.comparison(&found)
+	}
+	return errors.Join(err, out.Err)
+}
+
+// RunMigration calls migrate.Run, and prints the plan and the proof.
+func RunMigration(ctx context.Context, to display.Printer, o migrate.Options) error {
+	out := newMigrateOutput(to, &o)
 	start := time.Now()
-	proof, err := migrate.Run(ctx, c.opts)
+	proof, err := migrate.Run(ctx, o)
 	out.Bar.Clear()
 	switch {
 	case errors.Is(err, migrate.ErrLoss) && proof.Of != "": // the source has gone on, so do not print "equal"

@@ -2,6 +2,7 @@ package datacmd
 
 import (
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -10,15 +11,26 @@ import (
 )
 
 // migrateOutput prints the plan and the result of a migration.
-type migrateOutput struct{ display.Printer }
+type migrateOutput struct {
+	display.Printer
+	from, to migrate.Place
+}
 
-func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
+// newMigrateOutput makes the migration of o report to the output.
+func newMigrateOutput(to display.Printer, o *migrate.Options) *migrateOutput {
+	out := &migrateOutput{Printer: to, from: o.From, to: o.To}
+	o.Plan, o.Lost, o.Progress = out.plan, out.lost, out.Bar.Meter(display.Count)
+	o.Logger = slog.New(slog.DiscardHandler)
+	return out
+}
+
+func (o *migrateOutput) plan(p migrate.Plan) {
 	s := p.Source
 	lines := []string{
 		fmt.Sprintf("from  %v: revision %d, %s, %s, %s (%s), %s, %s, %s",
-			c.opts.From, s.Revision, display.CompactedAt(s.Compact), units.Count(s.Keys, "key"), units.Count(s.Rows, "change"), units.Count(s.Bytes, "byte"),
+			o.from, s.Revision, display.CompactedAt(s.Compact), units.Count(s.Keys, "key"), units.Count(s.Rows, "change"), units.Count(s.Bytes, "byte"),
 			units.Count(s.Leases, "lease"), units.Count(s.Users, "user"), units.Count(s.Roles, "role")),
-		fmt.Sprintf("to    %v", c.opts.To),
+		fmt.Sprintf("to    %v", o.to),
 	}
 	for _, part := range []struct {
 		name  string
@@ -61,10 +73,10 @@ func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
 }
 
 // comparison prints the result of --check, with a line for each key that does not match.
-func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison) {
+func (o *migrateOutput) comparison(found *migrate.Comparison) {
 	lines := []string{
-		fmt.Sprintf("source   %v: revision %d, %s", c.opts.From, found.Revision, units.Count(found.Keys, "key")),
-		fmt.Sprintf("store    %v: revision %d, %s", c.opts.To, found.Current, display.CompactedAt(found.Compact)),
+		fmt.Sprintf("source   %v: revision %d, %s", o.from, found.Revision, units.Count(found.Keys, "key")),
+		fmt.Sprintf("store    %v: revision %d, %s", o.to, found.Current, display.CompactedAt(found.Compact)),
 	}
 	for _, text := range found.Notes {
 		lines = append(lines, "note     "+text)

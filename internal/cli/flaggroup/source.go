@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
 )
 
 // sourceHelp says what --from takes.
@@ -158,5 +160,45 @@ func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Sou
 	// Other errors either do not concern the moment, or come again when it is opened.
 	if newer, ok := errors.AsType[*source.NewerSnapshotError](from.CheckNewest(ctx)); ok {
 		p.Note("warning: " + newer.Error() + ". To read that snapshot, give it as --from.")
+	}
+}
+
+// BackupAsFile is a backup as the source of a migration. The caller must call Close when the migration has ended.
+type BackupAsFile struct {
+	Program *command.Program
+	Options source.Options
+	// At is nil unless the user has chosen a moment.
+	At *source.Moment
+
+	opened []io.Closer
+}
+
+// Open is for migrate.Options.OpenBackup.
+func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
+	from, err := FindSource(ctx, b.Program, b.Options)
+	if err != nil {
+		return nil, err
+	}
+	b.opened = append(b.opened, from)
+	if b.At == nil {
+		if err := from.CheckNewest(ctx); err != nil {
+			return nil, err
+		}
+	}
+	state, err := from.Open(ctx, *cmp.Or(b.At, new(source.Moment)))
+	if err != nil {
+		return nil, err
+	}
+	b.opened = append(b.opened, state)
+	b.Program.Note(state.Notes...)
+	b.Program.Note("The source is "+state.Title+".", display.DescribeAge(state.At.Time),
+		"A migration keeps the revision. If clients have seen later ones, restart them, or use keelson restore.")
+	return state.AsFile(ctx, b.Options.TempDir)
+}
+
+// Close releases the backup.
+func (b *BackupAsFile) Close() {
+	for _, opened := range slices.Backward(b.opened) {
+		_ = opened.Close() // it was only read, and the migration has closed its file
 	}
 }

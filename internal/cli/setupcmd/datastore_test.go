@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -36,4 +37,33 @@ func TestPostgres(t *testing.T) {
 			t.Errorf("%s has the settings\n%s", m.name, settings)
 		}
 	}
+}
+
+func TestPostgresWithoutMachinesAndCA(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	database := "--datastore=" + pg.Database(t, pg.Run(t, pg.Options{}), "kube")
+	old, fresh := inDir(t, "old"), inDir(t, "new")
+	old.init(database).want(t, 0)
+	stop := old.serve()
+	old.client("put", "greeting", "hello")
+	old.client("status")
+	fresh.unchanged(func() output { return fresh.init(database, "--yes") }).want(t, 1, "a server has used it", "--ca")
+
+	stop()
+	fresh.unchanged(func() output { return fresh.init(database) }).want(t, 1, "creates a new CA", "--yes")
+	fresh.unchanged(func() output { return fresh.init(database, "--dry-run") }).want(t, 0, "evicts those machines")
+	fresh.init(database, "--yes").want(t, 0, "has a new CA")
+	fresh.serve()
+	fresh.wantGreeting()
+	fresh.client("status")
+	fresh.here("cert", "issue", "app", "--out", t.TempDir()).want(t, 0)
+	old.address, fresh.address = fresh.address, old.address
+	old.call("get", "greeting", "--insecure-skip-tls-verify").want(t, 1, "does not trust the CA")
+	old.address, fresh.address = fresh.address, old.address
+
+	old.serve() // it was not lost after all
+	old.follow(condition.Evicted, 1, map[string]string{"CA_FILE": fresh.state + "/pki/ca-and-key.pem"})
+	old.serve()
+	old.wantGreeting()
 }

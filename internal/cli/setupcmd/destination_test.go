@@ -37,7 +37,7 @@ func TestNewSchemeKeepsContinuousBackup(t *testing.T) {
 	fresh.init("--from", url).want(t, 0, "All is well")
 	fresh.wantGreeting()
 
-	old.here("restore", "--local", "--dry-run").want(t, 0, "Using its backups in "+url+"/.")
+	old.here("restore", "--local", "--dry-run").want(t, 0, url)
 	assert.OK(t, os.RemoveAll(old.state+"/data"))
 	_, err = old.systemd.Systemctl(t.Context(), "start") // with restore-if-empty
 	assert.OK(t, err)

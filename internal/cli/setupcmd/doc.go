@@ -1,5 +1,5 @@
 // Package setupcmd has "keelson init" and "keelson join". Both plan a server, check everything, write its files, start it, and show its
-// status. The package must not know how restore, migrate and status work: it runs those commands, which the table hands to it.
+// status. It restores and migrates through the same functions as those commands, and shows the status by running that command.
 //
 //  1. The checks come before the first change. They run with the user, the variables and the files that the service will have. Only join
 //     writes something earlier: it needs the machine's keys to get the cluster's settings.
@@ -11,6 +11,7 @@
 //  5. A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml, in the output, or in
 //     a temporary directory.
 //  6. join creates no directory for the backup or the witness. A share that is not mounted would split them.
+//  7. No refusal advises moving the files of a server that runs. A member of a larger cluster is to be evicted first.
 //
 // A lock on the directory of the settings keeps two runs apart. The checks change the effective user of the whole process for a moment,
 // so no other command may run in it meanwhile.

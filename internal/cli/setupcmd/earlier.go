@@ -38,7 +38,7 @@ func (s *setup) usesConfigFile() bool {
 	return !s.place.UnderSystemd || s.launch.Getenv("ETCD_CONFIG_FILE") == s.place.ConfigFile
 }
 
-func (s *setup) findEarlierRun() error {
+func (s *setup) findEarlierRun(ctx context.Context) error {
 	for _, path := range []string{s.place.ConfigFile, s.draftFile()} {
 		data, err := os.ReadFile(path)
 		if err == nil {
@@ -52,48 +52,30 @@ func (s *setup) findEarlierRun() error {
 	if edited, err := s.place.Edited(); err != nil {
 		return err
 	} else if edited && !s.usesConfigFile() {
-		return fmt.Errorf("keelson.service has settings of its own, in %s or in a drop-in (see: systemctl cat keelson), and they are never overwritten. "+
-			"To set the server up from scratch, stop it and move them away. keelson init --from then takes over its data", s.place.EnvFile)
+		advice := "To set the server up from scratch, move them away. keelson init --from then takes over its data"
+		if s.serverRuns(ctx) {
+			advice = "Its server is running, and may have clients and other members. " + onTheNewMachine
+		}
+		return fmt.Errorf("keelson.service has settings of its own, in %s or in a drop-in (see: systemctl cat keelson), and they are never overwritten. %s",
+			s.place.EnvFile, advice)
 	}
-	switch dir, err := pki.Open(s.place.PKIDir, s.p.Machine); {
+	var err error
+	switch s.keys, err = pki.Open(s.place.PKIDir, s.p.Machine); {
 	case errors.Is(err, pki.ErrNotSetUp) && s.earlier.finished:
-		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. To set this machine up from scratch%s",
-			s.place.ConfigFile, s.place.PKIDir, s.setAside())
+		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. %s", s.place.ConfigFile, s.place.PKIDir, s.fromScratch(ctx))
 	case errors.Is(err, pki.ErrNotSetUp):
 	case err != nil:
-		return fmt.Errorf("%w\nTo set this machine up from scratch%s", err, s.setAside())
-	case dir.Evicted():
-		return fmt.Errorf("this machine was evicted from its cluster, and its keys are no longer valid. To set it up from scratch%s", s.setAside())
+		return fmt.Errorf("%w\n%s", err, s.fromScratch(ctx))
+	case s.keys.Evicted():
+		return s.refuseEvicted()
 	default:
 		s.earlier.enrolled = true
 	}
 	return nil
 }
 
-// setAside ends a sentence with the commands that move all files of the server away.
-func (s *setup) setAside() string {
-	aside := filepath.Join(s.place.StateDir, s.p.Machine.Now().UTC().Format("old-20060102-150405"))
-	paths := []string{s.place.ConfigFile, s.draftFile(), s.place.DataDir, s.place.PKIDir}
-	for _, name := range slices.Sorted(maps.Values(secretNames)) {
-		path := filepath.Join(s.place.SettingsDir, name)
-		if strings.Contains(s.earlier.text, path) {
-			paths = append(paths, path)
-		}
-	}
-	paths = slices.DeleteFunc(paths, func(path string) bool {
-		_, err := os.Lstat(path)
-		return err != nil
-	})
-	first := ", stop its server, and set its files aside:\n"
-	if s.place.UnderSystemd {
-		first = ", set its files aside:\n  systemctl stop keelson\n"
-	}
-	return first + "  " + condition.Command("mkdir", "-p", aside) + "\n  " + condition.Command(slices.Concat([]string{"mv"}, paths, []string{aside})...) +
-		"\nThen run this command again"
-}
-
 // refuseOther is the error for a run that would write another text than the earlier one.
-func (s *setup) refuseOther(text string) error {
+func (s *setup) refuseOther(ctx context.Context, text string) error {
 	var b strings.Builder
 	if s.earlier.finished {
 		fmt.Fprintf(&b, "this machine is set up already, and %s is never overwritten. Edit that file to change a setting. ", s.place.ConfigFile)
@@ -113,7 +95,7 @@ func (s *setup) refuseOther(text string) error {
 			fmt.Fprintf(&b, "  the file has in line %d    %s\n", i+1, printable.Escape(key))
 		}
 	}
-	return errors.New(b.String() + "To set this machine up from scratch" + s.setAside())
+	return errors.New(b.String() + s.fromScratch(ctx))
 }
 
 // checkSecrets refuses to replace a file of credentials.
@@ -124,7 +106,10 @@ func (s *setup) checkSecrets() error {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			return err
-		case !bytes.Equal(had, s.secrets[name]):
+		case bytes.Equal(had, s.secrets[name]):
+		case s.earlier.finished:
+			return fmt.Errorf("the server uses %s, which has different contents, and is never overwritten. To change those credentials, edit that file", path)
+		default:
 			return fmt.Errorf("%s already exists with different contents, and is never overwritten: move it away, or give the same credentials", path)
 		}
 	}
@@ -137,7 +122,8 @@ func (s *setup) checkMachine(ctx context.Context) error {
 	if active, err := s.place.Active(ctx); err != nil {
 		return err
 	} else if active && !(s.earlier.exists && s.usesConfigFile()) {
-		return errors.New("keelson.service is running, so the machine may have data and clients. Stop it first: systemctl stop keelson")
+		return errors.New("keelson.service is running, so the machine may have data and clients. " + onTheNewMachine +
+			". If nothing uses this server, stop it first: systemctl stop keelson")
 	}
 	if err := checkText(append([]string{s.place.SettingsDir}, s.p.Flags.Line...)...); err != nil {
 		return err
@@ -157,10 +143,13 @@ func (s *setup) checkMachine(ctx context.Context) error {
 }
 
 // checkNoData refuses a data directory that is not empty. The advice follows the move of that directory.
-func (s *setup) checkNoData(advice func(moved string) string) error {
+func (s *setup) checkNoData(ctx context.Context, advice func(moved string) string) error {
 	err := restore.Vacant(&config.Options{DataDir: s.place.DataDir})
 	if err == nil {
 		return nil
+	}
+	if s.serverRuns(ctx) {
+		return fmt.Errorf("a server is running on %s, whose data is never overwritten. %s", s.place.DataDir, onTheNewMachine)
 	}
 	moved := s.place.DataDir + s.p.Machine.Now().UTC().Format(".old-20060102-150405")
 	return fmt.Errorf("this machine may have data, which is never overwritten (%w). Move it away:\n  %s\n%s",

@@ -34,6 +34,7 @@ type machine struct {
 	environ         []string
 	stdin           string
 	log             serverLog
+	stop            func() // stops the last server of serve
 	// prepare changes the Program of each command. Optional.
 	prepare func(*command.Program)
 	// system is the server's network and clock. Optional.
@@ -99,6 +100,7 @@ func (m *machine) serve() (stop func()) {
 		cancel()
 		done.Wait()
 	}
+	m.stop = stop
 	m.t.Cleanup(stop)
 	return stop
 }

@@ -52,7 +52,7 @@ Keep a copy of /var/lib/keelson/pki/ca-and-key.pem (the CA and its private key) 
 are lost, give the old --backup-to, and give that copy as --ca. The clients' certificates then stay valid.
 
 Add more machines with 'keelson join'. If the data is in Postgres, run 'keelson init' on each machine instead, with the same
---datastore and --ca.`,
+--datastore and --ca. If all those machines and the CA are lost, leave --ca out: the command then offers to create a new CA.`,
 		Synonyms:  []string{"setup", "bootstrap"},
 		NewRunner: func() command.Runner { return &initCommand{tools: tools} },
 	}
@@ -108,7 +108,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if err := c.checkFlags(p); err != nil {
 		return err
 	}
-	if c.setup, err = begin(p, c.tools, c.flags); err != nil {
+	if c.setup, err = begin(ctx, p, c.tools, c.flags); err != nil {
 		return err
 	}
 	defer c.close()
@@ -135,7 +135,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if err := c.finish(ctx, c.ending()); err != nil || !c.earlier.finished {
 		return err
 	}
-	return c.reportNoCopy()
+	return c.reportNoCopy(ctx)
 }
 
 // keepsOldStore reports whether the server gets a store from before this run, although the flags ask for no data.
@@ -320,7 +320,7 @@ func (c *initCommand) describeBucket(ctx context.Context) (err error) {
 }
 
 func (c *initCommand) write(ctx context.Context) error {
-	unlock, err := c.lock()
+	unlock, err := c.lock(ctx)
 	if err != nil {
 		return err
 	}
@@ -358,6 +358,9 @@ func (c *initCommand) ending() ending {
 	e.before = fmt.Sprintf("The server %s is set up. Clients reach it at %s.\n", c.self.Name, c.self.ClientURL)
 	if c.restores {
 		e.before += "Its data comes from " + c.backupPlace().String() + ".\n"
+	}
+	if c.founder.ReplaceCA {
+		e.before += "The store has a new CA. Each client needs a new certificate, and the new ca.crt.\n"
 	}
 	if c.opts.StandbyOf != "" {
 		e.before += "It is a standby of " + printable.Escape(c.opts.StandbyOf) + ", and forwards its clients' requests there.\n"

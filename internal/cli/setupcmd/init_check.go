@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
@@ -15,18 +16,21 @@ import (
 // check changes nothing.
 func (c *initCommand) check(ctx context.Context) (err error) {
 	if text := c.file.text(c.place.SettingsDir); c.earlier.exists && c.earlier.text != text {
-		return c.refuseOther(text)
+		return c.refuseOther(ctx, text)
 	}
 	if err := c.checkSecrets(); err != nil || c.earlier.finished {
 		return err
 	}
 	if c.earlier.enrolled && !c.earlier.exists {
-		return fmt.Errorf("%s has the keys of an earlier server, and its settings are gone. To set this machine up from scratch%s", c.place.PKIDir, c.setAside())
+		return fmt.Errorf("%s has the keys of an earlier server, and its settings are gone: put %s back. %s", c.place.PKIDir, c.place.ConfigFile, c.fromScratch(ctx))
 	}
 	if err := c.checkMachine(ctx); err != nil {
 		return err
 	}
 	if c.hasStore, err = c.checkStore(ctx); err != nil {
+		return err
+	}
+	if err := c.checkLostCA(ctx); err != nil {
 		return err
 	}
 	if err := c.founder.Check(ctx); err != nil {
@@ -36,7 +40,7 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 		return err
 	}
 	checkPlace := c.checkPlace
-	if c.founder.Existing != nil {
+	if c.founder.Existing != nil && !c.founder.ReplaceCA { // other servers share those places
 		checkPlace = c.checkShared
 	}
 	for _, p := range c.places() {
@@ -75,7 +79,7 @@ func (c *initCommand) checkStore(ctx context.Context) (shares bool, err error) {
 			return false, errors.New("the database has a store already, which is never overwritten: leave --from out to serve that store, or give another --datastore-name")
 		}
 	}
-	return shares, c.checkNoData(func(moved string) string {
+	return shares, c.checkNoData(ctx, func(moved string) string {
 		return "To keep that data in the new server, then add " + condition.Command("--from", moved) + " to this command"
 	})
 }
@@ -127,12 +131,13 @@ store, give another destination as --backup-to`, p.at, condition.Command("--from
 		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.at)
 	}
 	// The server's own restore reads only the continuous backup.
-	args := slices.Concat(p.at.ContinuousFlags(), accessArgs(p.at, c.opts.BackupIdentityFile), []string{"--dry-run"})
-	content, err := c.restore(ctx, args...)
+	o := c.backupOptions(p.at.String(), p.at.Access())
+	o.Kind = source.Continuous
+	content, err := c.previewRestore(ctx, o, restore.Request{})
 	if err != nil {
 		return fmt.Errorf("the server could not restore %v by itself: %w\nChoose what to restore with --from", p, err)
 	}
 	c.restores = true
-	c.p.Note(fmt.Sprintf("The server will restore %v: %v. It first waits until the backup stops changing. %s", p, content, staysOff))
+	c.p.Note(fmt.Sprintf("The server will restore %v: %v. It first waits until the backup stops changing. %s", p, describeRestore(content), staysOff))
 	return nil
 }

@@ -1,6 +1,7 @@
 package setupcmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -18,7 +19,7 @@ import (
 // This file makes the changes, in the order of rule 2.
 
 // lock creates the server's directories, and keeps other runs out until unlock is called.
-func (s *setup) lock() (unlock func(), _ error) {
+func (s *setup) lock(ctx context.Context) (unlock func(), _ error) {
 	if s.place.UnderSystemd {
 		if err := installed.MakeParents(s.place.SettingsDir); err != nil {
 			return nil, err
@@ -35,7 +36,7 @@ func (s *setup) lock() (unlock func(), _ error) {
 	checked := s.earlier
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) { // some file systems have no locks
 		err = errors.New("another keelson init or keelson join is running here: wait for it to finish")
-	} else if err = s.findEarlierRun(); err == nil && s.earlier != checked {
+	} else if err = s.findEarlierRun(ctx); err == nil && s.earlier != checked {
 		err = errors.New("another keelson init or keelson join has run during the checks: run this command again")
 	}
 	if err == nil && s.place.UnderSystemd {

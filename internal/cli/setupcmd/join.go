@@ -65,7 +65,7 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	if err != nil {
 		return err
 	}
-	if c.setup, err = begin(p, c.tools, c.flags); err != nil {
+	if c.setup, err = begin(ctx, p, c.tools, c.flags); err != nil {
 		return err
 	}
 	defer c.close()
@@ -78,7 +78,7 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	if err := c.checkMachine(ctx); err != nil {
 		return err
 	}
-	if err := c.checkNoData(func(string) string { return "Then run this command again. A new member gets its data from the others" }); err != nil {
+	if err := c.checkNoData(ctx, func(string) string { return "Then run this command again. A new member gets its data from the others" }); err != nil {
 		return err
 	}
 	outlook, err := c.newcomer.Check(ctx)
@@ -161,10 +161,9 @@ func (c *joinCommand) plan(ctx context.Context, token trust.Token) error {
 	c.file.section(fmt.Sprintf("%s%.4x.", sharedComment, sha256.Sum256([]byte(token.Encode()))))
 	switch {
 	case c.earlier.enrolled && !strings.HasPrefix(c.earlier.text, c.file.text(c.place.SettingsDir)):
-		return fmt.Errorf("this machine belongs to a cluster already, with another token or other flags, and its files are never overwritten. "+
-			"To let it join from scratch%s", c.setAside())
+		return c.refuseEnrolled(ctx, token)
 	case c.earlier.exists && !strings.HasPrefix(c.earlier.text, own): // the token may be another, since the first may have expired
-		return c.refuseOther(c.file.text(c.place.SettingsDir))
+		return c.refuseOther(ctx, c.file.text(c.place.SettingsDir))
 	}
 	return nil
 }
@@ -200,7 +199,7 @@ func (c *joinCommand) repeat(ctx context.Context) error {
 }
 
 func (c *joinCommand) write(ctx context.Context) (none pki.Outlook, _ error) {
-	unlock, err := c.lock()
+	unlock, err := c.lock(ctx)
 	if err != nil {
 		return none, err
 	}

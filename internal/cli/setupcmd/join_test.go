@@ -83,7 +83,7 @@ func TestJoinAfterEviction(t *testing.T) {
 	b.join(a.invite()).want(t, 0, "keelson --config-file")
 	a.here("member", "evict", "b", "--yes").want(t, 0)
 	token := a.invite()
-	b.join(token).want(t, 1, "set its files aside").moveFiles(t)
+	b.join(token).want(t, 1, "was evicted", "set its files aside").moveFiles(t)
 	b.insist(func() output { return b.join(token) })
 }
 
@@ -93,4 +93,28 @@ func TestJoinNeedsOneToken(t *testing.T) {
 	m.join().want(t, 2, "either")
 	m.join("x", "--token-file=y").want(t, 2, "either")
 	m.unchanged(func() output { return m.join("nonsense") }).want(t, 1, "no token")
+}
+
+func TestJoinOnAMember(t *testing.T) {
+	t.Parallel()
+	a, b, stranger := inDir(t, "a"), inDir(t, "b"), inDir(t, "x")
+	for _, m := range []*machine{a, stranger} {
+		m.init().want(t, 0)
+		m.serve()
+	}
+	b.join(a.invite()).want(t, 0)
+	token := a.invite()
+	harmless := func(o output, texts ...string) {
+		t.Helper()
+		if o.want(t, 1, texts...); strings.Contains(o.stderr, "mv ") || strings.Contains(o.stderr, "stop ") {
+			t.Errorf("the advice would harm a member:\n%s", o.stderr)
+		}
+	}
+	harmless(a.here("join", token), "Run this on the new machine")
+	harmless(b.here("join", token), "Run this on the new machine", "keelson --config-file")
+	harmless(stranger.here("join", token), "only copy")
+	harmless(a.init("--sync=relaxed"), "keelson member evict a")
+	assert.OK(t, os.Remove(a.settings+"/keelson.yaml"))
+	harmless(a.init(), "keelson.yaml back")
+	inDir(t, "c").join(token).want(t, 0) // the token was not used up
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"github.com/keelson-io/keelson/internal/cli/command"
 )
 
 // Many machines have the same host name. So a name that the operator has not typed must not evict a machine that is only restarting.
@@ -19,7 +17,7 @@ func (s *setup) mayReplace(ctx context.Context, other string) error {
 	}
 	situation := fmt.Sprintf("the cluster has a machine with this machine's host name: %s. It does not respond, but may be down only for a moment", other)
 	advice := fmt.Sprintf("To add this machine beside it, choose another name with --name. To replace it and evict it for good, give --name %s", s.self.Name)
-	if s.dryRun || !command.IsTerminal(s.p.Stdin) || !command.IsTerminal(s.p.Stderr) {
+	if s.dryRun || !s.p.CanAsk() {
 		return errors.New(situation + ". " + advice)
 	}
 	fmt.Fprintf(s.p.Stderr, "warning: %s.\nThis machine would replace it, and evict it for good.\n", situation)
@@ -31,6 +29,9 @@ func (s *setup) mayReplace(ctx context.Context, other string) error {
 
 // checkReplacement is for a server on Postgres. The database does not say for how long another server has been down.
 func (c *initCommand) checkReplacement(ctx context.Context) error {
+	if c.founder.ReplaceCA {
+		return c.confirmLostCA(ctx)
+	}
 	if c.founder.Existing == nil || c.earlier.enrolled {
 		return nil
 	}

@@ -10,15 +10,19 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Tools are the commands that init and join run.
+// Tools are the parts of other commands that init and join use.
 type Tools struct {
-	Restore, Migrate, Status *command.Command
+	// Migrate runs a migration, and CheckMigration compares an earlier one with its source. Both print their findings.
+	Migrate, CheckMigration func(context.Context, display.Printer, migrate.Options) error
+	Status                  *command.Command
 }
 
 // machineFlags are the flags of both commands.
@@ -58,10 +62,12 @@ type setup struct {
 	opts config.Options
 
 	earlier earlierRun
+	// keys is the directory of the certificates that an earlier run has written, or nil.
+	keys *pki.Dir
 }
 
 // begin finds the place, the service's user and the name. The caller must call close.
-func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err error) {
+func begin(ctx context.Context, p *command.Program, tools Tools, flags machineFlags) (s *setup, err error) {
 	s = &setup{machineFlags: flags, p: p, tools: tools, secrets: map[string][]byte{}, staged: map[string]string{}}
 	if s.self.Name, err = chooseName(p.Flags, flags.name); err != nil {
 		return nil, err
@@ -87,7 +93,7 @@ func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err e
 	if s.launch, err = s.place.Launch(); err != nil {
 		return nil, err
 	}
-	return s, s.findEarlierRun()
+	return s, s.findEarlierRun(ctx)
 }
 
 // warnOfVariables names the server's settings in the environment that do not reach the file.
@@ -143,12 +149,12 @@ func (s *setup) describeMember() {
 	s.file.set("initial-advertise-peer-urls", s.self.PeerURL)
 }
 
-// run runs another command. That command sees none of the server's variables, so its arguments say everything.
+// run runs another command. That command sees none of the variables of the server or of etcdctl, so its arguments say everything.
 func (s *setup) run(ctx context.Context, c *command.Command, stdout io.Writer, args ...string) error {
 	p := *s.p
 	p.Stdout = stdout
 	p.Environ = slices.DeleteFunc(slices.Clone(p.Environ), func(entry string) bool {
-		return strings.HasPrefix(entry, "KEELSON_") || strings.HasPrefix(entry, "ETCD_") || c == s.tools.Status && strings.HasPrefix(entry, "ETCDCTL_")
+		return strings.HasPrefix(entry, "KEELSON_") || strings.HasPrefix(entry, "ETCD_") || strings.HasPrefix(entry, "ETCDCTL_")
 	})
 	return c.Run(ctx, &p, args)
 }
