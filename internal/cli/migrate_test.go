@@ -88,7 +88,7 @@ func TestMigrateUsage(t *testing.T) {
 		"unexpected argument":             {"--from", "http://127.0.0.1:1", "--to", "dir:y", "z"},
 		"--wal-dir can only be used with": {"--from", "http://127.0.0.1:1", "--to", "dir:y", "--wal-dir", "z"},
 		"initial-advertise-peer-urls":     {"--from", "http://127.0.0.1:1", "--to", "dir:y", "--initial-advertise-peer-urls", "z"},
-		"not defined":                     {"--form", "x"},
+		"no flag --form":                  {"--form", "x"},
 	} {
 		if o := run(t, nil, append([]string{"migrate"}, args...)...); o.code != 2 || !strings.Contains(o.stderr, want) {
 			t.Errorf("%q: got %+v, want a usage error that names the mistake", args, o)

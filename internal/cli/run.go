@@ -39,6 +39,7 @@ func Main() {
 	}
 	os.Args = config.ShownArguments(os.Args)
 	p := &command.Program{Name: filepath.Base(os.Args[0]), Args: args, Environ: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
+	p.Path = os.Args[0]
 	p.Proc = "/proc"
 	p.Root = "/"
 	p.Systemctl = installed.Systemctl
@@ -75,6 +76,7 @@ func Run(ctx context.Context, p *command.Program) int {
 	}
 	usage := command.IsUsage(err) || errors.As(err, new(source.MismatchError))
 	if !errors.Is(err, command.ErrReported) {
+		p.Failed()
 		printError(p, c, source.Explain(err))
 		if usage {
 			printUsageHint(p, c, rest, err)

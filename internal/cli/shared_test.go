@@ -65,6 +65,7 @@ func TestDidYouMean(t *testing.T) {
 		"hsitory /a": "'keelson history'?", "snap": "'keelson snapshot'?", "save f": "'keelson snapshot save'?", "help rewnd": "'keelson rewind'?",
 		"snapshot safe f": "'keelson snapshot save'?", "backup lst": "'keelson backup list'?", "--endpoints=x get a": "'keelson get'? Its flags come after it.",
 		"get a --endpoint=x": "--endpoints?", "--datadir=d": "--data-dir?", "xyzzy": "", "get a b": "",
+		"status --locl": "--local?", "member evict c --force": "--yes?", "init --backup=x": "--backup-to or", "--quota=1": "--quota-backend-bytes",
 		"kine relase": "'keelson kine release'?", "kine dorp --yes": "'keelson kine drop'?", "kine --endpont=x": "--endpoint?", "kine --log-format=x": "",
 	} {
 		got := run(t, nil, strings.Fields(args)...)

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -21,6 +22,7 @@ var etcdctlCommands = []string{
 // reclaimSteps are the commands of etcdctl that "keelson reclaim" joins.
 var reclaimSteps = []string{"defrag", "compaction", "compact", "alarm"}
 
+// undefinedFlag matches the error of a server, which keeps the words of etcd and kine.
 var undefinedFlag = regexp.MustCompile(`^flag provided but not defined: -(.+)`)
 
 // suggest returns what the user may have meant, after a command has refused its arguments with err. c is nil for the program itself.
@@ -35,17 +37,33 @@ func suggest(c *command.Command, args []string, err error) string {
 			return meant
 		}
 	}
-	m := undefinedFlag.FindStringSubmatch(err.Error())
-	if m == nil {
+	unknown, ok := errors.AsType[command.UnknownFlagError](err)
+	if m := undefinedFlag.FindStringSubmatch(err.Error()); m != nil {
+		unknown.Name = m[1]
+	} else if !ok {
 		return ""
 	}
 	if i := slices.IndexFunc(args, func(a string) bool { return slices.Contains(words, a) }); c == nil && i > 0 {
 		return fmt.Sprintf("Did you mean 'keelson %s'? Its flags come after it.", args[i])
 	}
-	if meant := spelling.Closest(m[1], longFlags(cmp.Or(c, servecmd.Serve))); meant != "" {
-		return fmt.Sprintf("Did you mean %s?", meant)
+	if meant := similarFlags(unknown.Name, longFlags(cmp.Or(c, servecmd.Serve))); len(meant) > 0 {
+		return fmt.Sprintf("Did you mean %s?", strings.Join(meant, " or "))
 	}
 	return ""
+}
+
+// flagSynonyms maps the flags of other programs to Keelson's.
+var flagSynonyms = map[string]string{"y": "--yes", "force": "--yes", "o": "--write-out", "output": "--write-out", "format": "--write-out", "config": "--config-file"}
+
+// similarFlags returns the flag that is spelled like name, or else the shortest few that contain it.
+func similarFlags(name string, all []string) []string {
+	const most, shortest = 3, 3
+	if meant := cmp.Or(spelling.Closest(name, all), flagSynonyms[name]); slices.Contains(all, meant) {
+		return []string{meant}
+	}
+	all = slices.DeleteFunc(all, func(flag string) bool { return len(name) < shortest || !strings.Contains(flag, "-"+name) })
+	slices.SortStableFunc(all, func(a, b string) int { return len(a) - len(b) })
+	return all[:min(len(all), most)]
 }
 
 func suggestCommand(parent, word string) string {

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -27,10 +28,30 @@ type machine struct {
 	witnessPlace destination.Destination
 }
 
-func (m *machine) define(f *command.Flags) { installed.DefineDir(f, &m.dir) }
+func (m *machine) define(f *command.Flags) {
+	installed.DefineDir(f, &m.dir)
+	flaggroup.DefineLocal(f)
+}
+
+// findLocal sets dir for --local, unless the package's server is set up. The commands use that one in any case.
+func (m *machine) findLocal(p *command.Program) (err error) {
+	if m.dir != "" || !flaggroup.Local(p.Flags) {
+		return nil
+	}
+	if place, err := installed.At(p, ""); err == nil {
+		if o, err := place.Options(); o.PKIDir != "" || err != nil && !errors.Is(err, installed.ErrNoSettings) && !errors.Is(err, installed.ErrNotInstalled) {
+			return nil
+		}
+	}
+	m.dir, err = flaggroup.LocalDir(p.Flags)
+	return err
+}
 
 // open reads this machine's settings and keys.
 func (m *machine) open(p *command.Program) error {
+	if err := m.findLocal(p); err != nil {
+		return err
+	}
 	place, err := installed.At(p, m.dir)
 	if err != nil {
 		return fmt.Errorf("%w. %s", err, onAMachine)

@@ -2,7 +2,6 @@ package certcmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -144,8 +143,11 @@ func (c *evictCommand) Run(ctx context.Context, p *command.Program, args []strin
 	switch {
 	case c.dryRun:
 		return p.Result(result, plan+"\nNothing was changed.")
-	case !c.yes && !strings.EqualFold(p.Ask(ctx, plan+"\nType its name to continue: "), gone.Name):
-		return errors.New("nothing was changed. Confirm on a terminal, or give --yes")
+	case !c.yes:
+		p.Note(plan)
+		if err := p.Confirm(ctx); err != nil {
+			return err
+		}
 	}
 	if c.yes && warning != "" {
 		p.Note(warning)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -230,7 +231,7 @@ func (f *Flags) Parse(args []string) (rest []string, err error) {
 		case errors.Is(err, flag.ErrHelp):
 			return nil, err
 		case err != nil:
-			return nil, AsUsage(err)
+			return nil, AsUsage(f.reword(err, args))
 		}
 		n := len(args) - f.set.NArg()
 		if f.set.NArg() == 0 || n > 0 && args[n-1] == "--" {
@@ -239,6 +240,40 @@ func (f *Flags) Parse(args []string) (rest []string, err error) {
 		}
 		rest, args = append(rest, f.set.Arg(0)), f.set.Args()[1:]
 	}
+}
+
+// UnknownFlagError is the error for a flag that the command lacks. Name has no dashes.
+type UnknownFlagError struct{ Name string }
+
+func (e UnknownFlagError) Error() string {
+	return "there is no flag " + Dashed(printable.Escape(e.Name))
+}
+
+// Dashed returns the name of a flag as the help writes it.
+func Dashed(name string) string {
+	if len(name) == 1 {
+		return "-" + name
+	}
+	return "--" + name
+}
+
+// reword replaces the errors of package flag for an unknown flag and for a missing value. That package stops at the wrong word.
+func (f *Flags) reword(err error, args []string) error {
+	used := args[:len(args)-f.set.NArg()]
+	for i := 0; i < len(used); i++ {
+		name, _, hasValue := strings.Cut(strings.TrimLeft(used[i], "-"), "=")
+		known := f.set.Lookup(name)
+		if known == nil {
+			return UnknownFlagError{name}
+		}
+		if b, ok := known.Value.(interface{ IsBoolFlag() bool }); hasValue || ok && b.IsBoolFlag() {
+			continue
+		}
+		if i++; i == len(args) {
+			return errors.New(Dashed(name) + " needs a value")
+		}
+	}
+	return err
 }
 
 // Given reports whether a flag was set on the command line.

@@ -21,7 +21,7 @@ func TestFlags(t *testing.T) {
 		{args: "a -- -w json", rest: "a -w json", format: "simple", wait: time.Second},
 		{environ: "ETCDCTL_KEY=k ETCDCTL_CERT=c ETCDCTL_WRITE_OUT=json ETCD_WAIT=2s", args: "--key other", format: "simple", cert: "c", key: "other", wait: 2 * time.Second},
 		{environ: "ETCD_WAIT=long", format: "simple", err: "the variable ETCD_WAIT has an invalid value for --wait: parse error: --wait takes a duration such as 90s, 12h or 7d"},
-		{args: "a --wait", format: "simple", wait: time.Second, err: "flag needs an argument: -wait"},
+		{args: "a --wait", format: "simple", wait: time.Second, err: "--wait needs a value"},
 	} {
 		format, cert, key, plain, wait := "simple", "", "", true, time.Second
 		f := NewFlags(&Program{Environ: strings.Fields(c.environ)})

@@ -29,7 +29,7 @@ func (s *Source) UseSettings(o *config.Options, getenv func(string) string) (own
 		return false, refuse("from", "the server's settings have no backup-to")
 	case flag == "":
 		name = server.String()
-		s.flags.Program.Note("Using its backups in " + name + ".")
+		s.flags.Program.NoteOnFailure("Using its backups in " + name + ".")
 		s.backupTo = name
 	case flag == "backup-s3-bucket":
 		name = destination.S3(name, s.Server.BackupS3Prefix).String()

@@ -68,7 +68,7 @@ func (c *Client) findLocal(d *etcdclient.Dialer) (err error) {
 		c.found, err = c.onlyServer()
 	case c.FindsLocal && !c.NamesEndpoints() && c.flags.Program.Proc != "":
 		if c.found, err = c.insteadOfDefault(d); c.found != nil {
-			announce(c.flags.Program, c.found)
+			c.flags.Program.Note(describeFound(c.found)) // the user has not asked for that server
 		}
 	}
 	s := c.found
@@ -95,12 +95,11 @@ func (c *Client) findLocal(d *etcdclient.Dialer) (err error) {
 	return nil
 }
 
-func announce(p *command.Program, s *local.Server) {
+func describeFound(s *local.Server) string {
 	if s.Waits() {
-		p.Note(fmt.Sprintf("Found %v on this machine.", s))
-		return
+		return fmt.Sprintf("Found %v on this machine.", s)
 	}
-	p.Note(fmt.Sprintf("Found %v on this machine, at %s.", s, s.Endpoint()))
+	return fmt.Sprintf("Found %v on this machine, at %s.", s, s.Endpoint())
 }
 
 // LocalFlags returns the flags with which a command gets into a server on this machine, also if that server's certificates are unusable.
@@ -166,10 +165,10 @@ func (c *Client) borrowPassword(d *etcdclient.Dialer) {
 	}
 	password, err := c.found.RootPassword()
 	if err != nil {
-		c.flags.Program.Note(fmt.Sprintf("Continuing without the password of root: %v.", err))
+		c.flags.Program.NoteOnFailure(fmt.Sprintf("Continuing without the password of root: %v.", err))
 		return
 	}
-	c.flags.Program.Note("Logging in as root, with the password in " + c.found.RootPasswordFile + ".")
+	c.flags.Program.NoteOnFailure("Logging in as root, with the password in " + c.found.RootPasswordFile + ".")
 	d.User = "root"
 	d.Password = password
 	c.Options = d.Options
@@ -192,7 +191,7 @@ func (c *Client) borrowTLS(config *tls.Config) error {
 	if err != nil {
 		return err
 	}
-	c.flags.Program.Note("Using the certificate " + name + ".")
+	c.flags.Program.NoteOnFailure("Using the certificate " + name + ".")
 	config.Certificates = []tls.Certificate{*pair}
 	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strconv"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -22,6 +24,7 @@ import (
 //  2. A flag on the command line wins. The settings that belong to a bucket or a database are never applied to another one.
 //  3. Settings come from the nameplate, and need no connection. So the server may be waiting.
 //  4. A refusal names its cause, and the flag to give instead.
+//  5. What was found and used is printed only if the command fails.
 
 // localFlag is the value of --local.
 type localFlag struct {
@@ -71,7 +74,7 @@ func findServer(f *command.Flags, instead local.Alternative) (*local.Server, err
 		return nil, err
 	}
 	f.Program.RealNames = l.server.RealNames
-	announce(f.Program, l.server)
+	f.Program.NoteOnFailure(describeFound(l.server))
 	return l.server, nil
 }
 
@@ -108,6 +111,26 @@ func InDataDir(f *command.Flags, dir string, do func(dir string) error) error {
 		return refuse("data-dir", "the server's data directory cannot be used: %v", err)
 	}
 	return s.AsUser(func() error { return do(dir) })
+}
+
+// LocalDir returns the --dir with which keelson init or keelson join has set up the server of --local.
+func LocalDir(f *command.Flags) (string, error) {
+	s, err := findServer(f, local.Alternative{Flag: "dir", Value: dirOf})
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Dir(filepath.Dir(s.ClientCAFile))
+	if _, err := os.Stat(filepath.Join(dir, "keelson.yaml")); err != nil || !filepath.IsAbs(dir) {
+		return "", refuse("dir", "%v was not set up by keelson init or keelson join, or its directory is elsewhere", s)
+	}
+	return dir, nil
+}
+
+func dirOf(s *nameplate.Settings) string {
+	if s.DataDir == "" {
+		return ""
+	}
+	return filepath.Dir(s.DataDir)
 }
 
 // needsLocation reports whether --local has to say where the store is.
@@ -169,7 +192,7 @@ func CompleteDatabase(f *command.Flags, o *config.Options) error {
 		return nil
 	}
 	if db.PasswordFile == "" {
-		f.Program.Note("The server has no --datastore-password-file. If the database asks for a password, give that flag, or set PGPASSWORD.")
+		f.Program.NoteOnFailure("The server has no --datastore-password-file. If the database asks for a password, give that flag, or set PGPASSWORD.")
 	}
 	if o.DatastorePasswordFile, err = s.File(db.PasswordFile); err != nil {
 		return refuse("datastore-password-file", "%v", err)

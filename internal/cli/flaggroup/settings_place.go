@@ -89,7 +89,7 @@ func (s *DestinationFlags) borrowPlace(snapshot string) error {
 	if err != nil {
 		return refuse(flag, "the server's --backup-to cannot be used: %v", err)
 	}
-	s.flags.Program.Note("Using its backups in " + name + ".")
+	s.flags.Program.NoteOnFailure("Using its backups in " + name + ".")
 	s.backupTo = name
 	s.borrowStore()
 	return nil
@@ -164,7 +164,7 @@ func (s *DestinationFlags) borrowStore() {
 	if s.Store == "" && s.flags.FirstGiven("backup-store", "other-store") == "" {
 		s.Store = b.Store
 		if s.Store != "" && s.flags.Value("backup-store") != nil { // the destination may also have a former store
-			s.flags.Program.Note("Using its --backup-store=" + s.Store + ".")
+			s.flags.Program.NoteOnFailure("Using its --backup-store=" + s.Store + ".")
 		}
 	}
 	if len(o.BackupRecipients) == 0 && !o.BackupUnencrypted {
@@ -173,7 +173,7 @@ func (s *DestinationFlags) borrowStore() {
 	}
 }
 
-// borrowIdentities takes the server's secret keys. The backup may not be encrypted, so a failure is only a note.
+// borrowIdentities takes the server's secret keys. The backup may not be encrypted, so a failure is shown only beside a later error.
 func (s *DestinationFlags) borrowIdentities() {
 	server := s.borrowed.server
 	if server == nil || server.Settings.Backup.IdentityFile == "" || s.flags.Given("backup-identity-file") {
@@ -181,7 +181,7 @@ func (s *DestinationFlags) borrowIdentities() {
 	}
 	var err error
 	if s.keys, err = server.Identities(); err != nil {
-		s.flags.Program.Note(fmt.Sprintf("Continuing without the server's secret key: %v.", err))
+		s.flags.Program.NoteOnFailure(fmt.Sprintf("Continuing without the server's secret key: %v.", err))
 	}
 }
 

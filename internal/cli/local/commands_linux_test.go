@@ -130,7 +130,8 @@ func TestCertificates(t *testing.T) {
 	pki.Issue("mine")
 	m.await("status --local --cert mine.crt --key mine.key", 0)
 	pki.Issue("server", "elsewhere.example")
-	m.await("put a b --local", 0, "Found the server default", "server.crt")
+	m.await("put a b --local", 0)
+	m.once("get a --local --rev 99", 1, "Found the server default", "server.crt")
 	pki.Issue("healthcheck-client")
 	for _, line := range []string{"status", "top", "get a", "history a", "size", "member list", "quota list", "snapshot save file"} {
 		m.await(line+" --local", 0, "healthcheck-client.crt")
@@ -177,7 +178,8 @@ func TestRootPassword(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.serve("http://"+address, "--initial-root-password-file password")
-	m.await("status --local", 0, "Logging in as root")
+	m.await("status --local", 0)
+	m.once("get a --local --rev 99", 1, "Logging in as root")
 	m.await("get a --local --user root:wrong", 1, "authentication failed")
 	m.reaches(m.client(address), "--local")
 	m.reaches(m.client(address, "--user=root:secret"), "--user=root")
@@ -212,7 +214,7 @@ func TestHost(t *testing.T) {
 	m := newMachine(t)
 	testcert.NewDir(t, ".").Issue("host", "127.0.0.1")
 	m.start("host --data-dir data --cert-file host.crt --key-file host.key --listen-client-urls https://" + ports.Address(t))
-	m.await("store list --local", 0, "Found the host", "/data/admin.sock")
+	m.await("store list --local", 0)
 	m.await("top --local", 0)
 	m.await("get a --local", 1, "a host has many stores")
 }

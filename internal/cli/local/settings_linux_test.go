@@ -33,7 +33,7 @@ func TestSettingsOfRunningServer(t *testing.T) {
 	}
 	m.once("history / --local", 0, "The log has all changes")
 	m.once("history / --from-backup", 2, "needs --local")
-	m.once("rewind / --to 2 --local --from-backup", 0, "Using its backups")
+	m.once("rewind / --to 2 --local --from-backup", 0)
 	m.once("rewind / --to 2 --local --from --apply", 2, "--from has no value")
 	m.once("backup list --local", 0, "timeline")
 	m.once("backup verify --local", 0, "equals the server")
