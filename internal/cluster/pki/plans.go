@@ -21,8 +21,8 @@ import (
 type Installation struct {
 	// ConfigFile and DataDir are absolute. ConfigFile is empty if the server takes flags.
 	ConfigFile, DataDir string
-	// Datastore is the URL of the database without its password, or "". DatastoreName is the schema.
-	Datastore, DatastoreName string
+	// Datastore is the URL of the database without its password, or "". DatastoreName is the schema. PasswordFile is optional.
+	Datastore, DatastoreName, PasswordFile string
 }
 
 const packagedSettings = "/etc/keelson"
@@ -171,11 +171,14 @@ func (k *Keeper) setUp(purpose string, words ...string) remedy.Step {
 
 // initAgain returns a step that runs init with this machine's backup.
 func (k *Keeper) initAgain(note string, flags ...string) remedy.Step {
+	if file := k.o.Installation.PasswordFile; file != "" {
+		flags = append(flags, "--datastore-password-file", file)
+	}
 	if k.o.Backup != nil {
 		flags = append(flags, "--backup-to", k.o.Backup.String())
 	}
 	return k.setUp("set the server up again", append([]string{"init"}, flags...)...).
-		Noting(note + ". The old keelson.yaml has any further flags, such as those for passwords and keys")
+		Noting(note + ". The old keelson.yaml has any further flags, such as those for a bucket or for encryption")
 }
 
 // setUpAgain returns the steps that give this machine new keys, and keep the store's data.

@@ -40,6 +40,7 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 	if f.Datastore != "" {
 		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
 		o.Installation.DatastoreName = f.DatastoreName
+		o.Installation.PasswordFile = absoluteIfSet(f.DatastorePasswordFile)
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
