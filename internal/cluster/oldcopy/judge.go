@@ -78,7 +78,7 @@ func (f *Facts) byPartner() (_ Answer, decided bool) {
 	case other.ID == m.Pact.Partner && other.Pact.Held && isLater && !inOwnPast:
 		return Answer{Next: Stop, Why: fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", other.Name)}, true
 	case other.Solo && (isLater || isSame && lineage.Compare(m.Lineage, other.Lineage) != lineage.Ahead):
-		why := fmt.Sprintf("%s has also taken over, perhaps because an old copy of a disk or of the witness was put back", other.Name)
+		why := fmt.Sprintf("the member %s has also taken over, perhaps because an old copy of a disk or of the witness was put back", other.Name)
 		return Answer{Next: Stop, Why: why, Lineage: other.Lineage}, true
 	}
 	return Answer{}, false

@@ -196,7 +196,7 @@ func (h History) Judge(s Survey, peers Peers) (v Reaction) {
 			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the recovered data"), a.Name))
 			v.Ranked = true
 		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
-			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves a diverged history (cluster %x, revision %d), and this member's side has no quorum of the peers",
+			v.Yield = r.yield(h, a, fmt.Sprintf("the member %s serves a diverged history (cluster %x, revision %d), and this member's side has no quorum of the peers",
 				a.Name, a.State.Cluster, a.State.Revision))
 			v.BeforeServing = h.StartingPair && a.State.Cluster != h.Cluster && lineageOf(h.State).Related(lineageOf(a.State).Point())
 		}

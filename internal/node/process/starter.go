@@ -127,7 +127,7 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	case start.Restore, start.SkipRestore:
 		return s.restore(ctx, step)
 	case start.Supersede:
-		note := &peerspb.Supersession{Why: step.Leader.Name + " has led another history", Revision: step.Leader.Revision, Lineage: step.Leader.Lineage}
+		note := &peerspb.Supersession{Why: "the member " + step.Leader.Name + " has led another history", Revision: step.Leader.Revision, Lineage: step.Leader.Lineage}
 		f.Remains.Doubt = errors.Join(step.Why, cluster.NoteSupersession(f.DataDir, note))
 	case start.NoteOther:
 		s.unnoted = nil

@@ -137,12 +137,14 @@ func Well(entries []Entry) bool {
 	return !slices.ContainsFunc(entries, func(e Entry) bool { return e.Severity != condition.Advice })
 }
 
-// Sentence returns the text or the remedy of a condition with a capital letter and a full stop. A program's name stays as it is.
+// Sentence returns the text or the remedy of a condition with a capital letter and a full stop. A program's name stays as it is, and so
+// does a first word that is no word of English, such as node2. A text must not begin with any other name of a member.
 func Sentence(text string) string {
+	word, _, _ := strings.Cut(text, " ")
 	switch {
 	case text == "":
 		return ""
-	case strings.HasPrefix(text, "keelson "), strings.HasPrefix(text, "kine"):
+	case strings.HasPrefix(text, "keelson "), strings.HasPrefix(text, "kine"), strings.ContainsAny(word, "0123456789._/"):
 		return text + "."
 	}
 	first, size := utf8.DecodeRuneInString(text)
