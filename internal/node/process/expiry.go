@@ -31,7 +31,7 @@ func (a *assembly) watchCertificates() {
 		return
 	}
 	f := &a.opts
-	all := certificateFiles{reload: a.reloadTLS, options: f}
+	all := certificateFiles{reload: a.reloadUnlessKept, options: f}
 	all.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
 	all.add(f.PeerTLS, f.ListenPeerURLs)
 	a.check(all.check)
