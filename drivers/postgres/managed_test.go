@@ -57,7 +57,7 @@ func TestRefusedTimeline(t *testing.T) {
 
 // The driver warns of fsync = off, except on Neon.
 func TestFsyncWarning(t *testing.T) {
-	for params, want := range map[string]bool{"": true, "&neon.timeline_id=1": false} {
+	for params, want := range map[string]bool{"&neon.timeline_id=": true, "&neon.timeline_id=1": false} {
 		var log testlog.Log
 		o := place(t)
 		o.URL, o.Logger = o.URL+params, slog.New(slog.NewTextHandler(&log, nil))

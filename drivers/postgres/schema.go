@@ -124,8 +124,7 @@ func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
 			return err
 		}
 	}
-	// Neon runs with fsync off, because its storage service makes the commits durable.
-	if neon := row[6] != ""; !neon && (row[2] != "on" || row[3] != "on") {
+	if len(unsafeSettings(row[2], row[3], row[6])) > 0 {
 		l.logger.Warn("the database can lose acknowledged writes when power fails: set fsync and full_page_writes to on", "fsync", row[2], "full_page_writes", row[3])
 	}
 	found := []any{"server_version", row[1], "database", row[5]}

@@ -29,7 +29,8 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 	var remedy string
 	for i := range 4 { // the store passes their revisions
 		got := run(t, nil, strings.Fields(line)...)
-		if _, remedy, _ = strings.Cut(got.stderr, "run: keelson "); got.code != 1 || !strings.Contains(remedy, lost.Name()) {
+		_, remedy, _ = strings.Cut(got.stderr, "Run: keelson ")
+		if remedy, _, _ = strings.Cut(remedy, ". This loses"); got.code != 1 || !strings.Contains(remedy, lost.Name()) {
 			t.Fatalf("backup %d: %+v", i, got)
 		}
 		etcdtest.Create(t, c, fmt.Sprint(i), "v")

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
@@ -18,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
-	"github.com/keelson-io/keelson/test/kit/sighting"
 )
 
 // sickStore is a store as its operator sees it.
@@ -48,7 +49,6 @@ func (s sickStore) condition() (text, command string, answered bool) {
 	assert.OK(s.t, json.Unmarshal([]byte(o.stdout), &status))
 	for _, c := range status.Conditions {
 		if c.Name == "damaged_value" {
-			sighting.Record(s.t, c.Name)
 			assert.Equal(s.t, o.code, 1)
 			return c.Text + ". " + c.Remedy, c.Command, true
 		}
@@ -163,7 +163,7 @@ func TestHealRefusesUselessKey(t *testing.T) {
 
 func TestHealWithoutKey(t *testing.T) {
 	slow.Test(t)
-	sighting.Demand(t, "damaged_value")
+	operator.Demand(t, "damaged_value")
 	t.Parallel()
 	recipient, key := agetest.Key(t)
 	place := t.TempDir()
@@ -175,9 +175,13 @@ func TestHealWithoutKey(t *testing.T) {
 	stop()
 
 	s, _ = startSick(t, m, flags...) // no client reads the value again
-	remedy := s.awaitDamage(currentWeb, "has no key")
+	s.awaitDamage(currentWeb, "has no key")
 	s.want(1, "backup heal --from "+place, "still damaged", "--backup-identity-file")
-	expectOutput(t, 0, strings.Replace(remedy, "backup.key", key, 1), `healed: key "app/web" at revision 3`)
+	var status struct{ Conditions []struct{ Plan remedy.Plan } }
+	assert.OK(t, json.Unmarshal([]byte(run(t, nil, strings.Fields("status -w json"+s.flags)...).stdout), &status))
+	operator.Follow(t, "damaged_value", status.Conditions[0].Plan[0], operator.Hands{remedy.ActionRun: func(step remedy.Step, _ string) {
+		expectOutput(t, 0, strings.Replace(step.Words[1:].String(), "backup.key", key, 1), `healed: key "app/web" at revision 3`)
+	}})
 	s.awaitSound()
 	s.want(0, "get app/web --rev 3", "replicas=1")
 	await.Until(t, "the removal of the note", func() bool {
@@ -194,7 +198,7 @@ func TestHealFromScheduledSnapshot(t *testing.T) {
 	s.want(1, "get app/web", aboutWeb)
 	remedy := s.awaitDamage(currentWeb, "newest snapshot")
 	s.want(0, "del app/web")
-	s.awaitDamage("newest snapshot", "keelson reclaim --up-to 5 ")
+	s.awaitDamage("newest snapshot", "keelson reclaim --up-to=5")
 	nt.Users(t, s.metrics, "ann")
 	expectOutput(t, 1, remedy+" --user=ann:ann", "permission denied")
 	expectOutput(t, 0, remedy+" --user=root:root", "healed")
@@ -214,7 +218,7 @@ func TestHealWithoutBackup(t *testing.T) {
 	other.want(0, "snapshot save "+file)
 	s.want(1, "backup heal --from "+file, "still damaged", "no value that matches the stored checksum")
 
-	if command := s.awaitDamage(currentWeb, "no intact copy", "backup heal", "keelson del", "lost for good"); command != "" {
+	if command := s.awaitDamage(currentWeb, "no intact copy", "backup heal", "keelson del", "for good"); command != "" {
 		t.Errorf("the status offers %q, although the value may still be saved", command)
 	}
 	s.want(0, "del app/web")

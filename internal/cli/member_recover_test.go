@@ -138,7 +138,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			// The order gives up nothing in the backup. That takes a command of its own, which the server names.
 			s.AwaitCondition(condition.BuriedWrites, 1, 2)
 			s.AwaitLog(2, "keelson backup accept")
-			accept := regexp.MustCompile(`keelson (backup accept .*--timeline=[\w-]+)`).FindStringSubmatch(s.Logs[2].String())
+			accept := regexp.MustCompile(`keelson (backup accept .*?--timeline=[\w-]+)`).FindStringSubmatch(s.Logs[2].String())
 			if o := run(t, nil, strings.Fields(accept[1])...); o.code != 0 {
 				t.Errorf("keelson %s: got %+v", accept[1], o)
 			}

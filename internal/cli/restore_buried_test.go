@@ -45,10 +45,16 @@ func restoredKey(t *testing.T, place, key string, args ...string) string {
 	return etcdtest.Get(t, c, key)
 }
 
+// loggedRestore returns the arguments of the first restore that the server has logged.
+func loggedRestore(s *nt.Starting) string {
+	line, _, _ := strings.Cut(regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()), ". ")
+	return line
+}
+
 // runRemedy runs the command that the server has logged to accept a loss.
 func runRemedy(t *testing.T, s *nt.Starting) {
 	t.Helper()
-	remedy := regexp.MustCompile(`run: keelson (backup accept [^"\\]*)`).FindStringSubmatch(s.Log.String())
+	remedy := regexp.MustCompile(`keelson (backup accept [^"\\]*?)\. This loses`).FindStringSubmatch(s.Log.String())
 	if remedy == nil {
 		t.Fatal("the log has no remedy")
 	}
@@ -238,7 +244,7 @@ func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
 	mustRun(t, nil, "backup --backup-dir "+place+" --endpoints "+c.Endpoints()[0])
 	s, metrics := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson restore --from")
-	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
+	mustRun(t, nil, loggedRestore(s))
 	assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "newer4"), "v")
 	awaitCondition(t, metrics, "several_stores", 1)
 }

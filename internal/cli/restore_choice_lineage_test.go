@@ -2,7 +2,6 @@ package cli
 
 import (
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -106,7 +105,7 @@ func TestChosenTimelineSettlesAForeignOne(t *testing.T) {
 
 	s, _ = beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson restore --from")
-	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
+	mustRun(t, nil, loggedRestore(s))
 	nt.AwaitBackup(t, place, etcdtest.Create(t, nt.ClientAs(t, "", s.Ready(t).Address()), "last", "v"))
 	assert.OK(t, s.Stop())
 	assert.Equal(t, restoredKey(t, place, "own"), "v")

@@ -3,7 +3,7 @@ package cli
 import (
 	"os"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -87,20 +88,20 @@ func TestRemedyRestoresAnyMember(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	place := twoSnapshots(t)
-	paste := func(o config.Options) (remedy string) {
+	restores := func(o config.Options) (steps []remedy.Step) {
 		o.BackupDir = place
-		remedy = restore.Remedies{Flags: &o, Server: true}.Snapshot(snapshotsIn(t, place)[1])
-		line := regexp.MustCompile(`run keelson (restore .*?) (and start|on this server)`).FindStringSubmatch(remedy)[1]
-		mustRun(t, nil, strings.ReplaceAll(line, "'", ""))
-		return remedy
+		plan := restore.Remedies{Flags: &o, Server: true}.Snapshot(snapshotsIn(t, place)[1])
+		steps = slices.DeleteFunc(plan[1].Steps, func(s remedy.Step) bool { return s.Action != remedy.ActionRun })
+		assert.Equal(t, run(t, nil, steps[0].Words[1:]...).code, 0)
+		return steps
 	}
-	if remedy := paste(nt.Must[config.Options](t)(nt.NewMembers(t, 3).Options(0, config.ClusterStateNew))); !strings.Contains(remedy, "restore each other server") {
-		t.Errorf("the other members would found an empty cluster: %s", remedy)
+	if steps := restores(nt.Must[config.Options](t)(nt.NewMembers(t, 3).Options(0, config.ClusterStateNew))); len(steps) != 3 {
+		t.Errorf("the other members would found an empty cluster: %v", remedy.Do(steps...))
 	}
 	s := nt.NewSite(t, 3)
 	o, _, err := config.Load(config.Input{Args: []string{"--name=" + s.Names[1], "--data-dir=" + s.Dir[1], "--peers=" + s.List()}})
 	assert.OK(t, err)
-	paste(o)
+	restores(o)
 	s.Start(0, 1, 2)
 	s.WantKeys("a b", 0, 1, 2)
 }

@@ -123,6 +123,8 @@ func (h *Host) gather() byStore {
 				all.add(itself, h.diskFull())
 			case condition.SlowDisk:
 				all.add(itself, condition.Condition{Name: c.Name, Text: "the stores' writes wait long for " + h.storage(), Plan: remedy.Do(remedy.FasterDisk(h.place()))})
+			case condition.DatabaseUnsafe:
+				all.add(itself, c)
 			case condition.NoBackup: // ownConditions has it
 			case condition.NoLeader, condition.StorageFailing, condition.StoreFailed:
 				if !databaseAway {

@@ -38,6 +38,7 @@ func (h *Host) watchItself(ctx context.Context) func() error {
 	h.own.checks.Prove(ctx, condition.Restart, "the settings", h.hosting.SettingsProof())
 	h.own.checks.Prove(ctx, condition.Serves, "the client URLs", h.hosting.ServingProof())
 	h.own.checks.Prove(ctx, condition.Restore, "the catalog", h.proveCatalog)
+	h.own.checks.Watch(ctx, h.hosting.BackupDiskCheck())
 	if h.database == nil {
 		h.own.checks.Watch(ctx, h.checkDisk)
 	}

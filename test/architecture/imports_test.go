@@ -206,7 +206,7 @@ var allowed = map[string]string{
 	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local
 		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
-		internal/cli/display internal/etcdclient internal/move/standby
+		internal/cli/display internal/etcdclient internal/move/standby internal/backup/audit
 		internal/cluster/pki internal/cluster/sharedsettings migrate server/config internal/backup/destination`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/backup/archive internal/backup/source internal/node/quota internal/status/reclaim internal/status/top`,

@@ -2,29 +2,33 @@ package conditions
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 func continuous(place string, more ...string) []string {
-	return append(more, "--backup-dir="+place, "--backup-continuous=50ms")
+	return append(more, "--backup-to="+place, "--backup-continuous=50ms")
 }
 
 func scheduled(place string, more ...string) []string {
-	return append(more, "--backup-dir="+place, "--backup-schedule=@every 1h")
+	return append(more, "--backup-to="+place, "--backup-schedule=@every 1h")
 }
 
 // backedUp writes a key, and waits until the continuous backup has it.
@@ -48,138 +52,197 @@ func (s *server) clone() *server {
 	return other
 }
 
-func noBackup(t *testing.T) (*server, cure) {
-	place, s := t.TempDir(), serve(t)
-	return s, func(string) { s.start(continuous(place)...) }
+// moveAway is the hand that renames a path.
+func moveAway(t *testing.T) operator.Hand {
+	return func(step remedy.Step, _ string) {
+		assert.OK(t, os.Rename(step.Target, filepath.Join(t.TempDir(), "away")))
+	}
 }
 
-func backupFailing(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	obstacle := filepath.Join(place, "continuous")
-	assert.OK(t, os.WriteFile(obstacle, nil, 0o600))
+// keyCount returns the number of keys with a prefix.
+func (s *server) keyCount(prefix string) (n int) {
+	for key := range s.ready().revisions() {
+		if strings.HasPrefix(key, prefix) {
+			n++
+		}
+	}
+	return n
+}
+
+// follow carries out one way of a condition's plan, where more must follow before the store is well.
+func (s situation) follow(name condition.Name) {
+	s.t.Helper()
+	hands := s.everyHand()
+	maps.Copy(hands, s.hands)
+	operator.Follow(s.t, name, s.awaitStatus(func(st status) bool { return st.has(name) }).find(name).Plan[s.way], hands)
+}
+
+var _ = bringsAbout(condition.NoBackup, func(t *testing.T) situation {
+	return situation{server: serve(t), choices: map[string]string{"DESTINATION": t.TempDir()}}
+})
+
+// unblock is the hand for a destination that a file has replaced.
+func unblock(t *testing.T) operator.Hands {
+	return operator.Hands{remedy.ActionRepairPlace: func(step remedy.Step, _ string) {
+		assert.OK(t, errors.Join(os.Remove(step.Target), os.MkdirAll(step.Target, 0o700)))
+	}}
+}
+
+var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
+	place := filepath.Join(t.TempDir(), "place")
+	assert.OK(t, os.WriteFile(place, nil, 0o600))
 	s := serve(t, continuous(place)...)
 	s.put("k", 1)
-	return s, func(string) { assert.OK(t, os.Remove(obstacle)) }
-}
+	return situation{server: s, hands: unblock(t)}
+})
 
-func backupLate(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.BackupLate, func(t *testing.T) situation {
 	place := filepath.Join(t.TempDir(), "place")
-	assert.OK(t, os.Mkdir(place, 0o700))
-	s := serve(t, scheduled(place)...)
-	s.awaitSnapshot()
-	assert.OK(t, os.RemoveAll(place))
 	assert.OK(t, os.WriteFile(place, nil, 0o600))
+	s := serve(t, scheduled(place)...)
 	s.pass(3 * time.Hour)
-	return s, func(string) { assert.OK(t, errors.Join(os.Remove(place), os.MkdirAll(place, 0o700))) }
+	return situation{server: s, hands: unblock(t)}
+})
+
+var _ = bringsAbout(condition.BackupLost, backupGone(0), backupGone(1),
+	verifyFails(continuous, bases, 0), verifyFails(continuous, bases, 1), verifyFails(scheduled, "*.db", 0))
+
+const bases = "continuous/v1/*/*/base-*"
+
+func backupGone(way int) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		place, gone := t.TempDir(), filepath.Join(t.TempDir(), "gone")
+		s := serve(t, continuous(place)...).backedUp(place)
+		s.awaitStatus(status.sound)
+		assert.OK(t, os.Rename(filepath.Join(place, "continuous"), gone))
+		return situation{server: s, way: way, hands: operator.Hands{remedy.ActionPutBack: func(remedy.Step, string) {
+			paste(t, remedy.Words{"cp", "-a", gone + "/.", place + "/continuous"}.String())
+		}}}
+	}
 }
 
-func backupLost(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	s := serve(t, continuous(place)...).backedUp(place)
-	s.awaitStatus(status.sound)
-	assert.OK(t, os.Rename(filepath.Join(place, "continuous"), filepath.Join(t.TempDir(), "gone")))
-	return s, nil
+// verifyFails has damage that only keelson backup verify sees: the file is intact again before the server reads it.
+func verifyFails(flags func(string, ...string) []string, pattern string, way int) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		place, s := t.TempDir(), serve(t)
+		s.put("k", 1)
+		s.start(flags(place)...).ready().awaitStatus(status.sound)
+		s.stop()
+		files, err := filepath.Glob(filepath.Join(place, pattern))
+		assert.OK(t, err)
+		flip := func() {
+			data, err := os.ReadFile(files[0])
+			assert.OK(t, err)
+			data[len(data)/2] ^= 1
+			assert.OK(t, os.WriteFile(files[0], data, 0o600))
+		}
+		flip()
+		paste(t, fmt.Sprintf("! keelson backup verify --from=%s --snapshots-only=%t", place, pattern != bases))
+		flip()
+		s.start(flags(place)...).ready()
+		return situation{server: s, way: way, hands: operator.Hands{remedy.ActionPutBack: func(remedy.Step, string) {}}}
+	}
 }
 
-func buriedWrites(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	s := serve(t, continuous(place)...).backedUp(place)
+// buried returns a server that has gone back, and lacks the key "buried" of its backup.
+func buried(t *testing.T, name condition.Name) *server {
+	place, s := t.TempDir(), serve(t)
+	backUp := func(s *server) *server {
+		if name == condition.BuriedWrites {
+			return s.start(continuous(place)...).ready().backedUp(place)
+		}
+		s.start(scheduled(place)...).ready().awaitSnapshot()
+		return s
+	}
+	if name == condition.BuriedWrites { // the copy must belong to the backup's store
+		backUp(s)
+	}
 	old := s.clone()
-	s.start(continuous(place)...).ready().backedUp(place).stop()
-	return old.start(continuous(place)...).ready(), nil
+	s.start().ready().put("buried", 1)
+	backUp(s).stop()
+	return backUp(old)
 }
 
-func backupRival(t *testing.T) (*server, cure) {
+var (
+	_ = bringsAbout(condition.BuriedWrites, func(t *testing.T) situation { return situation{server: buried(t, condition.BuriedWrites)} })
+	_ = bringsAbout(condition.BuriedSnapshot, func(t *testing.T) situation { return situation{server: buried(t, condition.BuriedSnapshot)} })
+)
+
+// TestRemedyKeepsBuriedWrites takes the other way than TestEveryPlan.
+func TestRemedyKeepsBuriedWrites(t *testing.T) {
+	t.Parallel()
+	for _, name := range []condition.Name{condition.BuriedWrites, condition.BuriedSnapshot} {
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel()
+			s := buried(t, name)
+			situation{server: s, way: 1, hands: operator.Hands{remedy.ActionMoveAway: moveAway(t)}}.follow(name)
+			assert.Equal(t, s.keyCount("buried"), 1)
+			s.ends(name)
+			if name == condition.BuriedSnapshot { // the restore has changed the cluster's ID, and the plan has warned of this
+				situation{server: s}.follow(condition.SeveralStores)
+			}
+			s.awaitStatus(status.sound)
+		})
+	}
+}
+
+// The end of a rival leaves its writes buried, as the plan says.
+var _ = bringsAbout(condition.BackupRival, func(t *testing.T) situation {
 	place := t.TempDir()
 	s := serve(t, continuous(place)...).backedUp(place)
 	rival := s.clone()
 	s.start(continuous(place)...).ready().backedUp(place)
 	rival.start(continuous(place)...).ready().put("other", 1)
-	return s, func(string) { rival.stop() }
+	return situation{server: s, hands: operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) {
+		rival.stop()
+		s.ends(condition.BackupRival)
+		situation{server: s}.follow(condition.BuriedWrites)
+	}}}
+})
+
+var (
+	_ = bringsAbout(condition.BackupUnencrypted, keyless(continuous, 0), keyless(continuous, 1))
+	_ = bringsAbout(condition.SnapshotsUnencrypted, keyless(scheduled, 0))
+)
+
+func keyless(flags func(string, ...string) []string, way int) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		place := t.TempDir()
+		recipient, _ := agetest.Key(t)
+		s := serve(t, flags(place, "--backup-recipient="+recipient)...)
+		s.awaitStatus(status.sound)
+		return situation{server: s.start(flags(place)...).ready(), way: way, choices: map[string]string{"PUBLIC_KEY": recipient}}
+	}
 }
 
-func backupUnencrypted(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	recipient, _ := agetest.Key(t)
-	encrypted := continuous(place, "--backup-recipient="+recipient)
-	s := serve(t, encrypted...).backedUp(place)
-	return s.start(continuous(place)...).ready(), func(string) { s.start(encrypted...) }
-}
+var _ = bringsAbout(condition.BackupNotShared, func(t *testing.T) situation { return besideBackup(t, continuous(t.TempDir())...) })
 
-// backupNotShared uses Postgres, where the first server stays in charge. A cluster may elect another on a busy machine.
-func backupNotShared(t *testing.T) (*server, cure) {
-	place, apart := t.TempDir(), t.TempDir()
-	datastore := "--datastore=" + pg.Run(t, pg.Options{}).URL("postgres")
-	serve(t, continuous(place, datastore)...).backedUp(place)
+// besideBackup starts a second server with other flags. It uses Postgres, where the first server stays in charge.
+func besideBackup(t *testing.T, flags ...string) situation {
+	place, datastore := t.TempDir(), "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")
+	serve(t, continuous(place, datastore)...).backedUp(place).awaitStatus(status.sound)
 	s := newServer(t)
 	s.Name = "n1"
-	return s.start(continuous(apart, datastore)...).ready(), func(string) { s.start(continuous(place, datastore)...) }
+	return situation{server: s.start(append(flags, datastore)...).ready(), choices: map[string]string{"DESTINATION": place}}
 }
 
-func severalStores(t *testing.T) (*server, cure) {
-	place, another := t.TempDir(), t.TempDir()
-	s := serve(t, continuous(place, "--restore-if-empty")...).backedUp(place)
-	serve(t, continuous(another)...).backedUp(another).stop()
-	folders, err := filepath.Glob(another + "/continuous/v1/*")
-	assert.OK(t, err)
-	moved := strings.Replace(folders[0], another, place, 1)
-	assert.OK(t, os.Rename(folders[0], moved))
-	return s, func(string) { assert.OK(t, os.Rename(moved, folders[0])) }
-}
-
-func buriedSnapshot(t *testing.T) (*server, cure) {
-	place, s := t.TempDir(), serve(t)
-	old := s.clone()
-	s.start().ready().put("k", 3)
-	s.start(scheduled(place)...).ready().awaitSnapshot()
-	s.stop()
-	old.start(scheduled(place)...).ready().awaitSnapshot()
-	return old, nil
-}
-
-func snapshotsUnencrypted(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	recipient, _ := agetest.Key(t)
-	encrypted := scheduled(place, "--backup-recipient="+recipient)
-	s := serve(t, encrypted...)
-	s.awaitSnapshot()
-	return s.start(scheduled(place)...).ready(), func(string) { s.start(encrypted...).ready().awaitSnapshot() }
-}
-
-// TestRemedyKeepsBuriedWrites takes the other choice than TestEveryCondition.
-func TestRemedyKeepsBuriedWrites(t *testing.T) {
+// Only the status sees this cause, so the server has no metric for it.
+func TestServerWithoutTheOthersBackup(t *testing.T) {
 	t.Parallel()
-	for name, flags := range map[condition.Name]func(string, ...string) []string{condition.BuriedWrites: continuous, condition.BuriedSnapshot: scheduled} {
-		t.Run(string(name), func(t *testing.T) {
-			t.Parallel()
-			place, s := t.TempDir(), serve(t)
-			backUp := func(s *server) {
-				if s.start(flags(place)...).ready(); name == condition.BuriedSnapshot {
-					s.awaitSnapshot()
-				} else {
-					s.backedUp(place)
-				}
-			}
-			if name == condition.BuriedWrites { // the copy must belong to the backup's store
-				backUp(s)
-			}
-			old := s.clone()
-			s.start().ready().put("buried", 1)
-			backUp(s)
-			s.stop()
-			backUp(old)
-			remedy := old.awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
-			old.stop()
-			assert.OK(t, os.RemoveAll(old.DataDir))
-			command, _, _ := strings.Cut(remedy[max(strings.Index(remedy, "keelson restore"), 0):], " and start the servers")
-			paste(t, command)
+	s := besideBackup(t)
+	s.follow(condition.BackupNotShared)
+	s.ready().awaitStatus(status.sound)
+}
 
-			backUp(old)
-			got, err := pb.NewKVClient(old.conn).Range(await.Context(t), &pb.RangeRequest{Key: []byte("buried"), RangeEnd: []byte("buriee")})
-			assert.OK(t, err)
-			assert.Equal(t, got.Count, 1)
-			old.ends(name)
-		})
+var _ = bringsAbout(condition.SeveralStores, anotherStore(0), anotherStore(2))
+
+func anotherStore(way int) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		place := t.TempDir()
+		serve(t, continuous(place)...).backedUp(place).stop()
+		s := serve(t, continuous(place)...)
+		s.put("k", 1)
+		return situation{server: s, way: way, choices: map[string]string{"DESTINATION": t.TempDir()}}
 	}
 }
 
@@ -194,22 +257,98 @@ func TestEmptyBesideFormerStore(t *testing.T) {
 			s.start(flags(place)...).ready().awaitStatus(status.sound)
 			s.stop()
 			assert.OK(t, os.RemoveAll(s.DataDir))
-			remedy := s.start(flags(place)...).ready().awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
-			back, keep, _ := strings.Cut(remedy, "run: ")
-			paste(t, keep)
+			plan := s.start(flags(place)...).ready().awaitStatus(func(st status) bool { return st.has(name) }).find(name).Plan
+			hands := situation{server: s}.everyHand()
+			hands[remedy.ActionMoveAway] = moveAway(t)
+			operator.Follow(t, name, plan[0], hands)
 			if st := s.awaitStatus(func(status) bool { return true }); st.has(name) {
 				t.Errorf("the next status is %s", st.text)
 			}
 			s.awaitStatus(status.sound)
 			paste(t, "keelson restore --dry-run --from "+place)
 
-			s.stop()
-			assert.OK(t, os.RemoveAll(s.DataDir))
-			for _, command := range regexp.MustCompile(`run (keelson .*?) (and start|once)`).FindAllStringSubmatch(back, -1) {
-				paste(t, command[1])
-			}
-			st := s.start(flags(place)...).ready().awaitStatus(status.sound)
-			assert.Equal(t, *st.Keys, 1)
+			operator.Follow(t, name, plan[1], hands)
+			assert.Equal(t, *s.ready().awaitStatus(status.sound).Keys, 1)
 		})
+	}
+}
+
+// waitsFor is isCured for an empty server, which has no client port yet. Afterwards it must have the key "k".
+func (s situation) waitsFor(name condition.Name) {
+	s.awaitMetric(name, 1)
+	s.wantInReport(string(name))
+	s.follow(name)
+	s.ends(name)
+	assert.Equal(s.t, s.keyCount("k"), 1)
+}
+
+// emptyServers bring about the conditions of --restore-if-empty.
+var emptyServers = map[condition.Name]func(*testing.T) situation{
+	condition.NewerBackup: func(t *testing.T) situation {
+		place := t.TempDir()
+		old := serve(t, continuous(place)...).backedUp(place)
+		old.start().ready().put("k", 3)
+		old.mustRun("backup", "--backup-dir="+place)
+		old.stop()
+		return situation{server: newServer(t).start(continuous(place, "--restore-if-empty")...)}
+	},
+	condition.BackupInUse: func(t *testing.T) situation {
+		place := t.TempDir()
+		first := serve(t, continuous(place)...).backedUp(place)
+		go func() {
+			for wait.Sleep(t.Context(), betweenCommands) {
+				_, _ = pb.NewKVClient(first.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}) // fails after the cure
+			}
+		}()
+		s := newServer(t).start(continuous(place, "--restore-if-empty")...)
+		return situation{server: s, hands: operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) { first.stop() }}}
+	},
+	condition.SeveralStores: func(t *testing.T) situation {
+		place, another := t.TempDir(), t.TempDir()
+		serve(t, continuous(place)...).backedUp(place).stop()
+		serve(t, continuous(another)...).backedUp(another).stop()
+		assert.OK(t, os.CopyFS(place, os.DirFS(another)))
+		return situation{server: newServer(t).start(continuous(place, "--restore-if-empty")...)}
+	},
+}
+
+func TestEmptyServerWaits(t *testing.T) {
+	t.Parallel()
+	for name, arrange := range emptyServers {
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel()
+			s := arrange(t)
+			s.awaitStatus(func(st status) bool { return st.has(name) })
+			s.waitsFor(name)
+		})
+	}
+}
+
+var _ = bringsAbout(condition.WritesLost, lostInFailover(false), lostInFailover(true))
+
+func lostInFailover(backedUp bool) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		db, place := pg.RunService(t), t.TempDir()
+		flags := []string{"--datastore=" + db.URL()}
+		if backedUp {
+			flags = continuous(place, flags...)
+		}
+		s := serve(t, flags...)
+		if backedUp {
+			s.backedUp(place)
+		}
+		failOver := db.Fork()
+		if revision := s.put("lost", 3); backedUp {
+			nt.AwaitBackup(t, place, revision)
+		}
+		failOver()
+		// The condition also holds while the server still tries to mark the log.
+		assert.OK(t, db.Primary.Await(await.Context(t), "SELECT least(count(*), 1) FROM keelson.log WHERE kind = 6", "1"))
+		return situation{server: s, way: 1, hands: operator.Hands{
+			remedy.ActionRun: func(step remedy.Step, _ string) {
+				paste(t, "PGPASSWORD="+condition.Command(db.Primary.Password())+" "+step.Words.String())
+			},
+			remedy.ActionExecute: func(step remedy.Step, _ string) { nt.Must[string](t)(db.Primary.Query(t.Context(), step.Target)) },
+		}}
 	}
 }

@@ -14,34 +14,22 @@ type scene func(*testing.T) (*server, cure)
 type cure func(command string)
 
 var scenes = map[condition.Name]scene{
-	condition.NoLeader:             noLeader,
-	condition.MemberAway:           memberAway,
-	condition.NoReplacement:        noReplacement,
-	condition.OneDisk:              oneDisk,
-	condition.NoFailover:           noFailover,
-	condition.WitnessFailing:       witnessFailing,
-	condition.WitnessUnused:        witnessUnused,
-	condition.AwaitsPartner:        awaitsPartner,
-	condition.RivalCluster:         rivalCluster,
-	condition.WritesLost:           writesLost,
-	condition.NoBackup:             noBackup,
-	condition.BackupFailing:        backupFailing,
-	condition.BackupLost:           backupLost,
-	condition.BackupLate:           backupLate,
-	condition.BuriedWrites:         buriedWrites,
-	condition.BackupRival:          backupRival,
-	condition.BackupUnencrypted:    backupUnencrypted,
-	condition.BackupNotShared:      backupNotShared,
-	condition.SeveralStores:        severalStores,
-	condition.BuriedSnapshot:       buriedSnapshot,
-	condition.SnapshotsUnencrypted: snapshotsUnencrypted,
+	condition.NoLeader:       noLeader,
+	condition.MemberAway:     memberAway,
+	condition.NoReplacement:  noReplacement,
+	condition.OneDisk:        oneDisk,
+	condition.NoFailover:     noFailover,
+	condition.WitnessFailing: witnessFailing,
+	condition.WitnessUnused:  witnessUnused,
+	condition.AwaitsPartner:  awaitsPartner,
+	condition.RivalCluster:   rivalCluster,
 }
 
 func TestEveryCondition(t *testing.T) {
 	t.Parallel()
 	others := elsewhere(t)
 	for _, kind := range condition.Kinds {
-		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil || situations[kind.Name] != nil {
+		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil || situations[kind.Name] != nil || emptyServers[kind.Name] != nil {
 			continue
 		}
 		t.Run(string(kind.Name), func(t *testing.T) {

@@ -12,8 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -21,8 +19,6 @@ import (
 
 // waitingScenes leave a server without a client port, so top has nothing to show. A cure gets the text of the remedy.
 var waitingScenes = map[condition.Name]scene{
-	condition.NewerBackup:   newerBackup,
-	condition.BackupInUse:   backupInUse,
 	condition.Superseded:    superseded,
 	condition.DamagedMember: damagedMember,
 	condition.WrongVolume:   wrongVolume,
@@ -72,28 +68,6 @@ func (s *server) order(line string) {
 		}
 		return nil
 	})
-}
-
-func newerBackup(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	old := serve(t, continuous(place)...).backedUp(place)
-	old.start().ready().put("k", 3)
-	old.mustRun("backup", "--backup-dir="+place)
-	old.stop()
-	return newServer(t).start(continuous(place, "--restore-if-empty")...), func(remedy string) {
-		paste(t, regexp.MustCompile(`keelson restore --from[^"]*`).FindString(remedy))
-	}
-}
-
-func backupInUse(t *testing.T) (*server, cure) {
-	place := t.TempDir()
-	first := serve(t, continuous(place)...).backedUp(place)
-	go func() {
-		for wait.Sleep(t.Context(), betweenCommands) {
-			_, _ = pb.NewKVClient(first.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}) // fails after the cure
-		}
-	}()
-	return newServer(t).start(continuous(place, "--restore-if-empty")...), func(string) { first.stop() }
 }
 
 // leftBehind returns a stopped member with a write that its recovered cluster lacks, and its flag --peers.

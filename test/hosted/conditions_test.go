@@ -93,7 +93,7 @@ func TestBuriedWritesOutlastUnload(t *testing.T) {
 		t.Errorf("the customer's status:\n%s", out)
 	}
 	m.awaitUnloaded()
-	m.follow(c, lastWay(c))
+	m.follow(c, operating{})
 	m.seeEnd("buried_writes", "red")
 }
 

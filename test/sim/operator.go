@@ -222,7 +222,7 @@ func (w *world) namesMovedSnapshots(text string) bool {
 	return m != nil && !slices.ContainsFunc(m[1:], func(revision string) bool { return !slices.Contains(moved, revision) })
 }
 
-var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)
+var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S*[^\s.])+`)
 
 // acceptLosses pastes the remedies of servers that wait. Only their logs have those.
 func (w *world) acceptLosses() (err error) {

@@ -28,6 +28,8 @@ const (
 	Retired Reason = "retired"
 	// Lost: an operator has accepted that objects were lost. The note's tag is the ID of that loss.
 	Lost Reason = "lost"
+	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name. See damaged.go.
+	Damaged Reason = "damaged"
 	// Probe: the server has tested whether it can write. It removes the note at once.
 	Probe Reason = "probe"
 )

@@ -3,24 +3,34 @@ package audit
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sys/unix"
+
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Remedies has the commands for one destination. restore.Remedies implements it.
+// Remedies makes the plans for one destination. restore.Remedies implements it.
 type Remedies interface {
-	Accept(flags ...string) string
-	Snapshot(backup.Backup) string
-	Timeline(archive.StoreID, archive.TimelineID) string
-	OtherStore(own, other archive.StoreID) string
+	Accept(purpose string, flags ...string) remedy.Step
+	Verify(flags ...string) remedy.Step
+	Change(setting, value string) []remedy.Step
+	Elsewhere() []remedy.Step
+	Snapshot(backup.Backup) remedy.Plan
+	Timeline(archive.StoreID, archive.TimelineID) remedy.Plan
+	OtherStore(own, other archive.StoreID) remedy.Plan
+	Chosen(own archive.StoreID) remedy.Plan
 }
 
 // Settings follow from the server's flags.
@@ -30,6 +40,10 @@ type Settings struct {
 	DataDirs []string
 	// CheckKey returns an error if the server has a secret key that does not open its backups.
 	CheckKey func() error
+	// KeyFile has that key.
+	KeyFile string
+	// Keyless is set if the server has no recipient, and may not end the encryption of a backup either.
+	Keyless  bool
 	Remedies Remedies
 }
 
@@ -58,8 +72,9 @@ type kind interface {
 	next(ctx context.Context) look
 	// examine is the look with full effort.
 	examine(ctx context.Context) (condition.Evidence, error)
-	// arrives reports whether another server's backups are in this server's destination.
-	arrives(ctx context.Context, known inventory) (bool, error)
+	// rehearse tests whether this server could continue the backups of another. It returns errApart if they are not in its destination,
+	// and errKeyless if it could not encrypt them.
+	rehearse(ctx context.Context, known inventory) error
 	// lag returns the present condition.Reach.Lag, if it is known.
 	lag() (time.Duration, bool)
 }
@@ -76,6 +91,11 @@ const (
 	errDeposed = pending("the server in charge of the backup has just changed")
 	errRestive = pending("the backup changed during each attempt to check it")
 	errNoRead  = pending("the store cannot be compared with its backup now")
+)
+
+var (
+	errApart   = errors.New("the destination lacks the leader's backup")
+	errKeyless = errors.New("the server has no key to encrypt with")
 )
 
 // errOutdated means that a look has nothing to add to the last one.
@@ -111,6 +131,8 @@ type Auditor struct {
 	logged    string // the text in the log that inventory comes from
 	files     map[fileID]*fileState
 	samples   int // counts the calls of sample
+	// marked has the names of the files that keelson backup verify has found damaged.
+	marked []string
 
 	mu   sync.Mutex
 	last condition.Evidence
@@ -229,7 +251,7 @@ func (a *Auditor) explain(e condition.Evidence, err error) condition.Evidence {
 		return notKnown(p)
 	}
 	if err != nil {
-		return failing("the "+a.noun+" fails: "+Cause(err), checkDestination)
+		return failing("the "+a.noun+" fails: "+Cause(err), Repair(a.place, err))
 	}
 	return e
 }
@@ -273,30 +295,65 @@ func (a *Auditor) stand(found []condition.Condition) {
 	}
 }
 
-// standBy returns the evidence of a server that is not in charge. It has none, unless its destination is of no use.
+// standBy returns the evidence of a server that is not in charge. It has none, unless it could not take over.
 func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condition.Evidence) {
 	a.stand(nil)
-	if effort == condition.Full {
+	switch {
+	case effort == condition.Full:
 		e = a.run(ctx, a.compareWithLeader)
+	case a.Dir != "":
+		e = a.run(ctx, a.checkAccess)
 	}
 	a.locked(func() { a.last = condition.Evidence{} })
-	if e.State != condition.Broken {
-		return condition.Evidence{}
+	if e.State == condition.Broken || e.State == condition.NotKnown && effort == condition.Full {
+		return e
 	}
-	return e
+	return condition.Evidence{}
+}
+
+// checkAccess asks the kernel whether the directory can be written. It writes nothing.
+func (a *Auditor) checkAccess(context.Context) (condition.Evidence, error) {
+	if err := unix.Access(a.Dir, unix.W_OK); errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
+		return a.unfit(&fs.PathError{Op: "write to", Path: a.Dir, Err: err}), nil
+	}
+	return condition.Evidence{}, nil
+}
+
+func (a *Auditor) unfit(err error) condition.Evidence {
+	return failing("the "+a.noun+" would stop if this server took over: "+Cause(err), Repair(a.place, err))
 }
 
 func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, error) {
 	for _, pause := range []time.Duration{0, leaderTime} {
 		wait.Sleep(ctx, pause)
 		known := decodeInventory(a.Store.Index().Inventory(a.of))
-		switch arrives, err := a.kind.arrives(ctx, known); {
-		case err != nil:
-			return failing("another server could not continue the "+a.noun+": "+Cause(err), checkDestination), nil
-		case arrives, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
+		switch err := a.kind.rehearse(ctx, known); {
+		case errors.Is(err, errKeyless):
+			name := condition.BackupUnencrypted
+			if a.of == mvcc.ScheduledBackup {
+				name = condition.SnapshotsUnencrypted
+			}
+			text := "the " + a.noun + " is encrypted, and would stop if this server took over, because it has no --backup-recipient"
+			return broken(name, text, ship.EncryptionPlan()), nil
+		case err != nil && !errors.Is(err, errApart):
+			return a.unfit(err), nil
+		case err == nil, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
 			return condition.Evidence{}, nil
 		}
 	}
-	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place,
-		"Start all servers with one bucket or one shared directory as --backup-to, and check that it is mounted"), nil
+	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, a.Apart()), nil
+}
+
+// Apart implements ship.Source.Apart. The inventory tells whether the leader's destination has the same name.
+func (a *Auditor) Apart() remedy.Plan {
+	switch known := decodeInventory(a.Store.Index().Inventory(a.of)); {
+	case known.Place == 0:
+		return remedy.If("the leader makes no continuous backup", a.Remedies.Change("backup-continuous", "5s")...)
+	case known.Place != xxhash.Sum64String(a.place):
+		return remedy.Do(remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is that of the leader"), remedy.Restart())
+	case a.Dir == "":
+		return remedy.Do(remedy.Set("backup-s3-endpoint", "URL").Noting("URL is that of the leader"), remedy.Restart())
+	}
+	return remedy.If("the leader's directory is on a share", remedy.Mount("that share", absolute(a.Dir))).
+		OrIf("it is on the leader's own disk", a.Remedies.Elsewhere()...)
 }

@@ -304,6 +304,32 @@ func TestFailingDestination(t *testing.T) {
 	})
 }
 
+// The leader's backup is in order, but would stop at a failover.
+func TestFollowerCouldNotTakeOver(t *testing.T) {
+	bothKinds(t, func(t *testing.T, kind string) {
+		recipient, _ := agetest.Key(t)
+		s := newSite(t, 3, kind, "--backup-recipient="+recipient)
+		s.want("kept")
+		follower, own := (s.inCharge+1)%3, &bucket{Dir: backup.NewWriteDir(s.dir)}
+		restart := func() {
+			s.Stop(follower)
+			s.Start(follower)
+			s.Put(follower, "k")
+		}
+		s.Bucket = own
+		restart()
+		s.want("kept")
+		own.readOnly.Store(true)
+		s.want("backup_failing")
+		own.readOnly.Store(false)
+		s.want("kept")
+
+		s.Flags = slices.DeleteFunc(slices.Clone(s.Flags), func(flag string) bool { return strings.HasPrefix(flag, "--backup-recipient") })
+		restart()
+		s.want(map[string]string{continuous: "backup_unencrypted", scheduled: "snapshots_unencrypted"}[kind])
+	})
+}
+
 func TestUselessBackup(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recipient, key := agetest.Key(t)

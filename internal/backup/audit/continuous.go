@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -39,19 +40,28 @@ func (c *continuous) id() archive.StoreID { return archive.StoreID(c.Store.Index
 
 func (c *continuous) lag() (time.Duration, bool) { return c.shipper.Lag() }
 
-func (c *continuous) arrives(ctx context.Context, known inventory) (bool, error) {
+func (c *continuous) rehearse(ctx context.Context, known inventory) error {
 	v, err := c.shipper.Survey(ctx)
 	if err != nil {
-		return false, err
+		return err
 	}
 	if c.Conditions.Holds(condition.BackupNotShared) {
 		_ = c.shipper.StandBy(ctx) // after an error the condition stays
 	}
 	store := v.Catalog.Store(c.id())
-	isNewest := func(t *archive.Timeline) bool {
-		return len(known.Stretches) == 0 || t.ID.String() == known.Stretches[0].Timeline
+	if store == nil {
+		return errApart
 	}
-	return store != nil && slices.ContainsFunc(store.Timelines, isNewest), nil
+	i := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
+		return t.Trunk == nil && (len(known.Stretches) == 0 || t.ID.String() == known.Stretches[0].Timeline)
+	})
+	switch {
+	case i < 0:
+		return errApart
+	case c.Keyless && store.Timelines[i].Encrypted():
+		return errKeyless
+	}
+	return c.shipper.Probe(ctx, store.Timelines[i].ID)
 }
 
 func (c *continuous) next(ctx context.Context) look {
@@ -145,9 +155,9 @@ func (c *continuous) examineOnce(ctx context.Context, attempt int) (e condition.
 	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
 		return again(c.catchUp(ctx, nil, c.shipper.Resume))
 	case overtaken:
-		return refusal(archive.ErrContested, store.ID, c.Remedies), nil
+		return refuser{c.place, c.Remedies}.refusal(archive.ErrContested, store.ID), nil
 	case err != nil:
-		return refusal(err, store.ID, c.Remedies), nil
+		return refuser{c.place, c.Remedies}.refusal(err, store.ID), nil
 	}
 	return kept(lag, c.oldest(v.Own)), nil
 }
@@ -217,9 +227,13 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 	}
 	for _, t := range timelines {
 		for _, o := range t.Used() {
-			files = append(files, file{idOf(o.Name()), o.Size, needed[o], func(ctx context.Context, wholeBytes int64) error {
+			f := file{id: idOf(o.Name()), size: o.Size, needed: needed[o], check: func(ctx context.Context, wholeBytes int64) error {
 				return c.shipper.Check(ctx, o, wholeBytes)
-			}})
+			}}
+			if t.Marked(o) {
+				f.marked = o.Name()
+			}
+			files = append(files, f)
 		}
 	}
 	return files
@@ -256,9 +270,12 @@ func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []c
 	}
 	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
 	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {
-		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), "--backup-store="+c.id().String())
+		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), c.id())
 	}
-	had.Loss = 0
+	if c.hasNewMarks() && !accepted {
+		return c.lost("", c.id())
+	}
+	c.endLoss()
 	had.KeepFor = c.opts.KeepFor
 	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next look.
 	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }
@@ -283,8 +300,7 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 		return nil
 	case chosen != 0:
 		return broken(condition.SeveralStores, fmt.Sprintf("--backup-store names %s, so --restore-if-empty would not restore this store", chosen),
-			fmt.Sprintf("To continue with that store's data, stop all servers, move their data away, and start the servers again. "+
-				"To keep this store, start the servers with --backup-store=%s", own)).Against
+			c.Remedies.Chosen(own)).Against
 	}
 	return otherStores(catalog, own, c.Remedies).Against
 }
@@ -293,7 +309,8 @@ func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) cond
 	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
 	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool { return s.ID == own || s.Retired() && !ownRetired })
 	if len(others) == 0 && ownRetired {
-		return broken(condition.SeveralStores, "this store's backup was retired, so a restore would skip it by default", "Write any key. The next upload makes the backup active again")
+		return broken(condition.SeveralStores, "this store's backup was retired, so a restore would skip it by default",
+			remedy.Do(remedy.Tell("a client to write any key").Noting("The next upload makes the backup active again")))
 	}
 	if len(others) == 0 {
 		return condition.Evidence{}

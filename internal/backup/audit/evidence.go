@@ -3,6 +3,7 @@ package audit
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -10,13 +11,33 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server retries automatically"
+// Repair returns the plan for a destination whose use has ended with err, which may be nil.
+func Repair(place string, err error) remedy.Plan {
+	const retries = "The server retries by itself"
+	if destination.IsURL(place) {
+		return remedy.Do(remedy.RepairPlace(place).Noting(retries))
+	}
+	step := remedy.RepairPlace
+	switch {
+	case errors.Is(err, backup.ErrNoRoom), errors.Is(err, syscall.ENOSPC):
+		step = remedy.FreeSpace
+	case errors.Is(err, fs.ErrPermission):
+		step = remedy.Permit
+	}
+	return remedy.Do(step(absolute(place)).Noting(retries))
+}
+
+func absolute(dir string) string { return destination.Dir(dir).Absolute().String() }
 
 func kept(lag time.Duration, oldest time.Time) condition.Evidence {
 	if walltime.Unset(oldest.UnixMilli()) {
@@ -29,16 +50,22 @@ func notKnown(why pending) condition.Evidence {
 	return condition.Evidence{State: condition.NotKnown, Text: string(why)}
 }
 
-func broken(name condition.Name, text, remedy string) condition.Evidence {
-	return condition.KeptUnless(condition.Condition{Name: name, Text: text, Remedy: remedy})
+func broken(name condition.Name, text string, plan remedy.Plan) condition.Evidence {
+	return condition.KeptUnless(condition.Condition{Name: name, Text: text, Plan: plan})
 }
 
-func failing(text, remedy string) condition.Evidence {
-	return broken(condition.BackupFailing, text, remedy)
+func failing(text string, plan remedy.Plan) condition.Evidence {
+	return broken(condition.BackupFailing, text, plan)
+}
+
+// refuser explains the refusals of a restore from one place.
+type refuser struct {
+	place string
+	Remedies
 }
 
 // refusal returns the evidence if a plain restore of a continuous backup ends with err.
-func refusal(err error, store archive.StoreID, r Remedies) condition.Evidence {
+func (r refuser) refusal(err error, store archive.StoreID) condition.Evidence {
 	const refused = "a restore would be refused, because "
 	if e, ok := errors.AsType[*archive.BuriedError](err); ok {
 		return broken(condition.BuriedWrites, refused+"writes are buried in "+archive.Describe(e.Buried), r.Timeline(store, e.Buried[0].ID))
@@ -47,11 +74,9 @@ func refusal(err error, store archive.StoreID, r Remedies) condition.Evidence {
 		return broken(condition.BuriedSnapshot, refused+"the continuous backup lacks writes of the snapshot "+e.Snapshot.Name(), r.Snapshot(e.Snapshot))
 	}
 	if errors.Is(err, archive.ErrContested) {
-		return broken(condition.BackupRival, refused+archive.ErrContested.Error(),
-			"Stop the server that has the wrong data, or start it without --backup-continuous. "+
-				"The condition clears once five listings of the destination show no new uploads from it")
+		return broken(condition.BackupRival, refused+archive.ErrContested.Error(), ship.RivalPlan(r.place))
 	}
-	return failing("a restore would fail: "+Cause(err), checkDestination)
+	return failing("a restore would fail: "+Cause(err), Repair(r.place, err))
 }
 
 // unsteady has the parts of an error that may be secret, or differ between two attempts.
@@ -83,11 +108,11 @@ func (s Settings) checkSettings() condition.Evidence {
 	for _, data := range s.DataDirs {
 		if s.Dir != "" && inside(s.Dir, data) {
 			return failing(fmt.Sprintf("the destination %s is inside the data directory %s, and would be lost with it", s.Dir, data),
-				"Move the backup to another disk, and restart the server with that directory as --backup-to")
+				remedy.Do(s.Remedies.Elsewhere()...))
 		}
 	}
 	if err := s.CheckKey(); err != nil {
-		return failing(Cause(err), "Put the secret key of a --backup-recipient into the file that --backup-identity-file names")
+		return failing(Cause(err), remedy.Do(remedy.Correct(s.KeyFile).Noting("The file must have the secret key of a --backup-recipient")))
 	}
 	return condition.Evidence{}
 }

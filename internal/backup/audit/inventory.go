@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -34,6 +35,8 @@ type inventory struct {
 	Stretches []stretch     `json:"stretches,omitempty"`
 	Snapshots []moment      `json:"snapshots,omitempty"`
 	Damaged   []fileID      `json:"damaged,omitempty"`
+	// Excused has the files that keelson backup verify has marked, and whose damage an operator has accepted.
+	Excused []fileID `json:"excused,omitempty"`
 	// Sum is the SHA-256 of the newest encrypted snapshot, which is Summed. Without a key, nothing else shows damage inside it.
 	Summed fileID `json:"summed,omitempty"`
 	Sum    []byte `json:"sum,omitempty"`
@@ -146,17 +149,46 @@ func (a *Auditor) save(ctx context.Context) {
 	}
 }
 
-// lost returns the condition backup_lost, and gives the loss an ID. The flags lead keelson backup accept to the backup.
-func (a *Auditor) lost(what string, flags ...string) []condition.Condition {
+// hasNewMarks reports whether a file is marked as damaged, and nobody has accepted that. It counts even if no moment is lost (AU7).
+func (a *Auditor) hasNewMarks() bool {
+	return slices.ContainsFunc(a.marked, func(name string) bool { return !slices.Contains(a.inventory.Excused, idOf(name)) })
+}
+
+// endLoss is called when nothing is lost, or the loss is accepted.
+func (a *Auditor) endLoss() {
+	a.inventory.Loss = 0
+	a.inventory.Excused = nil
+	for _, name := range a.marked {
+		a.inventory.Excused = append(a.inventory.Excused, idOf(name))
+	}
+}
+
+// lost returns the condition backup_lost, and gives the loss an ID. The store is that of a continuous backup, or 0 for snapshots.
+// what names the lost moments, and is "" if other files have them all.
+func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition {
 	if a.inventory.Loss == 0 {
 		a.inventory.Loss = LossID(rand.Uint32() | 1)
 	}
-	return []condition.Condition{{
-		Name: condition.BackupLost,
-		Text: fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what),
-		Remedy: "Put the files back, or mount the destination that all servers share. To continue without them, run: " +
-			a.Remedies.Accept(append(flags, "--lost="+a.inventory.Loss.String())...),
-	}}
+	accept, verify := []string{"--lost=" + a.inventory.Loss.String()}, "--snapshots-only"
+	if store != 0 {
+		verify = "--backup-store=" + store.String()
+		accept = slices.Insert(accept, 0, verify)
+	}
+	text := fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what)
+	if what == "" {
+		text = "files in " + a.place + " are damaged, although a restore can do without them"
+	}
+	back := []remedy.Step{remedy.PutBack("the lost files of " + a.place)}
+	if len(a.marked) > 0 {
+		text += ". keelson backup verify has found damage in " + a.marked[0]
+		if len(a.marked) > 1 {
+			text += fmt.Sprintf(" (%d files in all)", len(a.marked))
+		}
+		back = append(back, a.Remedies.Verify(verify))
+	}
+	plan := remedy.If("the files are in a copy, or on a disk that is not mounted", back...).
+		OrIf("they are gone for good", a.Remedies.Accept("continue without them", accept...)).Losing("what only those files had")
+	return []condition.Condition{{Name: condition.BackupLost, Text: text, Plan: plan}}
 }
 
 // expired reports whether a retention may have removed a moment. It allows for a server whose clock is a little ahead.

@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file finds damaged files, as far as a few reads can. keelson backup verify reads everything.
+// This file finds damaged files, as far as a few reads can. keelson backup verify reads everything, and marks what is damaged.
 
 // budget limits the reads of one question. Of a file above wholeBytes only the start and the length are checked.
 type budget struct {
@@ -54,6 +54,8 @@ func idOf(name string) fileID { return fileID(xxhash.Sum64String(name)) }
 type file struct {
 	id   fileID
 	size int64
+	// marked is the file's name if keelson backup verify has marked it as damaged.
+	marked string
 	// needed is set if a plain restore reads the file.
 	needed bool
 	check  func(ctx context.Context, wholeBytes int64) error
@@ -76,7 +78,12 @@ func (v *inventory) addDamaged(id fileID) {
 // compareSizes takes the files of a listing. A file never changes, so one with a new size is damaged until a read proves it intact.
 func (a *Auditor) compareSizes(files []file) {
 	states := make(map[fileID]*fileState, len(files))
+	a.marked = nil
 	for _, f := range files {
+		if f.marked != "" {
+			a.marked = append(a.marked, f.marked)
+			a.inventory.addDamaged(f.id)
+		}
 		s := cmp.Or(a.files[f.id], &fileState{size: f.size})
 		if s.size != f.size || f.size == 0 && a.files[f.id] == nil {
 			a.inventory.addDamaged(f.id)
@@ -92,6 +99,7 @@ func (a *Auditor) compareSizes(files []file) {
 // It returns an error if a needed file cannot be read. That is errRestive if the file is gone, as after a merge.
 func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed error) {
 	a.samples++
+	files = slices.DeleteFunc(files, func(f file) bool { return f.marked != "" }) // AU7
 	class := func(f file) int {
 		suspect := a.inventory.Loss != 0 && slices.Contains(a.inventory.Damaged, f.id) // it may have been put back
 		return slices.Index([]bool{f.needed, suspect, true}, true)

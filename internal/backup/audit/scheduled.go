@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -37,6 +38,8 @@ type scheduled struct {
 	replaced bool
 	// retried is when a look without a verdict was last repeated in the background.
 	retried time.Time
+	// marks is the last result of source.DamageMarks.
+	marks map[string]bool
 }
 
 // Scheduled returns the Auditor of scheduled backups.
@@ -57,12 +60,21 @@ func (s *scheduled) lag() (time.Duration, bool) {
 	return age + time.Millisecond, !last.Time.IsZero()
 }
 
-func (s *scheduled) arrives(ctx context.Context, known inventory) (bool, error) {
+func (s *scheduled) rehearse(ctx context.Context, known inventory) error {
 	all, err := source.Snapshots(ctx, s.Place)
 	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
-	return slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
+	arrives := slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
 		return len(newest) == 0 || momentOf(b) == newest[0] || b.Cluster == s.Cluster && b.Revision > newest[0].Revision
-	}), err
+	})
+	switch {
+	case err != nil:
+		return err
+	case !arrives:
+		return errApart
+	case s.Keyless && all[len(all)-1].Encrypted && backup.LastEncrypted(all, s.Cluster):
+		return errKeyless
+	}
+	return s.probe(ctx)
 }
 
 func (s *scheduled) next(ctx context.Context) look {
@@ -178,8 +190,7 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 		if unusable && s.Continuous == nil && b.Cluster != s.Cluster && b.Mark != backup.Accepted {
 			return broken(condition.SeveralStores,
 				fmt.Sprintf("the destination also has snapshots of the cluster %x, so a restore would not choose this store's", b.Cluster),
-				"If they belong to another installation, move them away, and give that installation a destination of its own. "+
-					"Otherwise this store has lost their writes. "+s.Remedies.Snapshot(b)), nil
+				s.Remedies.Snapshot(b).OrIf("they belong to another store that still runs", s.Remedies.Elsewhere()...)), nil
 		}
 	}
 	if unusable || s.inventory.damaged(l.chosen.Name()) {
@@ -195,7 +206,8 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 		return e, err
 	case len(catalog.Stores)+len(catalog.Strays) > 0:
 		return broken(condition.SeveralStores, "a restore would choose the continuous backup in "+s.place+", which this server does not write",
-			"Start the server with --backup-continuous. Or move the folder continuous out of the destination, once you need none of its data"), nil
+			remedy.Do(s.Remedies.Change("backup-continuous", "5s")...).
+				OrIf("you need none of its data", remedy.MoveAway(s.place+"continuous")).Losing("the moments of that backup")), nil
 	}
 	oldest := slices.IndexFunc(l.all, func(b backup.Backup) bool { return l.owns(b) && !s.inventory.damaged(b.Name()) })
 	return kept(lag, l.all[oldest].Time), nil
@@ -214,7 +226,19 @@ func (s *scheduled) replace(ctx context.Context, l listing) (condition.Evidence,
 	if l.refused != nil {
 		text = "a restore would be refused: " + l.refused.Error()
 	}
-	return failing(text, "Move the snapshot that you do not want out of "+s.place), nil
+	if l.chosen.Time.IsZero() {
+		return failing(text, Repair(s.place, nil)), nil
+	}
+	move := remedy.MoveAway(l.obstacle().Name()).Noting("That snapshot is in " + s.place)
+	return failing(text, remedy.Do(move).Losing("the moment of that snapshot")), nil
+}
+
+// obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A store is far below the snapshots of a drill.
+func (l listing) obstacle() backup.Backup {
+	if beside, ok := errors.AsType[*source.BesideCopyError](l.refused); ok && l.store.Revision >= l.chosen.Revision {
+		return beside.Later // the store is that copy, and a wrong clock has dated one of the two
+	}
+	return l.chosen
 }
 
 // write waits for the Runner. A restore refuses a continuous backup that is older than a snapshot, so that one follows.
@@ -242,13 +266,25 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
 		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
 	}
+	if effort == condition.Full || s.Dir != "" {
+		marks, err := source.DamageMarks(ctx, s.Place)
+		if err != nil {
+			return err
+		}
+		s.marks = marks
+	}
 	var files []file
 	for _, b := range slices.Backward(l.all) {
-		if l.owns(b) {
-			files = append(files, file{idOf(b.Name()), b.Size, b.Name() == l.chosen.Name(), func(ctx context.Context, wholeBytes int64) error {
-				return s.check(ctx, b, l, wholeBytes)
-			}})
+		if !l.owns(b) {
+			continue
 		}
+		f := file{id: idOf(b.Name()), size: b.Size, needed: b.Name() == l.chosen.Name(), check: func(ctx context.Context, wholeBytes int64) error {
+			return s.check(ctx, b, l, wholeBytes)
+		}}
+		if s.marks[source.DamageMark(b)] {
+			f.marked = b.Name()
+		}
+		files = append(files, f)
 	}
 	s.compareSizes(files)
 	if effort == condition.Full {
@@ -283,11 +319,13 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 	had := &s.inventory
 	lost := had.lostSnapshots(l.all, s.Keep, s.Now())
 	switch {
-	case len(lost) == 0, s.byLifecycle(lost, l.all), s.accepted(ctx):
+	case len(lost) == 0 && !s.hasNewMarks(), len(lost) > 0 && s.byLifecycle(lost, l.all), s.accepted(ctx):
+	case len(lost) == 0:
+		return s.lost("", 0)
 	case len(lost) == 1:
-		return s.lost("the snapshot of " + lost[0].String())
+		return s.lost("the snapshot of "+lost[0].String(), 0)
 	default:
-		return s.lost(fmt.Sprintf("snapshots between %s and %s", lost[0], lost[len(lost)-1]))
+		return s.lost(fmt.Sprintf("snapshots between %s and %s", lost[0], lost[len(lost)-1]), 0)
 	}
 	var present []moment
 	for _, b := range l.all {
@@ -296,7 +334,7 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 			present = append(present, momentOf(b))
 		}
 	}
-	had.Loss = 0
+	s.endLoss()
 	had.KeepCount, had.KeepFor = s.Keep.Count, s.Keep.For
 	had.Snapshots = bothEnds(present)
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Unloaded describes a store that does not run.
@@ -34,7 +35,7 @@ func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
 	case ctx.Err() != nil:
 		return notKnown(pending(u.Place.String() + " has not responded in time"))
 	case err != nil:
-		return refusal(err, u.Store, u.Remedies)
+		return refuser{u.Place.String(), u.Remedies}.refusal(err, u.Store)
 	case e.Reach != nil && e.Reach.Lag < 0:
 		return notKnown("the backup is dated in the future, so its age is unknown")
 	}
@@ -42,7 +43,10 @@ func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
 }
 
 func (u Unloaded) look(ctx context.Context) (e condition.Evidence, _ error) {
-	nothing := failing(u.Place.String()+" has no intact backup of the store", "Put the files back, or mount the destination. The store makes a new backup when it is loaded")
+	nothing := failing(u.Place.String()+" has no intact backup of the store",
+		remedy.If("the files are in a copy, or on a disk that is not mounted", remedy.PutBack("the lost files of "+u.Place.String())).
+			OrIf("they are gone for good", remedy.Tell("a client to connect to the store").Noting("The store makes a new backup when it is loaded")).
+			Losing("the earlier moments of the backup"))
 	catalog, err := archive.List(ctx, u.Place)
 	if err != nil {
 		return e, err
@@ -53,7 +57,7 @@ func (u Unloaded) look(ctx context.Context) (e condition.Evidence, _ error) {
 			return otherStores(catalog, cmp.Or(u.Store, catalog.Stores[0].ID), u.Remedies), nil
 		}
 		if err := checkNewest(ctx, catalog, store); err != nil {
-			return refusal(err, store.ID, u.Remedies), nil
+			return refuser{u.Place.String(), u.Remedies}.refusal(err, store.ID), nil
 		}
 		head := source.NewestWhole(store).Head()
 		needed := head.Needed()

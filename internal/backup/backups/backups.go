@@ -2,12 +2,14 @@ package backups
 
 import (
 	"context"
+	"errors"
 
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Options configures the backups of a store. The zero value is a store without backups.
@@ -19,6 +21,8 @@ type Options struct {
 	AwaitData func(context.Context) bool
 	// Schedule makes the scheduled snapshots. Default: none.
 	Schedule Schedule
+	// Place is the name of the destination.
+	Place string
 	// Audit has the settings for the promise of a restore.
 	Audit audit.Settings
 	// Note is the file in which a relaxed store with a backup notes how far that reaches.
@@ -47,6 +51,7 @@ func Attach(to *store.Options, o Options) *Set {
 	if o.Schedule != nil {
 		b.scheduled = attachScheduled(to, o, b.continuous)
 	}
+	to.Reporting.RepairBackup = func() remedy.Plan { return audit.Repair(o.Place, b.failure()) }
 	if to.Relaxed != nil {
 		note := readNote(o.Note)
 		to.CheckRelax = func(revision int64) (string, error) { return note.check(revision, b.revision()) }
@@ -69,6 +74,20 @@ func (b *Set) revision() int64 {
 		return b.continuous.Revision()
 	}
 	return b.scheduled.revision()
+}
+
+// failure returns the errors of the last attempts, or nil.
+func (b *Set) failure() (err error) {
+	if b.continuous != nil {
+		err = b.continuous.Failure()
+	}
+	if b.scheduled == nil {
+		return err
+	}
+	if runner := b.scheduled.runner.Load(); runner != nil {
+		err = errors.Join(err, runner.Failure())
+	}
+	return err
 }
 
 // States returns the states of the two backups. One that is off is nil.

@@ -42,6 +42,7 @@ func (c *continuous) open(s *store.Store) error {
 	c.auditor = audit.Continuous(auditOptions(s, c.opts.Audit), c.Shipper)
 	o := s.Options()
 	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
+	source.Apart = c.auditor.Apart
 	asked := s.Guard.AddBackup(c.recall)
 	source.Compare, source.Vanished = asked.Ask, asked.Forget
 	if r := o.Relaxed; r != nil {

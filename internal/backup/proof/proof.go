@@ -91,7 +91,8 @@ type Result struct {
 
 type prover struct {
 	Options
-	result Result
+	result     Result
+	unrecorded bool
 }
 
 // Run returns an error only if it has come to no verdict.
@@ -166,6 +167,10 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 		}
 		c.result.Locked = cmp.Or(c.result.Locked, v.Locked)
 	}
+	c.recorded(st.MarkDamage(ctx, verdicts))
+	if !c.ChecksumsOnly && c.Timeline == "" && c.result.Locked == nil {
+		c.recorded(st.UnmarkIntact(ctx, verdicts))
+	}
 	if source.Contested(st) && c.Timeline == "" {
 		c.fault("", source.Explain(archive.ErrContested))
 	}
@@ -180,6 +185,14 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 		c.Observer.Note("warning: the server is ahead of the backup: " + lag)
 	}
 	return nil
+}
+
+// recorded takes the result of a change of the marks of damage. The place may be read-only, so an error does not end the proof.
+func (c *prover) recorded(err error) {
+	if err != nil && !c.unrecorded {
+		c.unrecorded = true
+		c.Observer.Note(fmt.Sprintf("warning: the result cannot be recorded in the destination, so keelson status may not show it: %v", err))
+	}
 }
 
 func (c *prover) fault(timeline string, err error) {

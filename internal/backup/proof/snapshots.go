@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/source"
 )
 
 // Snapshot is a snapshot without a fault.
@@ -24,6 +25,11 @@ type Snapshot struct {
 
 // verifySnapshots reports on each snapshot. An error means that the place could not be read.
 func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error {
+	if len(all) == 0 {
+		return nil
+	}
+	marks, err := source.DamageMarks(ctx, c.Place)
+	c.recorded(err)
 	for _, b := range all {
 		c.Observer.Status("reading " + b.Name())
 		stored, err := c.Place.Open(ctx, b.Name())
@@ -41,7 +47,10 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			return err
 		case fault != nil:
 			c.fault("", fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
+			c.recorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
 			continue
+		case proved && marks[source.DamageMark(b)]:
+			c.recorded(c.Place.RemoveObject(ctx, source.DamageMark(b)))
 		}
 		c.result.Snapshots++
 		c.Observer.Snapshot(Snapshot{Name: b.Name(), Checked: proved})

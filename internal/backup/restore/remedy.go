@@ -8,25 +8,30 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
 // AcceptCommand returns the line for a shell that accepts a loss in the place of these options.
 func AcceptCommand(o *config.Options, flags ...string) string {
-	return condition.Command(slices.Concat([]string{"keelson", "backup", "accept"}, o.BackupDestination().WriteFlags(), flags)...)
+	return acceptWords(o, flags...).String()
 }
 
-// SnapshotCommand returns the line for a shell that makes this server's data from a snapshot in its place.
-func SnapshotCommand(o *config.Options, b backup.Backup) string {
-	return condition.Command(slices.Concat([]string{"keelson", "restore"}, snapshotFlags(o, b), serverFlags(o))...)
+func acceptWords(o *config.Options, flags ...string) remedy.Words {
+	return slices.Concat([]string{"keelson", "backup", "accept"}, o.BackupDestination().WriteFlags(), flags)
 }
 
-// TimelineCommand is like SnapshotCommand, for a timeline.
-func TimelineCommand(o *config.Options, store archive.StoreID, timeline archive.TimelineID) string {
+// SnapshotStep returns the step that makes the data of an empty server from a snapshot in its place.
+func SnapshotStep(o *config.Options, b backup.Backup) remedy.Step {
+	return remedy.Run("restore that snapshot", slices.Concat([]string{"keelson", "restore"}, snapshotFlags(o, b), serverFlags(o))...)
+}
+
+// TimelineStep is like SnapshotStep, for a timeline.
+func TimelineStep(o *config.Options, store archive.StoreID, timeline archive.TimelineID) remedy.Step {
 	flags := slices.Concat(o.BackupDestination().ReadFlags(), identityFlags(o), timelineFlags(store, timeline), serverFlags(o))
-	return condition.Command(append([]string{"keelson", "restore"}, flags...)...)
+	return remedy.Run("restore that timeline", append([]string{"keelson", "restore"}, flags...)...)
 }
 
 func timelineFlags(store archive.StoreID, timeline archive.TimelineID) []string {
@@ -79,7 +84,7 @@ func DataFlags(o *config.Options) []string {
 	return flags
 }
 
-// Remedies has the two commands for writes that only a backup has: one keeps them, and one gives them up.
+// Remedies makes the plans for the conditions of one backup's place.
 type Remedies struct {
 	// Flags name the backup's place. Server is set if they also name the data of the server. Hosted is the name of a host's store.
 	Flags  *config.Options
@@ -87,66 +92,174 @@ type Remedies struct {
 	Hosted string
 	// HostFlags lead keelson store to that host.
 	HostFlags []string
+	// Installed is set if keelson restore --local finds the server, and can stop and start it.
+	Installed bool
+	// Members returns the names of the store's present members. Optional.
+	Members func() []string
 }
 
-// Snapshot returns the remedy for a buried snapshot.
-func (r Remedies) Snapshot(b backup.Backup) string {
-	return r.text(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
+const (
+	keepStore    = "you keep the store as it is"
+	laterWrites  = "the writes that only this store has"
+	buriedWrites = "the buried writes, once they expire from the backup"
+)
+
+// Snapshot returns the plan for a buried snapshot.
+func (r Remedies) Snapshot(b backup.Backup) remedy.Plan {
+	plan := r.buried(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
+	back := plan[1].Steps
+	back[len(back)-1].Note = "The status may then ask you to give up the snapshots of the replaced store"
+	return plan
 }
 
-// Timeline returns the remedy for a timeline with buried writes.
-func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) string {
+// Timeline returns the plan for a timeline with buried writes.
+func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) remedy.Plan {
 	choice := timelineFlags(store, timeline)
+	return r.buried(r.source(choice...), choice...)
+}
+
+// buried recommends the way that deletes nothing at once, and needs no outage.
+func (r Remedies) buried(source []string, choice ...string) remedy.Plan {
+	return remedy.If(keepStore, r.Accept("discard the buried writes", choice...)).Losing(buriedWrites).
+		OrIf("you need the buried writes", r.restoreSteps(source)...).Losing(laterWrites)
+}
+
+// Accept returns the step that accepts a loss.
+func (r Remedies) Accept(purpose string, flags ...string) remedy.Step {
+	return remedy.Run(purpose, acceptWords(r.Flags, flags...)...)
+}
+
+// Verify returns the step that verifies the backup again.
+func (r Remedies) Verify(flags ...string) remedy.Step {
+	key := identityFlags(r.Flags)
+	if key == nil && len(r.Flags.BackupRecipients) > 0 {
+		key = []string{"--backup-identity-file=KEY_FILE"}
+	}
+	words := slices.Concat([]string{"keelson", "backup", "verify"}, r.Flags.BackupDestination().ReadFlags(), key, flags)
+	return remedy.Run("verify the backup again", words...)
+}
+
+// OtherStore returns the plan for a place that has the continuous backup of another store too.
+func (r Remedies) OtherStore(own, other archive.StoreID) remedy.Plan {
+	retire := func(whose string, id archive.StoreID) remedy.Step {
+		return r.Accept("let a restore skip "+whose+" backup", "--backup-store="+id.String(), "--retire")
+	}
+	plan := remedy.If("the other store no longer runs, and you keep this one", retire("the other store's", other))
+	back := r.restoreSteps(r.source("--backup-store=" + other.String()))
+	if r.Hosted != "" { // a host's store keeps its ID and its folder
+		return plan.OrIf("you need the other store's data", back...).Losing(laterWrites)
+	}
+	return plan.OrIf("you need the other store's data", append(back, retire("the replaced store's", own))...).Losing(laterWrites).
+		OrIf("the other store still runs", append(r.Elsewhere(), retire("this store's old", own))...)
+}
+
+// Chosen returns the plan for a server whose --backup-store names another store than its own.
+func (r Remedies) Chosen(own archive.StoreID) remedy.Plan {
+	anew := slices.Concat([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData(), []remedy.Step{r.onAll(remedy.Start())})
+	return remedy.If(keepStore, r.Change("backup-store", own.String())...).OrIf("you need that store's data", anew...).Losing(laterWrites)
+}
+
+// Elsewhere returns the steps that give the store another destination.
+func (r Remedies) Elsewhere() []remedy.Step {
+	steps := r.Change("backup-to", "DESTINATION")
+	steps[0].Note = "DESTINATION is a bucket, or a directory on another disk, that no other store uses. It replaces any --backup-dir or --backup-s3-bucket"
+	return steps
+}
+
+// Change returns the steps that change a setting of all the store's servers.
+func (r Remedies) Change(setting, value string) []remedy.Step {
+	return []remedy.Step{r.onAll(remedy.Set(setting, value)), r.onAll(remedy.Restart())}
+}
+
+// Newest returns the steps that replace the store by its newest backup.
+func (r Remedies) Newest() []remedy.Step { return r.restoreSteps(r.source()) }
+
+// source returns the flags for a choice within the place. A host knows the place of its store.
+func (r Remedies) source(choice ...string) []string {
 	if r.Hosted != "" {
-		return r.text(choice, choice...)
+		return choice
 	}
-	return r.text(slices.Concat(r.Flags.BackupDestination().ReadFlags(), identityFlags(r.Flags), choice), choice...)
+	return slices.Concat(r.Flags.BackupDestination().ReadFlags(), identityFlags(r.Flags), choice)
 }
 
-// text puts no punctuation behind a command. Only the last one follows "run: ", which is where readers of a remedy look for a command.
-func (r Remedies) text(source []string, choice ...string) string {
-	return fmt.Sprintf("To restore those writes and drop the store's later ones, %s. To keep the store as it is, and discard the buried writes, run: %s",
-		r.restoreSteps(source), r.Accept(choice...))
-}
-
-// Accept returns the command that accepts a loss.
-func (r Remedies) Accept(flags ...string) string { return AcceptCommand(r.Flags, flags...) }
-
-// OtherStore returns the remedy for a place that has the continuous backup of another store too.
-func (r Remedies) OtherStore(own, other archive.StoreID) string {
-	retire := func(id archive.StoreID) string { return r.Accept("--backup-store="+id.String(), "--retire") }
-	source := []string{"--backup-store=" + other.String()}
-	steps := r.restoreSteps(source) // a host's store keeps its ID
-	if r.Hosted == "" {
-		steps = r.restoreSteps(slices.Concat(r.Flags.BackupDestination().ReadFlags(), identityFlags(r.Flags), source)) + ". Then run " + retire(own) + " once"
+// others returns the names of the other servers that have data of their own.
+func (r Remedies) others() (names []string) {
+	o := r.Flags
+	if o.Datastore != "" || r.Hosted != "" {
+		return nil
 	}
-	return fmt.Sprintf("If the other store still runs, give it a destination of its own. To continue with its data instead of this store's, %s. "+
-		"To keep this store, and let a restore skip the other store, run: %s", steps, retire(other))
+	if peers, err := selfmanage.ParsePeers(o.Peers); err == nil && o.Peers != "" {
+		for _, p := range peers {
+			names = append(names, p.Name)
+		}
+	} else {
+		names, _ = o.Others() // with discovery there is no list
+	}
+	if r.Members != nil {
+		names = append(names, r.Members()...)
+	}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == o.Name || name == "" })
 }
 
-func (r Remedies) restoreSteps(source []string) string {
-	const restoreAll = "stop all servers, move their data away, run %s%s and start the servers"
-	command := append([]string{"keelson", "restore"}, source...)
-	keep := fmt.Sprintf(restoreAll, condition.Command(command...), " with each server's flags,")
+func (r Remedies) onAll(s remedy.Step) remedy.Step {
+	if !r.Server || r.Flags.Datastore != "" || len(r.others()) > 0 {
+		return s.On(remedy.AllServers)
+	}
+	return s
+}
+
+// restoreSteps returns the steps that replace the store, for this kind of cluster.
+func (r Remedies) restoreSteps(source []string) []remedy.Step {
+	const purpose = "restore the backup"
+	restore := func(flags ...string) remedy.Step {
+		return remedy.Run(purpose, slices.Concat([]string{"keelson", "restore"}, source, flags)...)
+	}
+	stop, start, others := r.onAll(remedy.Stop()), r.onAll(remedy.Start()), r.others()
 	switch {
 	case r.Hosted != "":
-		keep = fmt.Sprintf("run %s as an administrator", condition.Command(slices.Concat([]string{"keelson", "store", "restore", r.Hosted}, source, r.HostFlags)...))
-	case r.Server && hasOtherFounders(r.Flags):
-		keep = fmt.Sprintf("stop all servers, move their data away, run %s on this server, restore each other server as that command says, and start them all",
-			condition.Command(append(command, serverFlags(r.Flags)...)...))
-	case r.Server:
-		keep = fmt.Sprintf(restoreAll, condition.Command(append(command, serverFlags(r.Flags)...)...), "")
+		return []remedy.Step{remedy.Run(purpose, slices.Concat([]string{"keelson", "store", "restore", r.Hosted}, source, r.HostFlags)...)}
+	case !r.Server:
+		return []remedy.Step{
+			stop, remedy.MoveAway(othersData).On(remedy.AllServers),
+			restore("--data-dir=DIR").Noting("The restore also takes the server's --name and its --peers or --initial-cluster"), start,
+		}
+	case r.Installed && r.Flags.Datastore == "" && len(others) == 0:
+		return []remedy.Step{restore("--local")}
+	case r.Installed && r.Flags.Datastore == "":
+		rejoin := remedy.Run("join the restored server", "keelson", "restore", "--local", "--rejoin")
+		return []remedy.Step{remedy.Stop().On(others...), restore("--local"), rejoin.On(others...)}
 	}
-	return keep
+	steps := slices.Concat([]remedy.Step{stop}, r.moveData(), []remedy.Step{restore(serverFlags(r.Flags)...)})
+	if o := r.Flags; o.Datastore == "" && o.Peers == "" { // the other founders would otherwise found an empty cluster
+		founders, _ := o.Founders()
+		names, _ := o.Others()
+		for _, name := range names {
+			steps = append(steps, restore("--data-dir=DIR", "--name="+name, "--initial-cluster="+o.InitialCluster,
+				"--initial-cluster-token="+o.InitialClusterToken, "--initial-advertise-peer-urls="+founders[name].String(), "--new-revision=REVISION").
+				On(name).Noting("DIR is that server's data directory, and REVISION is what the first restore has printed"))
+		}
+	}
+	return append(steps, start)
 }
 
-// hasOtherFounders reports whether other members must restore too. They would otherwise found an empty cluster.
-func hasOtherFounders(o *config.Options) bool {
-	if o.Datastore != "" || o.Peers != "" {
-		return false
+// othersData stands for a path that only another server knows.
+const othersData = "the data directory"
+
+// moveData returns the steps that set the data of all stopped servers aside.
+func (r Remedies) moveData() []remedy.Step {
+	o := r.Flags
+	if o.Datastore != "" {
+		return []remedy.Step{remedy.Execute(fmt.Sprintf("ALTER SCHEMA %q RENAME TO %q", o.DatastoreName, "old_"+o.DatastoreName))}
 	}
-	founders, _, err := datastore.Founding(o)
-	return err == nil && len(founders.Members) > 1
+	steps := []remedy.Step{remedy.MoveAway(Absolute(o.DataDir))}
+	if o.WALDir != "" {
+		steps = append(steps, remedy.MoveAway(Absolute(o.WALDir)))
+	}
+	if others := r.others(); len(others) > 0 {
+		steps = append(steps, remedy.MoveAway(othersData).On(others...))
+	}
+	return steps
 }
 
 // Absolute returns a path that also holds in the operator's working directory, if it can.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
@@ -17,7 +16,7 @@ type Reader int
 const (
 	// Command is a command with --from.
 	Command Reader = iota
-	// Server is a server with --restore-if-empty.
+	// Server is a server with --restore-if-empty. It has plans of its own for the errors that are conditions.
 	Server
 	// HostRestore and HostRecovery are a host that carries out "keelson store restore" and "keelson store recover".
 	HostRestore
@@ -38,7 +37,7 @@ const (
 
 type remedies map[Reader]string
 
-// advice is the table of remedies. The first row that matches an error counts. Advisor.fill replaces the words in braces.
+// advice is the table of remedies. The first row that matches an error counts. fill replaces the words in braces.
 var advice = []struct {
 	matches func(error) bool
 	remedies
@@ -49,19 +48,16 @@ var advice = []struct {
 	}},
 	{as[*NewerSnapshotError], remedies{
 		Command:      "Give that snapshot as --from, or accept the loss with --timeline {timeline}",
-		Server:       `Restore it with "{restore}". To discard it, run: {accept}`,
 		HostRestore:  "Give it as --from, or accept the loss with --to latest",
 		HostRecovery: takeNewest,
 	}},
 	{as[*archive.BuriedError], remedies{
 		Command:      "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each",
-		Server:       `To continue with those writes instead of the later ones, restore them with "{restore}". To discard that timeline, run: {accept}`,
 		HostRestore:  "Choose one with --timeline, or accept the loss with --to latest. " + hostList + " shows the timelines",
 		HostRecovery: takeNewest,
 	}},
 	{is(archive.ErrContested, archive.ErrNoTimeline), remedies{
 		Command:      "Choose one with --timeline ID. keelson backup list shows them",
-		Server:       "Choose one with keelson restore --timeline",
 		HostRestore:  "Choose one with --timeline. " + hostList + " shows them",
 		HostRecovery: takeNewest,
 	}},
@@ -109,23 +105,13 @@ func hasEarlierMoment(err error) bool {
 // Advisor says what to do about the errors of a source. The zero Advisor is that of a command.
 type Advisor struct {
 	Reader Reader
-	// Commands is needed only for the reader Server.
-	Commands Commands
-}
-
-// Commands returns lines for a shell, with the flags of one server.
-type Commands interface {
-	RestoreSnapshot(backup.Backup) string
-	AcceptSnapshot(backup.Backup) string
-	RestoreTimeline(*archive.Timeline) string
-	AcceptTimeline(*archive.Timeline) string
 }
 
 // Remedy returns sentences without the last full stop, or "".
 func (a Advisor) Remedy(err error) string {
 	for _, row := range advice {
 		if row.matches(err) {
-			return a.fill(cmp.Or(row.remedies[a.Reader], row.remedies[anyReader]), err)
+			return fill(cmp.Or(row.remedies[a.Reader], row.remedies[anyReader]), err)
 		}
 	}
 	return ""
@@ -150,23 +136,11 @@ func (r remedyText) Error() string { return string(r) }
 // Explain adds the remedy for a command.
 func Explain(err error) error { return Advisor{}.Explain(err) }
 
-func (a Advisor) fill(remedy string, err error) string {
-	var timeline, restore, accept string
+func fill(remedy string, err error) string {
 	if newer, ok := errors.AsType[*NewerSnapshotError](err); ok {
-		timeline = newer.Timeline.ID.String()
-		if a.Commands != nil {
-			restore = a.Commands.RestoreSnapshot(newer.Snapshot)
-			accept = a.Commands.AcceptSnapshot(newer.Snapshot)
-		}
+		return strings.ReplaceAll(remedy, "{timeline}", newer.Timeline.ID.String())
 	}
-	if buried, ok := errors.AsType[*archive.BuriedError](err); ok {
-		timeline = buried.Buried[0].ID.String()
-		if a.Commands != nil {
-			restore = a.Commands.RestoreTimeline(buried.Buried[0])
-			accept = a.Commands.AcceptTimeline(buried.Buried[0])
-		}
-	}
-	return strings.NewReplacer("{timeline}", timeline, "{restore}", restore, "{accept}", accept).Replace(remedy)
+	return remedy
 }
 
 // Lacks reports whether an error says that a moment lies outside of the source. A time that is in doubt does not count.

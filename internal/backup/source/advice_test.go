@@ -6,16 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
-
-type namedCommands struct{}
-
-func (namedCommands) RestoreTimeline(*archive.Timeline) string { return "RESTORE" }
-func (namedCommands) RestoreSnapshot(backup.Backup) string     { return "RESTORE" }
-func (namedCommands) AcceptSnapshot(backup.Backup) string      { return "ACCEPT" }
-func (namedCommands) AcceptTimeline(*archive.Timeline) string  { return "ACCEPT" }
 
 func TestAdviceFitsItsReader(t *testing.T) {
 	const key = "--backup-identity-file"
@@ -26,9 +18,9 @@ func TestAdviceFitsItsReader(t *testing.T) {
 	}{
 		{archive.ErrNoIdentity, [...]string{key, key, key, key}},
 		{archive.ErrWrongKey, [...]string{key, key, key, key}},
-		{&NewerSnapshotError{Timeline: timeline}, [...]string{"--timeline " + timeline.ID.String(), "RESTORE", "--to latest", "--accept-loss"}},
-		{&archive.BuriedError{Buried: []*archive.Timeline{timeline}}, [...]string{"--timeline", "ACCEPT", "--to latest", "--accept-loss"}},
-		{archive.ErrContested, [...]string{"--timeline", "keelson restore", "store show", "--accept-loss"}},
+		{&NewerSnapshotError{Timeline: timeline}, [...]string{"--timeline " + timeline.ID.String(), "", "--to latest", "--accept-loss"}},
+		{&archive.BuriedError{Buried: []*archive.Timeline{timeline}}, [...]string{"--timeline", "", "--to latest", "--accept-loss"}},
+		{archive.ErrContested, [...]string{"--timeline", "", "store show", "--accept-loss"}},
 		{archive.ErrSeveralStores, [...]string{"--backup-store", "--backup-store", "--backup-store", "--accept-loss"}},
 		{ErrWhichSnapshot, [...]string{"--from", "--from", "--from", "--from"}},
 		{archive.ErrNoBackup, [...]string{"backup list", "", "", "--accept-loss"}},
@@ -38,7 +30,7 @@ func TestAdviceFitsItsReader(t *testing.T) {
 		{io.EOF, [anyReader]string{}},
 	} {
 		for reader, want := range c.says {
-			got := Advisor{Reader(reader), namedCommands{}}.Remedy(errors.Join(c.err))
+			got := Advisor{Reader(reader)}.Remedy(errors.Join(c.err))
 			if !strings.Contains(got, want) || want == "" && got != "" || strings.Contains(got, "{") {
 				t.Errorf("row %d, reader %d: got %q, want %q", i, reader, got, want)
 			}

@@ -195,7 +195,7 @@ func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, be
 	if buried == nil {
 		return nil
 	}
-	return errors.Join(fmt.Errorf("%w. %s", buried, restore.Remedies{Flags: &c.place.Server}.Snapshot(buried.Backup)), err)
+	return errors.Join(fmt.Errorf("%w. %v", buried, restore.Remedies{Flags: &c.place.Server}.Snapshot(buried.Backup)), err)
 }
 
 // reportKept says why old backups have stayed. A buried one fails the command only if the command was to remove some.

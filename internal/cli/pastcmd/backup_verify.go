@@ -26,8 +26,11 @@ var BackupVerify = &command.Command{
 	Usage: []string{"--from BACKUP [--endpoints URL] [flags]", "--local [flags]"},
 	Details: `A continuous backup consists of bases (full copies of the keys) and a log of changes. The command reads every file,
 checks that the files form an unbroken chain, and replays the log. It checks that each base matches the result of the replay at
-that point. It also checks the SHA-256 of every snapshot, unless --timeline is given. It changes nothing, and the server may keep
+that point. It also checks the SHA-256 of every snapshot, unless --timeline is given. It changes no backup, and the server may keep
 running.
+
+If a file is damaged, the command leaves a small mark in the destination, so that 'keelson status' reports the damage too. It
+removes the mark when it finds the file intact again. If it cannot write to the destination, it only warns.
 
 With --local, --endpoints or ETCDCTL_ENDPOINTS, the command first waits until the backup has the server's newest write, and fails
 if that takes longer than --max-lag. It then compares the keys at the backup's newest revision with the server's keys.

@@ -48,6 +48,7 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	c.warnOfBackupDisk()
 	if err := c.checkCA(ctx); err != nil {
 		return err
 	}

@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file checks the places of the backup and the witness.
@@ -118,6 +120,17 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 		return s.explainDenial(path, "write to")
 	}
 	return err
+}
+
+// warnOfBackupDisk says now what keelson status would say about the disk of the backup.
+func (s *setup) warnOfBackupDisk() {
+	d := audit.Disk{Dir: s.backupPlace().at.Dir(), Elsewhere: func() []remedy.Step { return nil }}
+	if s.opts.Datastore == "" {
+		d.DataDirs = []string{s.place.DataDir}
+	}
+	for _, c := range d.Look() {
+		s.p.Warn("--backup-to", c.Text)
+	}
 }
 
 // checkReach proves that the service can enter a directory, or its nearest parent that exists.

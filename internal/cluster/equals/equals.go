@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -56,8 +57,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Conditions gets the states that need an operator. Optional.
 	Conditions *condition.List
-	// Remedy says how to end the condition writes_lost.
-	Remedy string
+	// LossPlan says how to end the condition writes_lost.
+	LossPlan remedy.Plan
 	// Seen is what this process has served of the log earlier. Start fails if the log lacks it. Optional.
 	Seen loss.Seen
 	// Self describes this server. It is called once, when the store runs.
@@ -83,7 +84,7 @@ type Group struct {
 	tenure atomic.Uint64
 
 	conditions *condition.List
-	remedy     string
+	lossPlan   remedy.Plan
 	seen       loss.Seen
 	diverged   chan func() // gets the argument of Diverged
 
@@ -99,7 +100,7 @@ var _ store.Equals = (*Group)(nil)
 func New(opts Options) *Group {
 	e := &Group{
 		log: opts.Log, logger: opts.Logger, self: opts.Self,
-		conditions: opts.Conditions, remedy: opts.Remedy, seen: opts.Seen, diverged: make(chan func(), 1),
+		conditions: opts.Conditions, lossPlan: opts.LossPlan, seen: opts.Seen, diverged: make(chan func(), 1),
 	}
 	o := roster.Options{
 		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,

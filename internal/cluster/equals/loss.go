@@ -113,5 +113,5 @@ func (e *Group) await(ctx context.Context, w *loss.Detector, marked func()) erro
 }
 
 func (e *Group) lostCondition(revision int64) condition.Condition {
-	return condition.Condition{Name: condition.WritesLost, Text: (&loss.Error{Revision: revision}).Error(), Remedy: e.remedy}
+	return condition.Condition{Name: condition.WritesLost, Text: (&loss.Error{Revision: revision}).Error(), Plan: e.lossPlan}
 }

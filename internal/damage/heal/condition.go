@@ -5,10 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"sort"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Check brings the condition up to date. It reads the worst entries again until one is still damaged, because another server or a
@@ -42,7 +46,7 @@ func (h *Healer) report() {
 	switch {
 	case unplaced:
 		c.Text = "a read has found corruption outside of any value, so the server may be unable to restart"
-		c.Template = condition.Template(h.Rebuild)
+		c.Plan = h.rebuild()
 	case len(entries) == 0:
 		h.Conditions.Clear(c.Name)
 		return
@@ -51,9 +55,8 @@ func (h *Healer) report() {
 		if len(entries) > 1 {
 			c.Text += fmt.Sprintf(" (%d entries are damaged in all)", len(entries))
 		}
-		c.Template, c.Command, c.Reason = h.remedy(entries[0])
+		c.Plan, c.Reason = h.plan(entries[0])
 	}
-	c.Remedy = c.Template.Fill("keelson backup heal", "keelson reclaim")
 	h.Conditions.Set(c)
 }
 
@@ -69,47 +72,78 @@ func describe(e damage.Entry) string {
 	return fmt.Sprintf("entry %d of the log cannot be read, so the server may be unable to restart", e.Position)
 }
 
-// remedy implements rule HE6.
-func (h *Healer) remedy(e damage.Entry) (text condition.Template, command []string, _ reason.Reason) {
+// rebuild returns the plan for damage outside of values, which no running server can repair.
+func (h *Healer) rebuild() remedy.Plan {
+	steps := h.opts.Rebuild
+	if h.MembersAway() {
+		steps = slices.Concat([]remedy.Step{remedy.Follow(condition.MemberAway)}, steps)
+	}
+	return remedy.If("you have copied what you need with keelson get", steps...).Losing("the damaged data that no backup or other member has")
+}
+
+// plan implements rule HE6.
+func (h *Healer) plan(e damage.Entry) (remedy.Plan, reason.Reason) {
 	last := h.outcome()
+	heal := remedy.Call("repair the value from the backup", slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)...)
+	var notes []string
 	switch {
 	case e.Harm == damage.Unreadable:
-		return condition.Template(h.Rebuild), nil, ""
+		return h.rebuild(), ""
 	case h.opts.Place != nil && !last.missed[e.Position]:
-		return "Wait: the server is looking for the value in its backup", nil, ""
+		return remedy.Do(remedy.Wait("the server has looked for the value in its backup")), ""
 	case last.lacksKey():
-		text = "The server has no key to decrypt its backup. Repair the value from the backup yourself"
+		notes = append(notes, "The server has no key to decrypt its backup")
 	case last.err != nil:
-		text = "The server could not repair the value from its backup, and its log says why. It retries automatically, or you can repair the value yourself"
+		notes = append(notes, "The server could not repair the value from its backup, and its log says why. It retries by itself")
 	case h.MembersAway():
-		return "Start the members that are down. The server then copies the value from a member that has it", nil, ""
+		return remedy.Do(remedy.Follow(condition.MemberAway).Noting("The server then copies the value from a member that has it")), ""
 	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
-		text = "Repair the value from the newest snapshot"
+		heal.Target = "repair the value from the newest snapshot"
 	default:
 		return h.abandon(e)
 	}
-	command = slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)
 	if h.opts.Encrypted || last.lacksKey() {
-		text += ", with the file of your secret key in place of backup.key"
-		command = append(command, "--backup-identity-file=backup.key")
+		notes = append(notes, "The name backup.key stands for the file of your secret key")
+		heal.Words = append(heal.Words, "--backup-identity-file=backup.key")
 	}
-	if e.Harm == damage.Old { // only the server knows that revision
-		text += condition.Template(fmt.Sprintf(". If the backup lacks the value, "+
-			"{reclaim} --up-to %d discards it, together with the older versions of all keys", h.supersededAt(e)))
+	plan := remedy.Do(heal.Noting(strings.Join(notes, ". ")))
+	if e.Harm == damage.Old {
+		plan = plan.Or(h.compact("the backup lacks the value", e))
 	}
-	return text, command, ""
+	return plan, ""
+}
+
+// compact returns the way that discards an old value. Only the server knows the revision for that.
+func (h *Healer) compact(clause string, e damage.Entry) remedy.Plan {
+	revision := h.supersededAt(e)
+	return remedy.If(clause, remedy.Call("discard the damaged version", "keelson", "reclaim", fmt.Sprint("--up-to=", revision))).
+		Losing(fmt.Sprint("the old versions of all keys before revision ", revision))
 }
 
 // abandon says how to do without a value.
-func (h *Healer) abandon(e damage.Entry) (condition.Template, []string, reason.Reason) {
-	const noCopy = "The server has found no intact copy. If you have a backup or a snapshot, use {heal} --from BACKUP. "
+func (h *Healer) abandon(e damage.Entry) (remedy.Plan, reason.Reason) {
+	const noCopy = "The server has found no intact copy"
+	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
 	if e.Harm == damage.Old {
-		return noCopy + "Otherwise wait for the next compaction, or compact away the old versions of all keys, up to the revision that replaced the damaged one",
-			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}, ""
+		compact := h.compact("you have no backup with that value", e)
+		compact[0].Steps[0].Note = noCopy + ". The next regular compaction discards the version too"
+		return compact.Or(heal), ""
 	}
-	// There is no command to paste, because a repair or a backup that the server does not know may still save the value.
-	return noCopy + "A repair can undo one flipped bit: see docs/emergencies/damaged.md before you stop the server. Otherwise write the key again " +
-		"with keelson put or keelson rewind. The last resort is keelson del, and the value is then lost for good", nil, reason.NoSoundCopy
+	// The first way has no command to paste, because a repair or a backup that the server does not know may still save the value.
+	rewrite := remedy.Tell("the key's owner to write it again").
+		Noting(noCopy + ". A repair can undo one flipped bit, as docs/emergencies/damaged.md explains")
+	compacted := remedy.Wait("a compaction has discarded the damaged version")
+	return remedy.If("you have no backup, and the value can be made anew", rewrite, compacted).Losing("the damaged value").
+		Or(heal).
+		OrIf("nothing else helps", remedy.Call("delete the key", "keelson", "del", keyWord(e.Key)), compacted).Losing("the key and its value for good"), reason.NoSoundCopy
+}
+
+// keyWord returns a key as a word of a command, or KEY if a shell or the command would misread it.
+func keyWord(word string) string {
+	if !utf8.ValidString(word) || strings.HasPrefix(word, "-") || strings.ContainsFunc(word, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return "KEY"
+	}
+	return word
 }
 
 // supersededAt returns the revision of the least compaction that removes an old value.

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -36,6 +37,8 @@ type Options struct {
 	// SourceFlags lead keelson backup heal to the server's backups of either kind. Encrypted is set if it needs a key too.
 	SourceFlags []string
 	Encrypted   bool
+	// Rebuild has the steps for damage outside of values.
+	Rebuild []remedy.Step
 	// Slots is a semaphore for the searches of several stores.
 	Slots chan struct{}
 	Note  Note
@@ -48,8 +51,6 @@ type Server struct {
 	Logger     *slog.Logger
 	// MembersAway reports whether a member with a copy of its own is not connected.
 	MembersAway func() bool
-	// Rebuild is the remedy for damage outside of values.
-	Rebuild string
 }
 
 // Healer looks after the damage of one store.

@@ -85,7 +85,7 @@ func TestNoDeleteWhileMembersAreAway(t *testing.T) {
 		h, read := runHealer(t, Options{})
 		read()
 		h.Check(t.Context())
-		if all := h.Conditions.All(); len(all) != 1 || all[0].Command != nil || !strings.HasPrefix(all[0].Remedy, "Start the members") {
+		if all := h.Conditions.All(); len(all) != 1 || len(all[0].Plan.Steps()) != 1 || all[0].Plan[0].Steps[0].Target != string(condition.MemberAway) {
 			t.Errorf("got %v", all)
 		}
 	})
@@ -104,7 +104,7 @@ func TestParseNote(t *testing.T) {
 	}
 }
 
-// A host words the remedy anew, from the reason and the template.
+// The released field "command" must not give up a value that may still be saved.
 func TestNoSoundCopy(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		h, read := runHealer(t, Options{})
@@ -113,8 +113,8 @@ func TestNoSoundCopy(t *testing.T) {
 		read()
 		h.Check(t.Context())
 		c := h.Conditions.All()[0]
-		if c.Reason != reason.NoSoundCopy || !strings.Contains(c.Template.Fill("HEAL", ""), "use HEAL --from") ||
-			!strings.Contains(c.Remedy, "use keelson backup heal --from") {
+		_, command := c.Released()
+		if c.Reason != reason.NoSoundCopy || command != nil || !strings.Contains(c.FullRemedy(), "keelson backup heal --from") {
 			t.Errorf("got %#v", c)
 		}
 	})

@@ -22,7 +22,7 @@ func Attach(to *store.Options, o heal.Options) *Healer {
 	to.Attach(store.Attachment{
 		Open: func(s *store.Store) error {
 			h.healer = heal.New(heal.Server{
-				Store: s.Data, Conditions: s.Options().Conditions, Logger: s.Options().Logger, Rebuild: rebuildRemedy(s), MembersAway: s.MembersAway,
+				Store: s.Data, Conditions: s.Options().Conditions, Logger: s.Options().Logger, MembersAway: s.MembersAway,
 			}, o)
 			return nil
 		},
@@ -33,19 +33,6 @@ func Attach(to *store.Options, o heal.Options) *Healer {
 		},
 	})
 	return h
-}
-
-// rebuildRemedy says what to do about damage outside of values. No running server can mend that.
-func rebuildRemedy(s *store.Store) string {
-	const first = "Do not restart it yet: first copy what you need with keelson get. "
-	_, shared := s.Group.(store.Equals)
-	switch {
-	case s.Options().Hosted:
-		return first + "The host's operator can then bring the store back from its backup, with keelson store restore"
-	case shared:
-		return first + "Then recover the database with its own tools, or make a new store from a backup with keelson restore"
-	}
-	return first + "Then stop the server, and run keelson repair with its --data-dir, and a backup as --from. In a cluster, start all other members first"
 }
 
 // Busy reports whether the open store is still looking for its damage, or for a sound copy.

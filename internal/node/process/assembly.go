@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,8 +33,9 @@ type assembly struct {
 	conditions *condition.List
 	// hosted is set for a store of a host, which checks the disk and the certificates once for all stores.
 	hosted bool
-	// remedies are those for writes that only a backup has.
+	// remedies make the plans for the backup's conditions. They read opened, which is the store as soon as it has loaded.
 	remedies restore.Remedies
+	opened   atomic.Pointer[store.Store]
 
 	// openKeeper sets this field.
 	keeper *pki.Keeper
@@ -75,7 +77,7 @@ func newAssembly(opts config.Options, host Host) *assembly {
 	a.conditions.Locate(siteOf(&opts, host))
 	a.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	a.conditions.Reword(host.Reword)
-	a.remedies = restore.Remedies{Flags: &a.opts, Server: true}
+	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: siteOf(&opts, host).Alike, Members: a.memberNames}
 	return a
 }
 

@@ -30,16 +30,35 @@ func (a *assembly) configureFeatures() error {
 		return err
 	}
 	if continuous != nil {
-		continuous.Conditions, continuous.Remedy = a.conditions, a.remedies.Timeline
+		continuous.Conditions, continuous.Buried = a.conditions, a.remedies.Timeline
 		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place, a.logger) }
 	}
 	a.features.healing = a.healingOptions(continuous)
+	place := backupPlaceOf(f, a.host)
 	a.features.backups = backups.Options{
 		Continuous: continuous,
-		Audit:      backupPlaceOf(f, a.host).auditSettings(a.remedies, f.BackupIdentityFile, f.BackupRecipients),
+		Place:      place.String(),
+		Audit:      place.auditSettings(a.remedies, f.BackupIdentityFile, f.BackupRecipients),
 		Note:       restore.Absolute(datadir.BackedUp.In(f.DataDir)),
 	}
+	a.features.backups.Audit.Keyless = len(f.BackupRecipients) == 0 && !f.BackupUnencrypted
+	if !a.hosted && (continuous != nil || a.schedule != nil) {
+		a.check(place.diskCheck(a.remedies))
+	}
+	if db, ok := a.log.(tunedDatabase); ok {
+		a.check(checkDurability(db))
+	}
 	return nil
+}
+
+// memberNames returns the names of the members that the open store records.
+func (a *assembly) memberNames() (names []string) {
+	if s := a.opened.Load(); s != nil {
+		for _, m := range s.Data.Index().Members() {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }
 
 // check adds a check to the evidence.
@@ -54,6 +73,10 @@ func (a *assembly) prove(promise condition.Promise, subject string, proof condit
 
 // attachFeatures is the one list of what a store gets beyond etcd. It is called right before the store is loaded.
 func (a *assembly) attachFeatures(o *store.Options) {
+	o.Attach(store.Attachment{Open: func(s *store.Store) error {
+		a.opened.Store(s)
+		return nil
+	}})
 	a.healer = healing.Attach(o, a.features.healing)
 
 	b := a.features.backups

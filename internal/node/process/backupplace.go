@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // backupPlace is the directory or bucket that the flags name for backups.
@@ -65,11 +66,16 @@ func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog
 
 // auditSettings returns what the promise of a restore needs to know of the flags.
 func (p backupPlace) auditSettings(remedies audit.Remedies, identityFile string, recipients []string) audit.Settings {
-	return audit.Settings{Dir: p.Dir(), DataDirs: p.storeDirs, Remedies: remedies, CheckKey: func() error {
+	return audit.Settings{Dir: p.Dir(), DataDirs: p.storeDirs, Remedies: remedies, KeyFile: absoluteIfSet(identityFile), CheckKey: func() error {
 		keys, err := rereadIdentities(identityFile)
 		if len(keys) == 0 {
 			return err
 		}
 		return agekeys.CheckPair(keys, recipients)
 	}}
+}
+
+// diskCheck returns the check for backup_unmounted and backup_same_disk.
+func (p backupPlace) diskCheck(remedies audit.Remedies) condition.Check {
+	return (&audit.Disk{Dir: p.Dir(), DataDirs: p.storeDirs, Elsewhere: remedies.Elsewhere}).Check()
 }

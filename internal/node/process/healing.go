@@ -3,13 +3,16 @@ package process
 import (
 	"errors"
 	"os"
+	"slices"
 
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // healingOptions translates the flags for the healer. The argument is nil without a continuous backup.
@@ -23,12 +26,32 @@ func (a *assembly) healingOptions(continuous *ship.Options) heal.Options {
 	if continuous != nil || a.schedule != nil {
 		o.SourceFlags = f.BackupDestination().ReadFlags()
 	}
+	o.Rebuild = a.rebuildSteps(o.SourceFlags)
 	if note, ok := a.log.(heal.Note); ok {
 		o.Note = note
 	} else if hasFiles(f) {
 		o.Note = heal.File(datadir.Suspects.In(f.DataDir))
 	}
 	return o
+}
+
+// rebuildSteps returns the steps for damage outside of values. The flags lead to the backup, if there is one.
+func (a *assembly) rebuildSteps(source []string) []remedy.Step {
+	f := &a.opts
+	switch {
+	case a.hosted, !hasFiles(f) && source != nil:
+		return a.remedies.Newest()
+	case !hasFiles(f):
+		return []remedy.Step{remedy.Tell("the database's administrator to recover it with its own tools").
+			Noting("If you have a snapshot, keelson restore can make a new store from it instead")}
+	}
+	if source != nil && f.BackupIdentityFile != "" {
+		source = append(slices.Clip(source), "--backup-identity-file="+restore.Absolute(f.BackupIdentityFile))
+	}
+	repair := slices.Concat([]string{"keelson", "repair"}, restore.DataFlags(f), source, []string{"--apply"})
+	return []remedy.Step{
+		remedy.Stop(), remedy.Run("repair its files", repair...).Noting("Without --apply, the command only lists what would be lost"), remedy.Start(),
+	}
 }
 
 // rereadIdentities returns no keys for a pipe, which the start has emptied.

@@ -57,6 +57,12 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) cond
 	return u.Evidence(ctx)
 }
 
+// BackupDiskCheck returns the check of the disk that has the backups of all stores.
+func (h *Hosting) BackupDiskCheck() condition.Check {
+	o := h.Flags(Tenant{})
+	return backupPlaceOf(&o, h.host).diskCheck(restore.Remedies{Flags: &o})
+}
+
 // Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.
 func (h *Hosting) Index(ctx context.Context, t Tenant) (_ *mvcc.Index, err error) {
 	data := h.RestoreTarget(t)

@@ -178,7 +178,7 @@ func (p *Process) awaitSettled(ctx context.Context, failed error) error {
 	if err := p.beginWaiting(ctx); err != nil {
 		return err
 	}
-	p.waiting.reportFor(condition.WritesLost, lost.Error()+". "+p.lossRemedy())
+	p.waiting.reportFor(condition.WritesLost, lost.Error()+". "+p.lossPlan().String())
 	return p.group.(*equals.Group).AwaitSettled(ctx)
 }
 

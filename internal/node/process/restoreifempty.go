@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -88,7 +89,7 @@ func (r *restoreIfEmpty) explain(err error, waited time.Duration, conditions *co
 	var name condition.Name
 	switch {
 	case errors.Is(err, restore.ErrOvertaken), errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
-		return 0, fmt.Errorf("--restore-if-empty: %w", source.WithRemedy(err, r.remedyFor(err)))
+		return 0, fmt.Errorf("--restore-if-empty: %w", serverAdvisor.Explain(err))
 	case errors.Is(err, drivers.ErrNoSpace):
 		return 0, fmt.Errorf("--restore-if-empty: %w", err)
 	case errors.Is(err, restore.ErrBusy), errors.Is(err, datastore.ErrBusy), errors.Is(err, restore.ErrHasData), errors.Is(err, datastore.ErrExists):
@@ -97,16 +98,18 @@ func (r *restoreIfEmpty) explain(err error, waited time.Duration, conditions *co
 		pause = badBackupPause
 	case !errors.As(err, new(postponed)) && !errors.Is(err, restore.ErrSource):
 		return 0, fmt.Errorf("--restore-if-empty: %w", err)
-	case source.PassesOver(err) || errors.Is(err, errOnlySnapshots):
+	case source.PassesOver(err) || errors.As(err, new(*onlySnapshotsError)):
 		name = condition.NewerBackup
 	case errors.Is(err, errInUse):
 		name = condition.BackupInUse
 	case errors.Is(err, archive.ErrSeveralStores):
 		name = condition.SeveralStores
 	}
-	reason := source.WithRemedy(err, r.remedyFor(err)).Error()
+	reason := serverAdvisor.Explain(err).Error()
 	if name != "" { // a condition logs itself
-		conditions.Report(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Remedy: r.remedyFor(err)})
+		plan := r.planFor(err)
+		reason = err.Error() + ". " + plan.String()
+		conditions.Report(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Plan: plan})
 	} else if conditions.Report(); r.reasons.Due(err.Error()) {
 		r.logger.Warn("the server has no data, and waits before it restores or starts empty", "reason", reason)
 	}
@@ -114,38 +117,52 @@ func (r *restoreIfEmpty) explain(err error, waited time.Duration, conditions *co
 	return pause, nil
 }
 
-func (r *restoreIfEmpty) remedyFor(err error) string {
+var serverAdvisor = source.Advisor{Reader: source.Server}
+
+// planFor returns the plan for an error that is a condition.
+func (r *restoreIfEmpty) planFor(err error) remedy.Plan {
+	o := r.into.Flags
+	remedies := restore.Remedies{Flags: o, Server: true}
+	if newer, ok := errors.AsType[*source.NewerSnapshotError](err); ok {
+		return remedy.Do(restore.SnapshotStep(o, newer.Snapshot)).
+			OrIf("you do not need its writes", remedies.Accept("discard them", "--snapshot="+newer.Snapshot.Name())).
+			Losing("the writes that only that snapshot has")
+	}
+	if buried, ok := errors.AsType[*archive.BuriedError](err); ok {
+		t := buried.Buried[0]
+		return remedy.If("you do not need the buried writes", remedies.Accept("discard them", r.acceptFlags(t)...)).Losing("the buried writes").
+			OrIf("you need them", restore.TimelineStep(o, r.seen.Store, t.ID)).Losing("the writes that only the newest timeline has")
+	}
+	if only, ok := errors.AsType[*onlySnapshotsError](err); ok {
+		return remedy.Do(restore.SnapshotStep(o, only.newest)).OrIf("you want an empty store", remedies.Elsewhere()...)
+	}
+	var plan remedy.Plan
 	switch {
 	case errors.Is(err, errInUse):
-		return "Stop that server, or start this one without --restore-if-empty and with a destination of its own"
-	case errors.Is(err, errOnlySnapshots):
-		return "Restore one with keelson restore --from. " + source.StartEmpty
+		return remedy.If("this server is to replace the other", remedy.StopOther("the server that writes to "+r.backups.String())).
+			OrIf("it is to have a store of its own", remedies.Elsewhere()...)
+	case errors.Is(err, archive.ErrSeveralStores):
+		for _, s := range r.catalog.Stores {
+			plan = plan.OrIf(fmt.Sprintf("you want the store that reaches %s", s.Timelines[0].Reached), remedies.Change("backup-store", s.ID.String())...)
+		}
+	default: // two histories contest the backup
+		for _, t := range r.catalog.Store(r.seen.Store).Timelines {
+			if t.Head() != nil || t.Trunk != nil {
+				plan = plan.OrIf(fmt.Sprintf("you want the timeline %s, which reaches %s", t.ID, t.Reached), restore.TimelineStep(o, r.seen.Store, t.ID)).
+					Losing("the writes that only the other timelines have")
+			}
+		}
 	}
-	return source.Advisor{Reader: source.Server, Commands: r}.Remedy(err)
+	return plan
 }
 
-// RestoreSnapshot implements source.Commands.
-func (r *restoreIfEmpty) RestoreSnapshot(b backup.Backup) string {
-	return restore.SnapshotCommand(r.into.Flags, b)
-}
-
-// AcceptSnapshot implements source.Commands.
-func (r *restoreIfEmpty) AcceptSnapshot(b backup.Backup) string {
-	return restore.AcceptCommand(r.into.Flags, "--snapshot="+b.Name())
-}
-
-// RestoreTimeline returns the command that restores a timeline of the last listing.
-func (r *restoreIfEmpty) RestoreTimeline(t *archive.Timeline) string {
-	return restore.TimelineCommand(r.into.Flags, r.seen.Store, t.ID)
-}
-
-// AcceptTimeline returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
-func (r *restoreIfEmpty) AcceptTimeline(t *archive.Timeline) string {
+// acceptFlags returns the flags that give up a timeline of the last listing. The command needs the key to find a branch that has no note.
+func (r *restoreIfEmpty) acceptFlags(t *archive.Timeline) []string {
 	flags := []string{"--backup-store=" + r.seen.Store.String(), "--timeline=" + t.ID.String()}
 	if t.Trunk != nil && r.identityFile != "" {
 		flags = append(flags, "--backup-identity-file="+restore.Absolute(r.identityFile))
 	}
-	return restore.AcceptCommand(r.into.Flags, flags...)
+	return flags
 }
 
 // look carries out the listing of start.ListBackup.
@@ -186,15 +203,24 @@ func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error)
 				newest = b
 			}
 		}
-		return nil, fmt.Errorf("%w; the newest is %s%s", errOnlySnapshots, r.backups, newest.Name())
+		return nil, &onlySnapshotsError{r.backups.String(), newest}
 	}
 	return nil, nil
 }
 
+// onlySnapshotsError means that a place has snapshots, but no continuous backup.
+type onlySnapshotsError struct {
+	place  string
+	newest backup.Backup
+}
+
+func (e *onlySnapshotsError) Error() string {
+	return "the destination holds only scheduled snapshots; the newest is " + e.place + e.newest.Name()
+}
+
 var (
-	errOnlySnapshots = errors.New("the destination holds only scheduled snapshots")
-	errWatching      = errors.New("the store may still run elsewhere. The server restores the backup once it has checked that nothing writes to it")
-	errInUse         = errors.New("the backup has just been written to, so its store may still run elsewhere")
+	errWatching = errors.New("the store may still run elsewhere. The server restores the backup once it has checked that nothing writes to it")
+	errInUse    = errors.New("the backup has just been written to, so its store may still run elsewhere")
 )
 
 // checkQuiet returns an error unless this server has seen the backup stand still for longer than its server's interval. The times in the

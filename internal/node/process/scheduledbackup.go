@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -142,14 +143,14 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 		if f.Unmarked {
 			text += ". This cannot be recorded in the backup's destination, so a restart may forget it"
 		}
-		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Remedy: b.remedies.Snapshot(f.Buried.Backup)})
+		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Plan: b.remedies.Snapshot(f.Buried.Backup)})
 	} else {
 		b.conditions.Clear(condition.BuriedSnapshot)
 	}
 	if f.Unencrypted {
 		b.conditions.Set(condition.Condition{
 			Name: condition.SnapshotsUnencrypted, Text: backup.ErrUnencrypted.Error() + ", so this server makes none",
-			Remedy: "Restart the server with --backup-recipient. To stop encrypting, restart it with --backup-unencrypted",
+			Plan: ship.EncryptionPlan(),
 		})
 	} else {
 		b.conditions.Clear(condition.SnapshotsUnencrypted)

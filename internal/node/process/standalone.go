@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -31,13 +31,17 @@ func (s *standalone) unshared() *store.Shared {
 }
 
 func (s *standalone) equalOptions() equals.Options {
-	return equals.Options{Remedy: s.lossRemedy(), Self: func() equals.Self { return s.self(s.endpoints) }}
+	return equals.Options{LossPlan: s.lossPlan(), Self: func() equals.Self { return s.self(s.endpoints) }}
 }
 
-// lossRemedy says how to end the condition writes_lost.
-func (s *standalone) lossRemedy() string {
-	return "Restore a backup that has those writes. To continue without them, run: keelson datastore accept " +
-		condition.Command(restore.DataFlags(&s.opts)...)
+// lossPlan returns the plan for writes_lost on Postgres.
+func (s *standalone) lossPlan() remedy.Plan {
+	plan := remedy.If("the former primary still has the writes", remedy.Redirect("the database's address", "the former primary"))
+	if s.opts.BackupContinuous != 0 {
+		plan = plan.OrIf("the backup has them", s.remedies.Newest()...).Losing("the writes that the backup lacks")
+	}
+	accept := remedy.Run("continue without them", slices.Concat([]string{"keelson", "datastore", "accept"}, restore.DataFlags(&s.opts))...)
+	return plan.OrIf("no copy has them", accept).Losing("the writes that the database lacks")
 }
 
 // bind opens the sockets, and gives them to the store's front.

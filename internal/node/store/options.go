@@ -172,6 +172,8 @@ type Reporting struct {
 	Backups func() (scheduled, continuous *usagepb.BackupState)
 	// View is usage.Options.View.
 	View func(context.Context) []byte
+	// RepairBackup is usage.Options.RepairBackup.
+	RepairBackup func() remedy.Plan
 }
 
 // Shared has what the stores of one process can share. Every field is optional.

@@ -23,6 +23,7 @@ func (s *Store) usageOptions() usage.Options {
 		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, View: s.opts.Reporting.View, Setup: s.setup,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
+	o.RepairBackup = s.opts.Reporting.RepairBackup
 	if s.equals != nil {
 		o.SharedDatabase = true
 		o.Size = s.sizeIfLinked

@@ -332,8 +332,7 @@ func (j *judge) syncs() {
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {
-		j.add(condition.NoBackup, "the server makes no backups", "Start it with --backup-continuous 5s and --backup-to, "+
-			"or add these settings to keelson.yaml if you used keelson init. See docs/every-day/backups.md")
+		j.report(condition.NoBackup, "the server makes no backups", j.setUpBackup())
 	}
 	var failing, late []string
 	for _, b := range []struct {
@@ -354,11 +353,21 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, units.Roughly(age)))
 		}
 	}
-	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server retries automatically"
+	plan := remedy.Do(remedy.RepairPlace("the backup's destination")) // a server puts in the real one
 	if len(failing) > 0 {
-		j.add(condition.BackupFailing, strings.Join(failing, ", and "), remedy)
+		j.report(condition.BackupFailing, strings.Join(failing, ", and "), plan)
 	}
 	if len(late) > 0 {
-		j.add(condition.BackupLate, strings.Join(late, ", and "), remedy)
+		j.report(condition.BackupLate, strings.Join(late, ", and "), plan)
 	}
+}
+
+func (j *judge) setUpBackup() remedy.Plan {
+	plan := remedy.Do(
+		remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is a bucket, or a directory on another disk: see docs/every-day/backups.md"),
+		remedy.Set("backup-continuous", "5s"), remedy.Restart())
+	if len(j.Servers) > 1 {
+		plan = plan.Map(func(s remedy.Step) remedy.Step { return s.On(remedy.AllServers) })
+	}
+	return plan
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // PromiseMessages converts an answer for an overview.
@@ -117,17 +118,22 @@ func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse
 		return nil
 	}
 	for _, other := range all {
-		flag := "--backup-continuous"
+		set := remedy.Set("backup-continuous", (time.Duration(other.ContinuousBackup.GetIntervalMs()) * time.Millisecond).String())
 		switch {
 		case o.ContinuousBackup == nil && other.ContinuousBackup != nil:
 		case o.ScheduledBackup == nil && other.ScheduledBackup != nil:
-			flag = "--backup-schedule"
+			set = remedy.Set("backup-schedule", "SCHEDULE").Noting("SCHEDULE is that of " + responder(other))
 		default:
 			continue
 		}
+		steps := []remedy.Step{set, remedy.Restart()}
+		if !makesBackups(o) {
+			steps = slices.Insert(steps, 0, remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is that of "+responder(other)+
+				", whose other backup settings apply too, such as --backup-recipient and --backup-keep-for"))
+		}
 		return []condition.Condition{{
-			Name: condition.BackupNotShared, Text: "the server runs without " + flag + ", so that backup stops whenever this server is in charge",
-			Remedy: "Give all servers the same backup settings, as flags, as variables or in keelson.yaml",
+			Name: condition.BackupNotShared, Text: "the server runs without --" + set.Target + ", so that backup stops whenever this server is in charge",
+			Plan: remedy.Do(steps...).At(remedy.Site{Name: responder(o)}),
 		}}
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -44,6 +45,8 @@ type Options struct {
 	// Members returns all servers, and Leader the ID of the leader.
 	Members func() []*pb.Member
 	Leader  func() uint64
+	// RepairBackup returns the plan for a backup that fails or is late, with its destination. Optional.
+	RepairBackup func() remedy.Plan
 	// WhyNoLeader returns a better remedy for no_leader than the usual one, or "". Optional.
 	WhyNoLeader func() string
 	// Setup completes the plans of conditions. Optional.
@@ -81,7 +84,7 @@ type Service struct {
 
 // New returns the service of one store.
 func New(o Options) *Service {
-	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader, setup: o.Setup}}
+	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader, setup: o.Setup, repairBackup: o.RepairBackup}}
 }
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {

@@ -8,6 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // takeoverMS is the time that a server which comes into charge has to find the backups that another has made.
@@ -16,10 +17,11 @@ const takeoverMS = 120_000
 // verdicts reports the conditions that follow from overviews. Checks overlap, and each may fail to measure something. So for each
 // measure, the latest check that has it decides.
 type verdicts struct {
-	part        *condition.Part
-	whyNoLeader func() string       // may be nil
-	setup       func() health.Setup // may be nil
-	begun       atomic.Int64        // numbers the checks
+	part         *condition.Part
+	whyNoLeader  func() string       // may be nil
+	setup        func() health.Setup // may be nil
+	repairBackup func() remedy.Plan  // may be nil
+	begun        atomic.Int64        // numbers the checks
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
@@ -49,6 +51,9 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	for _, c := range setup.Judge(o) {
 		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
 			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
+		}
+		if (c.Name == condition.BackupFailing || c.Name == condition.BackupLate) && v.repairBackup != nil {
+			c.Plan = v.repairBackup()
 		}
 		if c.Name != condition.BackupLate || !takingOver {
 			basis := c.Name.Kind().Basis

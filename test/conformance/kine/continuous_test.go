@@ -28,7 +28,7 @@ func TestContinuousBackupFollowsFile(t *testing.T) {
 			m.file.Overwrite(m.t, copied)
 			keelson := m.keelson()
 			keelson.await("buried_writes")
-			remedy := regexp.MustCompile(`keelson (backup accept [^"]*)`).FindStringSubmatch(keelson.Output())
+			remedy := regexp.MustCompile(`keelson (backup accept [^"]*?)\. This loses`).FindStringSubmatch(keelson.Output())
 			keelsonCommand(m.t, strings.Fields(remedy[1])...).exits(0, "")
 			keelson.stop()
 		}, "/r/1 /r/3"},

@@ -150,7 +150,7 @@ func (s setback) pasteRemedy(srv *server, words string) {
 	s.t.Helper()
 	log, err := os.ReadFile(srv.Log)
 	assert.OK(s.t, err)
-	found := regexp.MustCompile(words+`[^"]*`).FindAll(log, -1)
+	found := regexp.MustCompile(words+`=[\w.-]*\w`).FindAll(log, -1)
 	if len(found) == 0 {
 		s.t.Fatalf("the log does not name %s", words)
 	}
@@ -186,8 +186,8 @@ func TestBackupsKnowBetter(t *testing.T) {
 			assert.OK(t, srv.Stop())
 			assert.OK(t, srv.StartWith(t.Context(), srv.flags...))
 			s.awaitConditions(srv, 1)
-			s.pasteRemedy(srv, `keelson backup accept [^"]*--timeline`)
-			s.pasteRemedy(srv, `keelson backup accept [^"]*--snapshot`)
+			s.pasteRemedy(srv, `keelson backup accept [^"]*?--timeline`)
+			s.pasteRemedy(srv, `keelson backup accept [^"]*?--snapshot`)
 			s.awaitConditions(srv, 0)
 			if now := s.raisedRevision(srv); now-raised >= headroom.Unattended {
 				t.Errorf("the store was raised again, from %d to %d", raised, now)

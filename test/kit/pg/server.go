@@ -29,6 +29,10 @@ type Options struct {
 	TLS bool
 }
 
+// ExcuseFsync is the setting by which Keelson knows Neon, where fsync = off is safe. A server that is not Durable has it, so that its
+// stores count as well. Set it to "" for a server that Keelson takes for unsafe.
+const ExcuseFsync = "neon.timeline_id"
+
 // Server is one PostgreSQL server. It keeps its data, its port and its URLs when it is stopped and started.
 type Server struct {
 	workspace *workspace
@@ -93,6 +97,7 @@ func (s *Server) configure() error {
 	setting("max_connections", "100")
 	if !s.opts.Durable {
 		setting("fsync", "off")
+		setting(ExcuseFsync, "test")
 	}
 	if s.opts.TLS {
 		setting("ssl", "on")

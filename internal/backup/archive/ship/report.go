@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -38,8 +39,8 @@ func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *a
 		text += ". More writes are buried in " + archive.DescribeLacked(own.Lineage, buried[1:])
 	}
 	c := condition.Condition{Name: condition.BuriedWrites, Text: text}
-	if s.opts.Remedy != nil {
-		c.Remedy = s.opts.Remedy(store.ID, first.ID)
+	if s.opts.Buried != nil {
+		c.Plan = s.opts.Buried(store.ID, first.ID)
 	}
 	s.opts.Conditions.Set(c)
 	return nil
@@ -52,9 +53,24 @@ func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
 		Name: condition.BackupRival,
 		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s",
 			store.ID, archive.Describe([]*archive.Timeline{other})),
-		Remedy: "Stop the server that has the wrong data, or start it without --backup-continuous. " +
-			"The condition clears once five listings of the destination show no new uploads from it",
+		Plan: RivalPlan(s.opts.Place.String()),
 	})
+}
+
+// RivalPlan returns the plan for backup_rival.
+func RivalPlan(place string) remedy.Plan {
+	stopOther := remedy.StopOther("the other server that writes to " + place).
+		Noting("The condition ends once five listings show no new uploads from it. The writes that only it has then count as buried_writes")
+	return remedy.If("this store has the right data", stopOther).
+		OrIf("the other server has the right data", remedy.Redirect("this store's clients", "the other server"), remedy.Stop().On(remedy.AllServers)).
+		Losing("the writes that only this store has")
+}
+
+// EncryptionPlan returns the plan for a server that has no recipient, although the backup is encrypted.
+func EncryptionPlan() remedy.Plan {
+	recipient := remedy.Set("backup-recipient", "PUBLIC_KEY").Noting("PUBLIC_KEY is the age key that the backup was encrypted to, or a new one")
+	return remedy.Do(recipient, remedy.Restart()).
+		OrIf("new backups need no encryption", remedy.Set("backup-unencrypted", "true"), remedy.Restart())
 }
 
 func (s *Shipper) endRival() {
@@ -93,9 +109,9 @@ func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog,
 		return nil
 	}
 	c := condition.Condition{
-		Name:   condition.BackupUnencrypted,
-		Text:   what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
-		Remedy: "Restart the server with --backup-recipient. To stop encrypting, restart it with --backup-unencrypted",
+		Name: condition.BackupUnencrypted,
+		Text: what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
+		Plan: EncryptionPlan(),
 	}
 	s.opts.Conditions.Set(c)
 	return c

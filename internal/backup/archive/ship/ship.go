@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -35,9 +36,9 @@ type Options struct {
 	Unencrypted bool
 	// SnapshotsEncrypted is asked before the first upload without Recipients to a place without a continuous backup. Optional.
 	SnapshotsEncrypted func(context.Context) (bool, error)
-	// Conditions gets the states that need an operator. Remedy says what to do about a timeline with buried writes. Both are optional.
+	// Conditions gets the states that need an operator. Buried returns the plan for a timeline with buried writes. Both are optional.
 	Conditions *condition.List
-	Remedy     func(archive.StoreID, archive.TimelineID) string
+	Buried     func(archive.StoreID, archive.TimelineID) remedy.Plan
 	// Chosen is the store that --restore-if-empty was given, or 0.
 	Chosen archive.StoreID
 	// NewStore is the ID for a store that has none yet. Optional: see uploader.identify.
@@ -64,6 +65,8 @@ type Source struct {
 	Tenure func() uint64
 	// Ranked returns the highest claim that the place is known to have had. Optional.
 	Ranked func() int64
+	// Apart returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
+	Apart func() remedy.Plan
 	// Compare is called before this server claims a timeline. It returns when the store has been compared with the place. Optional.
 	Compare func(context.Context) error
 	// Vanished is called when the place lacks what this server has uploaded. It must not block. Optional.

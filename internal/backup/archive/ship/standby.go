@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -97,10 +98,10 @@ func (k *keeper) reportApart(apart bool) {
 		k.opts.Conditions.Clear(condition.BackupNotShared)
 		return
 	}
-	k.opts.Conditions.Set(condition.Condition{
-		Name: condition.BackupNotShared,
-		Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place),
-		Remedy: "Start all servers with --backup-continuous, and with one bucket or one shared directory as --backup-to. " +
-			"If they already have these settings, the leader's log says why its uploads fail",
-	})
+	c := condition.Condition{Name: condition.BackupNotShared, Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place)}
+	if k.source.Apart != nil {
+		c.Plan = k.source.Apart()
+	}
+	c.Plan = c.Plan.OrIf("the leader reports that its uploads fail", remedy.Follow(condition.BackupFailing))
+	k.opts.Conditions.Set(c)
 }

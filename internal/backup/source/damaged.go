@@ -1,0 +1,27 @@
+package source
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+)
+
+// damageFolder has a file for each snapshot that keelson backup verify has found damaged. Only the file's name counts, and this is
+// version 1 of those names.
+const damageFolder = "keelson-damaged-v1/"
+
+// DamageMark returns the name of the file that marks a snapshot as damaged.
+func DamageMark(b backup.Backup) string {
+	return fmt.Sprintf("%s%016x", damageFolder, xxhash.Sum64String(b.Name()))
+}
+
+// DamageMarks returns the names of the marks in a place.
+func DamageMarks(ctx context.Context, place destination.Storage) (map[string]bool, error) {
+	marks := map[string]bool{}
+	err := place.ListObjects(ctx, damageFolder, func(name string, _ int64) { marks[name] = true })
+	return marks, err
+}

@@ -1,0 +1,87 @@
+package mounts
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Mount is a line of /proc/self/mountinfo.
+type Mount struct {
+	// Device identifies the file system. Unlike the device of a file, it is the same for all subvolumes of btrfs and all of an overlay.
+	Device string
+	// Root is the folder of that file system which appears at Point. It is "/" unless the mount is a bind mount or a subvolume.
+	Root, Point string
+}
+
+// Table says what is mounted, and what should be.
+type Table struct {
+	// Mounts has the later mounts last.
+	Mounts []Mount
+	// Wanted has the mount points of /etc/fstab.
+	Wanted []string
+}
+
+// ReadTable returns the table of this process. It is empty if the system does not tell.
+func ReadTable() Table {
+	info, _ := os.ReadFile("/proc/self/mountinfo")
+	fstab, _ := os.ReadFile("/etc/fstab")
+	return ParseTable(string(info), string(fstab))
+}
+
+// ParseTable reads the texts of /proc/self/mountinfo and /etc/fstab.
+func ParseTable(mountinfo, fstab string) (t Table) {
+	for line := range strings.Lines(mountinfo) {
+		if f := strings.Fields(line); len(f) > 4 {
+			t.Mounts = append(t.Mounts, Mount{Device: f[2], Root: unescape(f[3]), Point: unescape(f[4])})
+		}
+	}
+	for line := range strings.Lines(fstab) {
+		if f := strings.Fields(line); len(f) > 2 && !strings.HasPrefix(f[0], "#") && filepath.IsAbs(f[1]) {
+			t.Wanted = append(t.Wanted, filepath.Clean(unescape(f[1])))
+		}
+	}
+	return t
+}
+
+// unescape replaces the octal escapes, such as \040 for a space.
+func unescape(field string) string {
+	if text, err := strconv.Unquote(`"` + field + `"`); err == nil {
+		return text
+	}
+	return field
+}
+
+// Of returns the mount that has a path, which must be a result of Resolve. It returns the zero Mount if the table is empty.
+func (t Table) Of(path string) (found Mount) {
+	for _, m := range t.Mounts {
+		if Within(path, m.Point) && len(m.Point) >= len(found.Point) {
+			found = m
+		}
+	}
+	return found
+}
+
+// Has reports whether something is mounted at a point.
+func (t Table) Has(point string) bool {
+	return slices.ContainsFunc(t.Mounts, func(m Mount) bool { return m.Point == point })
+}
+
+// Within reports whether a clean, absolute path is dir or lies below it.
+func Within(path, dir string) bool { return dir == "/" || strings.HasPrefix(path+"/", dir+"/") }
+
+// Resolve returns an absolute path without symlinks. The end of the path need not exist.
+func Resolve(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		path = abs
+	}
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if parent := filepath.Dir(path); parent != path {
+		return filepath.Join(Resolve(parent), filepath.Base(path))
+	}
+	return path
+}
