@@ -71,7 +71,7 @@ var allowed = map[string]string{
 	"internal/cluster/equals/loss":        "drivers sqllog sqllog/mvcc",
 	"internal/node/locks":                 "internal/node/token",
 	"internal/node/quota":                 "internal/protocol/quotapb sqllog sqllog/mvcc",
-	"internal/move/cutover":               "internal/status/health internal/etcdclient internal/status/top internal/protocol/standbypb internal/protocol/usagepb",
+	"internal/move/cutover":               "internal/status/picture internal/status/survey internal/status/health internal/etcdclient internal/status/top internal/protocol/standbypb internal/protocol/usagepb",
 	"internal/status/reclaim":             "internal/status/health internal/status/top internal/protocol/usagepb server/history/historypb",
 	"internal/damage/repair":              "drivers drivers/raft drivers/sqlite etcdfile internal/backup/source internal/node/datastore internal/damage/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/cluster/oldcopy":            "",

@@ -67,7 +67,7 @@ func protected(members ...*machine) {
 		var status string
 		m.await("all promises to be kept", func(ctx context.Context) (err error) {
 			status, err = m.try(ctx, "keelson status --local")
-			if err == nil && (strings.Count(status, " kept") != 4 || !strings.Contains(status, "All is well")) {
+			if err == nil && (strings.Contains(status, ": not ") || strings.Contains(status, "  not ") || !strings.Contains(status, "All is well")) {
 				return fmt.Errorf("%s reports:\n%s", m.name, status)
 			}
 			return err

@@ -14,6 +14,8 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/picture"
+	"github.com/keelson-io/keelson/internal/status/survey"
 )
 
 // tolerated has the warnings and critical conditions that do not stand against a cutover. All others do, also those of a later version (CO5).
@@ -31,26 +33,24 @@ var tolerated = []condition.Name{
 // unfit returns a sentence for each state of a server in which the standby would not take over well. The servers test their backup and
 // their files for that, as for "keelson status". It waits for a backup that is still being written.
 func (ss *servers) unfit(ctx context.Context) (obstacles []string, _ error) {
-	finder := ss.finder
-	finder.ProveFor = finder.Timeout
 	for began := time.Now(); ; {
-		overviews, found, err := finder.Overviews(ctx)
-		if err != nil {
+		e := survey.Begin(ss.system)
+		if err := survey.AsClient(ctx, e, ss.finder); err != nil {
 			return nil, err
 		}
-		entries := health.Join(overviews...)
-		obstacles = slices.Concat(conditionsAgainst(entries), shortDisks(overviews, entries))
-		for _, f := range found {
-			if f.Error != "" && ss.first(func(s *server) bool { return s.name == string(f.Name) && s.err == nil }) != nil {
-				obstacles = append(obstacles, fmt.Sprintf("The standby's server %s has not finished its tests: %s", string(f.Name), string(f.Error)))
+		verdict := picture.Compose(*e).Judge()
+		obstacles = slices.Concat(conditionsAgainst(verdict.Findings), shortDisks(e.Overviews, verdict.Findings))
+		for _, f := range e.Asked {
+			if f.Error != "" && ss.first(func(s *server) bool { return s.name == f.Name && s.err == nil }) != nil {
+				obstacles = append(obstacles, fmt.Sprintf("The standby's server %s has not finished its tests: %s", f.Name, f.Error))
 			}
 		}
-		backup := health.JoinPromises(overviews, entries, nil)[condition.Restore]
+		backup := health.JoinPromises(e.Overviews, verdict.Findings, nil)[condition.Restore] // a server that is away has a refusal of its own
 		if len(obstacles) > 0 || backup.State != condition.NotKnown {
 			return obstacles, nil
 		}
 		if time.Since(began) >= patience || !wait.Sleep(ctx, time.Second) {
-			return []string{"The standby's backup is not known to work: " + backup.Text + ". Try again when keelson status shows that it can be restored"}, ctx.Err()
+			return []string{"The standby's backup is not known to work: " + backup.Text + ". Try again when keelson status shows that the backup is up to date"}, ctx.Err()
 		}
 	}
 }

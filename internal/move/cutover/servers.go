@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
@@ -51,6 +52,7 @@ func (s *server) failure(err error) error { return fmt.Errorf("%s: %s", s.name, 
 // servers is the list of the standby's servers that may have clients.
 type servers struct {
 	finder  top.Options
+	system  machine.Machine
 	timeout time.Duration // for each short call
 	all     []*server
 	// rival is set if the servers report that another cluster takes writes at their --standby-of. It has the condition's text and remedy.
@@ -62,7 +64,7 @@ func newServers(d *etcdclient.Dialer) (*servers, error) {
 	unlimited.CommandTimeout = 0 // the proof may take minutes, so each call sets its own limit
 	finder, err := top.OptionsOf(&unlimited)
 	finder.Timeout = cmp.Or(d.CommandTimeout, finder.Timeout)
-	return &servers{finder: finder, timeout: cmp.Or(d.CommandTimeout, DefaultTimeout)}, err
+	return &servers{finder: finder, system: d.Machine, timeout: cmp.Or(d.CommandTimeout, DefaultTimeout)}, err
 }
 
 func (ss *servers) close() {

@@ -5,7 +5,7 @@
 //	RM3  No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
 //	RM4  Only the remedy of an older release is text without steps: see [Quote].
 //
-// The package knows nothing of the rest of the project. A Plan is a value: no function changes its argument.
+// The package knows nothing of servers or conditions. A Plan is a value: no function changes its argument.
 package remedy
 
 import (

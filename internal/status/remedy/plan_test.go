@@ -1,6 +1,7 @@
 package remedy
 
 import (
+	"os/exec"
 	"reflect"
 	"slices"
 	"strings"
@@ -30,6 +31,15 @@ func TestEachCommandHasItsOwnLine(t *testing.T) {
 	want := []string{"Stop the server:", "  systemctl stop keelson", "Then save the data. Run:", "  keelson snapshot save 'a b' --local"}
 	if got := p.Screen("a", nil); !slices.Equal(got, want) {
 		t.Errorf("got\n%s", strings.Join(got, "\n"))
+	}
+}
+
+func TestAnyKeyCanBePasted(t *testing.T) {
+	for _, key := range []string{"a b", "it's", "$HOME!", "two\nlines", "\xff\x1b[31m", "é"} {
+		line := Words{"printf", "%s", key}.String()
+		if got, err := exec.Command("bash", "-c", line).Output(); err != nil || string(got) != key || strings.ContainsAny(line, "\n\x1b") {
+			t.Errorf("%s prints %q (%v), want %q", line, got, err, key)
+		}
 	}
 }
 

@@ -1,11 +1,14 @@
 package remedy
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
 )
 
 // Paragraph is some sentences, and the command to which the last one leads. The sentences lack their last punctuation mark.
@@ -190,13 +193,29 @@ type Words []string
 
 var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
-// String joins the words into a line for a shell.
+// String joins the words into one printable line for a shell. Only bash and zsh take a word that has control characters.
 func (w Words) String() string {
 	words := slices.Clone(w)
 	for i, word := range words {
-		if !bareWord.MatchString(word) {
+		switch {
+		case bareWord.MatchString(word):
+		case printable.Name(word) == word:
 			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		default:
+			words[i] = escaped(word)
 		}
 	}
 	return strings.Join(words, " ")
+}
+
+func escaped(word string) string {
+	var b strings.Builder
+	for _, c := range []byte(word) {
+		if c > ' ' && c < 0x7f && !strings.ContainsRune(`'\!`, rune(c)) {
+			b.WriteByte(c)
+		} else {
+			fmt.Fprintf(&b, `\%03o`, c)
+		}
+	}
+	return "$'" + b.String() + "'"
 }

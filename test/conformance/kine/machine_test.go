@@ -80,7 +80,7 @@ func (p *process) awaitHealthy() {
 			return nil
 		}
 		err := fmt.Errorf("keelson status:\n%s", status.Output())
-		if strings.Contains(status.Output(), "CRITICAL") {
+		if strings.Contains(status.Output(), "\nCritical") {
 			return await.GiveUp(err)
 		}
 		return err
