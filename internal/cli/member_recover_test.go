@@ -2,20 +2,24 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // staleSurvivor returns a cluster whose third member has stopped after the key "first". The other two have written "later", at the
@@ -61,17 +65,48 @@ func recovers(t *testing.T, s *nt.Site, flags ...string) {
 	})
 }
 
-// follow takes the steps of an advice: it empties all servers, runs the command that the advice names, and starts them.
-func follow(t *testing.T, s *nt.Site, advice string, place ...string) {
+// planOf waits until keelson status shows a condition on a server, with a plan that fits.
+func planOf(t *testing.T, s *nt.Site, i int, name condition.Name, fits func(remedy.Plan) bool) (plan remedy.Plan) {
 	t.Helper()
-	s.Empty(s.All()...)
-	if command := regexp.MustCompile(`Run keelson (restore .*)--from that`).FindStringSubmatch(advice); command != nil {
-		args := append(strings.Fields(command[1]), "--name=n0", "--data-dir="+s.Dir[0], "--peers="+s.List())
-		if o := run(t, nil, append(args, place...)...); o.code != 0 {
-			t.Fatalf("keelson %s: got %+v", command[1], o)
+	await.Success(t, "the plan of "+string(name), func(context.Context) error {
+		o := run(t, nil, "status", "-w", "json", "--endpoints="+s.Clients[i])
+		var status struct {
+			Conditions []struct {
+				Name condition.Name
+				Plan remedy.Plan
+			}
 		}
+		_ = json.Unmarshal([]byte(o.stdout), &status) // the error below has the output
+		for _, c := range status.Conditions {
+			if plan = c.Plan; c.Name == name && fits(plan) {
+				return nil
+			}
+		}
+		return errors.New(o.stdout + o.stderr)
+	})
+	return plan
+}
+
+// handsOn returns what an operator can do to the servers of a site.
+func handsOn(t *testing.T, s *nt.Site) operator.Hands {
+	on := func(do func(...int)) operator.Hand {
+		return func(_ remedy.Step, machine string) { do(slices.Index(s.Names, machine)) }
 	}
-	s.Start(s.All()...)
+	return operator.Hands{
+		remedy.ActionStop: on(s.Stop), remedy.ActionStart: on(s.Start), remedy.ActionMoveAway: on(s.Empty),
+		remedy.ActionRun: func(step remedy.Step, _ string) {
+			if o := run(t, nil, step.Words[1:]...); o.code != 0 {
+				t.Fatalf("%v: got %+v", step.Words, o)
+			}
+		},
+	}
+}
+
+// restoresBackup follows the first way of newer_backup on the third server, once the other two have answered.
+func restoresBackup(t *testing.T, s *nt.Site) {
+	t.Helper()
+	plan := planOf(t, s, 2, condition.NewerBackup, func(p remedy.Plan) bool { return p[0].Steps[0].Action == remedy.ActionStop })
+	operator.Follow(t, condition.NewerBackup, plan[0], handsOn(t, s))
 	s.WantKeys("first later", s.All()...)
 	s.AwaitCondition(condition.NewerBackup, 0, s.All()...)
 }
@@ -108,25 +143,27 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			s, revision := staleSurvivor(t, continuousIn(place)...)
 			nt.AwaitBackup(t, place, revision)
 			loseMajority(s)
-			advice := refusal(t, s, fmt.Sprint("has revision ", revision), "--accept-loss")
+			refusal(t, s, fmt.Sprint("has revision ", revision), "--accept-loss")
 			s.AwaitCondition(condition.NewerBackup, 1, 2)
 			s.AwaitLog(0, "The backup is newer than every running member") // an empty server gives the same advice
 			s.NeverLogged("has the newest data", s.All()...)
-			follow(t, s, advice, "--from="+place)
+			restoresBackup(t, s)
 		},
 		"--restore-if-empty": func(t *testing.T) {
 			place := t.TempDir()
 			s, revision := staleSurvivor(t, nt.RestoreIfEmptyFlags(place)...)
 			nt.AwaitBackup(t, place, revision)
 			loseMajority(s)
-			follow(t, s, refusal(t, s, "they restore it"))
+			refusal(t, s, "they restore it")
+			restoresBackup(t, s)
 		},
 		"snapshot": func(t *testing.T) {
 			place := t.TempDir()
 			s, revision := staleSurvivor(t, "--backup-dir="+place, "--backup-schedule=@yearly")
 			snapshot := saveInto(t, s, place, revision)
 			loseMajority(s)
-			follow(t, s, refusal(t, s, snapshot, "--accept-loss"), "--from="+snapshot)
+			refusal(t, s, snapshot, "--accept-loss")
+			restoresBackup(t, s)
 		},
 		"the loss is accepted": func(t *testing.T) {
 			place := t.TempDir()

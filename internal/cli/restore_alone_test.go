@@ -40,7 +40,7 @@ func TestRestoreAlone(t *testing.T) {
 			nt.AwaitBackup(t, place, revision)
 			s.Empty(0)
 			s.Start(1)
-			s.AwaitLog(1, "keelson restore --alone")
+			s.AwaitLog(1, "--peers="+s.List()+" --alone")
 			s.Empty(1)
 			s.Start(1)
 			s.AwaitLog(1, "keelson restore --alone")

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -105,9 +104,7 @@ func (w *backupWatch) forgetComparison() {
 func (w *backupWatch) reportBackup(outage selfmanage.Outage) {
 	if b := outage.Backup; outage.Newest == w.Self().Member && b.GetNewer() != "" {
 		w.conditions.Set(condition.Condition{
-			Name:   condition.NewerBackup,
-			Text:   "the cluster has lost quorum, and the backup is newer than every running member: " + b.Newer,
-			Remedy: fmt.Sprintf("%s. To continue with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(w.flags.DataDir), w.flags.Name),
+			Name: condition.NewerBackup, Text: "the cluster has lost quorum, and the backup is newer than every running member: " + b.Newer, Plan: outage.Plan,
 		})
 		return
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -37,6 +36,8 @@ type Flags struct {
 	// Roll is set with --pki-dir. It returns the present list of machines.
 	Roll       func() selfmanage.Roll
 	hasWitness bool
+	// Installation completes the commands in plans.
+	Installation selfmanage.Installation
 }
 
 // Founding says who this member is, and with which others it begins.
@@ -139,7 +140,7 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 	others, _ := f.asConfig().Others() // the caller has checked them
 	peers := f.Peers()
 	s := start.Settings{
-		Name: f.Name, DataDir: f.DataDir, DataDirFlag: dataDirFlag(f.DataDir), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
+		Name: f.Name, DataDir: f.DataDir, Site: f.Site(), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
 		Peers: peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", peers, f.initialSize(), restoreIfEmpty),
 		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
 		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty,
@@ -150,10 +151,12 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 	return s
 }
 
-// dataDirFlag returns the flag that leads an order to this member, for a shell.
-func dataDirFlag(dataDir string) string {
-	dir, _ := filepath.Abs(dataDir)
-	return condition.Command("--data-dir=" + cmp.Or(dir, dataDir))
+// Site describes this server, for the plans of its conditions.
+func (f *Flags) Site() selfmanage.Site {
+	dir, _ := filepath.Abs(f.DataDir)
+	return selfmanage.Site{
+		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.Roll != nil, InKubernetes: f.Peers().InKubernetes(),
+	}
 }
 
 // The rules for founders are in the packages datastore and config, which the commands use too.

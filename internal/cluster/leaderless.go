@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
@@ -69,14 +70,14 @@ func (m *manager) withoutLeader(ctx context.Context) {
 		m.leaveUnlessForked(ctx, survey)
 	}
 	outage := m.outage(survey)
-	m.outageAdvice.Store(&outage.Advice)
+	m.lastOutage.Store(&outage)
 	switch {
 	case lasted < QuietTime || m.member.ended() != nil:
 	case own.LastIndex == 0:
 		m.member.end(&start.Transition{To: start.Empty, Why: "this member never got its data, and has no leader"})
 	default:
-		if m.advice.Due(outage.Advice) {
-			m.logger.Warn(outage.Advice)
+		if advice := outage.Advice(); m.advice.Due(advice) {
+			m.logger.Warn(advice)
 		}
 		m.backups.reportBackup(outage)
 	}
@@ -86,15 +87,17 @@ func (m *manager) withoutLeader(ctx context.Context) {
 func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 	url := m.recoverer.Load()
 	if url == nil || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url && a.State != nil }) {
-		outage := survey.Outage(m.Self().Cluster)
-		if m.isPair() && outage.Newest != 0 {
-			outage.Lossy = true
-			outage.Advice += ". In a pair the other member may have taken over, so the command needs --accept-loss"
-		}
-		return outage
+		return survey.Outage(selfmanage.Observer{Site: m.flags.Site(), Cluster: m.Self().Cluster, Pair: m.isPair()})
 	}
-	return selfmanage.Outage{Advice: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet. "+
-		"Wait for it, or start it if it has stopped. Only if it is gone for good, restart this server", *url)}
+	name := *url
+	if i := slices.IndexFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url }); i >= 0 {
+		name = survey[i].Name
+	}
+	return selfmanage.Outage{
+		Why: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet", *url),
+		Plan: remedy.Do(remedy.Wait(name+" has recovered")).OrIf(name+" has stopped", remedy.Start().On(name)).
+			OrIf(name+" is lost for good", remedy.Restart().On(m.flags.Name).Noting("This plan then changes")),
+	}
 }
 
 // takeOrder answers "keelson member recover", and refuses "keelson member accept".
@@ -104,7 +107,7 @@ func (m *manager) takeOrder(ctx context.Context) {
 		case err != nil:
 			return "", err
 		case preview:
-			return m.outage(survey).Advice, nil
+			return m.outage(survey).Advice(), nil
 		default:
 			return "", m.announceRecovery(ctx, survey, own)
 		}
@@ -133,9 +136,9 @@ func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (selfmana
 	}
 	switch outage := m.outage(survey); {
 	case outage.Newest != own.Member:
-		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice)
+		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice())
 	case outage.Lossy && order != datadir.RecoverWithLoss:
-		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
+		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice())
 	}
 	return survey, own, nil
 }

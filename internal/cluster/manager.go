@@ -55,11 +55,13 @@ type manager struct {
 
 	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
 	recoverer atomic.Pointer[string]
-	// outageAdvice says why there is no leader, and lastSurvey has the servers that are not connected. Either may be nil.
-	outageAdvice atomic.Pointer[string]
-	lastSurvey   atomic.Pointer[selfmanage.Survey]
+	// lastOutage says why there is no leader, and lastSurvey has the servers that are not connected. Either may be nil.
+	lastOutage atomic.Pointer[selfmanage.Outage]
+	lastSurvey atomic.Pointer[selfmanage.Survey]
 	// asked is set once the starting member has asked its peers, and may vote (H1).
 	asked atomic.Bool
+	// led is set once the member has known a leader (H11).
+	led atomic.Bool
 	// compared is set once the starting member may follow a leader that it does not know (H1).
 	compared atomic.Bool
 	// givingWay guards the note of a supersession, and ranked, which is its field of that name.
@@ -154,7 +156,8 @@ func (m *manager) run(ctx context.Context) error {
 		if leader != 0 {
 			m.leaderlessSince = time.Time{}
 			m.recoverer.Store(nil)
-			m.outageAdvice.Store(nil)
+			m.led.Store(true)
+			m.lastOutage.Store(nil)
 			m.backups.forgetComparison()
 		} else {
 			m.withoutLeader(ctx)
@@ -380,7 +383,7 @@ func (m *manager) warn(text string) {
 func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) string {
 	text := fmt.Sprintf("the cluster has %d of its %d voters", v.Size().Voters, v.Wanted)
 	if v.Founding {
-		text += ", and serves no clients until all of them have joined. Start the other peers, or " + m.howToShrink()
+		text += ", and serves no clients until all of them have joined"
 	}
 	if len(v.Peers) < v.Wanted && !v.ByInvitation {
 		text += fmt.Sprintf(". --peers lists only %d servers", len(v.Peers))
@@ -391,7 +394,7 @@ func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) strin
 		return text
 	}
 	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers()), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
-	return fmt.Sprintf("%s. This is cluster %x; %v. Each waiting server logs why it does not join", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
+	return fmt.Sprintf("%s. This is cluster %x; %v. keelson status says what to do", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
 }
 
 // awaitReady waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.

@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // isPair reports whether the cluster has two voters, or is meant to.
@@ -39,8 +42,8 @@ func (p *pair) report(ctx context.Context) error {
 }
 
 func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
-	add := func(name condition.Name, text, remedy string) {
-		all = append(all, condition.Condition{Name: name, Text: text, Remedy: remedy})
+	add := func(name condition.Name, text string, plan remedy.Plan) {
+		all = append(all, condition.Condition{Name: name, Text: text, Plan: plan})
 	}
 	if !p.isPair() {
 		add(condition.WitnessUnused, "--witness has no effect, because only a cluster of two members uses it", p.howToPair())
@@ -54,22 +57,24 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	case p.managed.role() != voter:
 	case waits != "":
 		all = append(all, condition.Condition{
-			Name: condition.AwaitsPartner, Text: waits, Remedy: p.waitingRemedy(), Causes: []condition.Name{condition.NoLeader, condition.MemberAway},
+			Name: condition.AwaitsPartner, Text: waits, Plan: p.planForWaiting(), Causes: []condition.Name{condition.NoLeader, condition.MemberAway},
 		})
 	case s.Voters == 1:
-		alone := p.oneDisk()
+		alone := p.oneDisk(p.planForOneDisk())
 		if s.Solo() && f.welcome != nil {
 			alone.Text += "; " + f.welcome.Error()
 		}
-		alone.Remedy = cmp.Or(p.managed.absence().OfMembers, alone.Remedy+". It catches up automatically, even if its disk is empty")
 		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
 		text := "the two members have not agreed on their witness, so if one fails, the other may stop too"
 		if f.pact != nil {
 			text += ": " + f.pact.Error()
 		}
-		add(condition.NoFailover, text, "This is normal for a moment after a member has returned. "+
-			"If it persists, give both members the same --witness, and check that both can write to that directory or bucket")
+		both := p.memberPeers(0).Names()
+		add(condition.NoFailover, text, remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
+			OrIf("the members do not have the same witness",
+				remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is a directory or bucket that both share"), remedy.Restart().On(both...)).
+			OrIf("a member cannot write to the witness", remedy.RepairPlace(fmt.Sprint(p.place)).On(both...)))
 	}
 	return all
 }
@@ -77,15 +82,27 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 func (p *pair) witnessFailing(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err),
-		Remedy: "Fix the shared directory or the bucket. Until then, if one member fails, the other may stop too",
+		Plan: remedy.Do(remedy.RepairPlace(fmt.Sprint(p.place)).Noting("Until then, if one member fails, the other may stop too")),
 	}
 }
 
-func (r *replica) oneDisk() condition.Condition {
+func (r *replica) oneDisk(plan remedy.Plan) condition.Condition {
 	return condition.Condition{
 		Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " has taken over and runs alone, so new writes are on one disk only",
-		Remedy: "Start the other member, or fix the network",
+		Plan: plan,
 	}
+}
+
+// partner returns the other member, if the log has one.
+func (r *replica) partner() selfmanage.Peers { return r.memberPeers(r.Self().Member) }
+
+func (p *pair) planForOneDisk() remedy.Plan {
+	partner := p.managed.lastAnswers(p.partner())
+	isBack := len(partner) > 0 && partner[0].State.GetPhase() == peerspb.State_MEMBER && partner[0].State.Cluster == p.Self().Cluster
+	if isBack || p.onlyVoter() != p.Self().Member {
+		return remedy.Do(remedy.Wait("both members vote again")).OrIf("that does not happen", selfmanage.Connect(p.memberPeers(0))...)
+	}
+	return p.managed.planForMissing(p.partner())
 }
 
 func (r *replica) onlyVoter() uint64 {
@@ -101,7 +118,7 @@ func (r *replica) onlyVoter() uint64 {
 func (c *Cluster) checkOneDisk(context.Context) []condition.Condition {
 	for _, id := range c.absent(c.store.Index()) {
 		if id != c.Self().Member && c.ActiveSince(id).IsZero() {
-			return []condition.Condition{c.oneDisk()}
+			return []condition.Condition{c.oneDisk(selfmanage.Bring(c.partner()))}
 		}
 	}
 	return nil
@@ -121,21 +138,37 @@ func (p *pair) whyWaiting(s raft.PairState) string {
 	return fmt.Sprintf("this member waits for %s, and cannot take over: %v", p.nameOf(partner), why)
 }
 
-func (p *pair) waitingRemedy() string {
-	recovery := "run keelson member recover --accept-loss " + dataDirFlag(p.flags.DataDir) + " on this server"
-	if errors.Is(p.findings().claim, errOldData) {
-		return "Put this member's newest data back, or start the other member, which may have the later writes. To discard those writes, " + recovery
+func (p *pair) planForWaiting() (plan remedy.Plan) {
+	f, partner := p.findings(), p.managed.lastAnswers(p.partner())
+	name := remedy.List(partner.Names())
+	switch {
+	case len(partner.Silent()) > 0:
+		plan = selfmanage.Bring(partner.Peers())
+		plan[0].Steps[0].Note = "It must start on its newest data"
+	case len(partner) > 0 && partner[0].State.Phase == peerspb.State_MEMBER:
+		plan = remedy.Do(selfmanage.Connect(p.memberPeers(0))...)
+	default:
+		plan = remedy.If("the newest data of "+name+" still exists",
+			remedy.Stop().On(name), remedy.PutBack("that data").On(name), remedy.Start().On(name))
 	}
-	return "Start the other member on its newest data, or fix the network or the witness, and nothing is lost. " +
-		"Only if the other member's data is gone for good, " + recovery
+	switch {
+	case errors.Is(f.claim, errOldData):
+		plan = plan.OrIf("the newest data of "+p.flags.Name+" still exists", remedy.Stop(), remedy.PutBack("that data"), remedy.Start())
+	case f.witness != nil:
+		plan = plan.OrIf("the witness can be repaired", remedy.RepairPlace(fmt.Sprint(p.place)))
+	}
+	return plan.OrIf("the data of "+name+" is gone for good", p.flags.Site().Recover(p.flags.Name, "--accept-loss")).
+		Losing("the writes that " + p.flags.Name + " lacks")
 }
 
-func (p *pair) howToPair() string {
+func (p *pair) howToPair() remedy.Plan {
+	const stays, pairs = "the cluster keeps its size", "the cluster is to have two members"
 	switch {
 	case p.flags.Roll == nil:
-		return "Remove --witness, or run keelson member resize 2"
+		return remedy.If(stays, remedy.Unset("witness"), remedy.Restart()).OrIf(pairs, resize(2))
 	case p.flags.Roll().Staying < 2:
-		return "Add the second machine with keelson member invite"
+		return remedy.Do(remedy.Call("add the second machine", "keelson", "member", "invite"))
 	}
-	return "Remove the setting witness from keelson.yaml on each machine, unless the cluster will shrink to two members"
+	return remedy.If(stays, remedy.Unset("witness").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)).
+		OrIf(pairs, remedy.Wait("the other machines have been evicted"))
 }

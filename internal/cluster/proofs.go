@@ -6,17 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements store.Redundancy.
+// This file and absence.go implement store.Redundancy.
 
 // Unprotected judges by the wanted size, if there is one. A cluster that has not reached that size breaks its promise.
 func (c *Cluster) Unprotected() string {
@@ -92,61 +91,49 @@ func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
 
 // checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded (A2).
 func (m *manager) checkFlags() []condition.Condition {
-	found := func(text, remedy string) []condition.Condition {
-		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Remedy: remedy}}
+	found := func(text string, plan remedy.Plan) []condition.Condition {
+		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Plan: plan}}
 	}
 	ix := m.store.Index()
 	wanted := ix.WantedSize().Members
 	if ix.AuthEnabled() && !m.checksPeers && wanted > 1 {
+		var steps []remedy.Step
+		for _, setting := range [][2]string{{"peer-cert-file", "CERT"}, {"peer-key-file", "KEY"}, {"peer-trusted-ca-file", "CA"}} {
+			steps = append(steps, remedy.Set(setting[0], setting[1]).On(remedy.AllServers))
+		}
 		return found("authentication is on, and the peer port does not require certificates, so no server can join or be replaced",
-			"Give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
+			remedy.Do(append(steps, remedy.Restart().On(remedy.AllServers).Noting("The peer URLs must use https"))...))
+	}
+	correct := func(clause string) remedy.Plan {
+		return remedy.If(clause, remedy.Set("peers", m.membersFirst(ix).String()), remedy.Restart())
 	}
 	for _, x := range ix.Members() {
 		switch rank := m.flags.peers.Rank(x.Name); {
 		case x.Name == "" || wanted == 0 || m.flags.Roll != nil: // the list of machines follows the cluster
 		case rank < 0:
-			return found("--peers does not list the member "+x.Name,
-				"Unless that member is being replaced, add it to --peers and restart this server. If this server loses its data, it must be able to contact all members")
+			return found("--peers does not list the member "+x.Name+", so this server could not contact it after a loss of its own data",
+				correct(x.Name+" stays a member").OrIf(x.Name+" is being replaced", remedy.Wait("its successor has joined")))
 		case !slices.Contains(x.PeerURLs, m.flags.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
 			return found(fmt.Sprintf("the URL of the member %s in --peers differs from the one that the cluster uses, %v", x.Name, x.PeerURLs),
-				"Correct the flag, and restart this server. To move a member, give all servers its new URL in --peers, and restart them")
+				correct(x.Name+" keeps its URL").
+					OrIf(x.Name+" is to move", remedy.Set("peers", m.flags.peers.String()).On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)))
 		case rank >= wanted && wanted > 1 && len(ix.Members()) == wanted:
+			successors := slices.DeleteFunc(m.flags.peers[:wanted].Names(), func(name string) bool { return hasMember(ix, name) })
 			return found(fmt.Sprintf("--peers does not have the member %s among its first %d, so this server would not admit it again", x.Name, wanted),
-				"Start the server that replaces it. If there is none, give all servers the same --peers, and restart them")
+				remedy.If(x.Name+" is being replaced", remedy.Start().On(successors...)).Or(correct(x.Name+" stays a member")))
 		}
 	}
 	return nil
 }
 
-func (c *Cluster) Absence() store.Absence {
-	if c.manager == nil {
-		return store.Absence{}
-	}
-	return c.manager.absence()
-}
-
-func (m *manager) absence() store.Absence {
-	a := store.Absence{Founding: m.role() == founding, ByInvitation: m.flags.Roll != nil}
-	if advice := m.outageAdvice.Load(); advice != nil {
-		a.OfLeader = *advice
-	}
-	survey := m.lastSurvey.Load()
-	if survey == nil {
-		return a
-	}
-	waiting := slices.DeleteFunc(slices.Clone(*survey), func(x selfmanage.Answer) bool {
-		own := x.State.GetPhase() == peerspb.State_MEMBER && x.State.Cluster == m.Self().Cluster
-		return x.State == nil || own || m.flags.Peers().Rank(x.Name) >= m.wantedMembers()
-	})
-	var names []string
-	for _, x := range waiting {
-		names = append(names, x.Name)
-	}
-	if len(waiting) > 0 {
-		a.OfMembers = fmt.Sprintf("These servers are running, but have not joined the cluster: %v. keelson status on %s says what each is waiting for",
-			waiting, strings.Join(names, " and "))
-	}
-	return a
+// membersFirst returns a --peers that begins with all members, at the URLs of the log. It keeps the order of the present list.
+func (m *manager) membersFirst(ix *mvcc.Index) selfmanage.Peers {
+	members, listed := m.memberPeers(0), m.flags.peers
+	place := func(p selfmanage.Peer) int { return cmp.Or(listed.Rank(p.Name)+1, len(listed)+1) }
+	slices.SortStableFunc(members, func(a, b selfmanage.Peer) int { return place(a) - place(b) })
+	return append(members, slices.DeleteFunc(slices.Clone(listed), func(p selfmanage.Peer) bool {
+		return hasMember(ix, p.Name) || slices.ContainsFunc(members, func(x selfmanage.Peer) bool { return x.URL == p.URL })
+	})...)
 }
 
 // proveFailover adds what a claim needs (P2): an open pact that both members hold, and a witness that can be written.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,7 +11,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -79,12 +82,18 @@ func (c *Cluster) divergence() *condition.Condition {
 		if _, ok := c.rivalry.diverged.Load(m.ID); ok {
 			return &condition.Condition{
 				Text: fmt.Sprintf("the member %s has writes that this cluster never had, and is ignored", memberLabel(m.ID, c.Members())),
-				Remedy: fmt.Sprintf("To discard those writes, run keelson member remove %x. To keep them instead, "+
-					`see "If empty members have founded the cluster again" in docs/emergencies/no-leader.md`, m.ID),
+				Plan: c.planForDiverged(m),
 			}
 		}
 	}
 	return nil
+}
+
+func (c *Cluster) planForDiverged(m *mvcc.Member) remedy.Plan {
+	name := c.nameOf(m.ID)
+	plan := remedy.If("you do not need those writes", removeMember(m.ID)).Losing(selfmanage.OnlyOn(name))
+	return plan.OrIf("the other members have lost their data, or run on old copies", c.forceNewCluster(name, c.memberPeers(m.ID).Names())...).
+		Losing("the writes that " + name + " lacks")
 }
 
 // refusesCaller is Cluster.removed for the guard of the peer port.
@@ -96,8 +105,13 @@ func (c *Cluster) refusesCaller(id uint64) bool {
 	return removed
 }
 
-const keepOne = "Find the cluster that has your data, stop the members of the other, and replace them (keelson member remove, keelson member add): " +
-	`see "If another member comes back" in docs/emergencies/no-leader.md`
+// keepOne returns the plan for a server that runs in a second cluster. more has the steps that follow its stop.
+func (c *Cluster) keepOne(name string, more ...remedy.Step) remedy.Plan {
+	steps := []remedy.Step{remedy.Stop().On(name), remedy.MoveAway(selfmanage.DataDirectory).On(name)}
+	return remedy.If("the cluster of "+c.flags.Name+" has your data", append(steps, more...)...).Losing("the writes that only the cluster of "+name+" has").
+		OrIf("the cluster of "+name+" has your data", remedy.Run("see the plan of that cluster", "keelson", "status", "--local").On(name).
+			Noting(`"If another member comes back" in docs/emergencies/no-leader.md says how to compare the two`))
+}
 
 // falseRemoval returns the condition while the reports go on that checkRemovalReport has disproved.
 func (c *Cluster) falseRemoval() *condition.Condition {
@@ -112,14 +126,17 @@ func (c *Cluster) falseRemoval() *condition.Condition {
 		h.disproved = 0
 		return nil
 	}
-	return &condition.Condition{Text: fmt.Sprintf("split brain: the member %x now runs as a second cluster", h.disproved), Remedy: keepOne}
+	return &condition.Condition{
+		Text: fmt.Sprintf("split brain: the member %x now runs as a second cluster", h.disproved),
+		Plan: c.keepOne(c.nameOf(h.disproved), removeMember(h.disproved)),
+	}
 }
 
 // removedButLed calls back the removed members that have called. A call alone proves nothing: the member may be about to stop.
 func (c *Cluster) removedButLed(ctx context.Context) *condition.Condition {
 	for _, m := range c.store.Index().RemovedMembers() {
 		if _, called := c.rivalry.callers.LoadAndDelete(m.ID); called && c.hasOwnLeader(ctx, m) {
-			return &condition.Condition{Text: fmt.Sprintf("the removed member %x runs in a second cluster", m.ID), Remedy: keepOne}
+			return &condition.Condition{Text: fmt.Sprintf("the removed member %x runs in a second cluster", m.ID), Plan: c.keepOne(cmp.Or(m.Name, fmt.Sprintf("%x", m.ID)))}
 		}
 	}
 	return nil

@@ -11,9 +11,10 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H10 are in
+// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H11 are in
 // internal/cluster/selfmanage/DESIGN.md. superseded.go has what follows for the side that gives way.
 
 const (
@@ -98,7 +99,7 @@ func (m *manager) askBeforeServing(ctx context.Context) (answered bool) {
 		return false // watchPeers asks again
 	}
 	if h, err := m.history(ctx, survey); err == nil {
-		h.StartingPair = m.isPair()
+		h.Starting, h.StartingPair = true, m.isPair()
 		if v := h.Judge(survey, m.flags.Peers()); v.Ranked || v.BeforeServing {
 			m.giveWay(v.Yield, h.State)
 		}
@@ -131,6 +132,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	survey := l.ask(ctx)
 	l.lastSurvey.Store(new(slices.Clone(survey)))
 	var v selfmanage.Reaction
+	var own *peerspb.State
 	if len(survey) > 0 {
 		l.learnForks(survey)
 		for _, a := range survey {
@@ -144,6 +146,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		}
 		l.learned = l.learned || h.Leader != 0 && slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetMember() == h.Leader })
 		l.relocate(h, survey)
+		own, h.Starting = h.State, h.Leader == 0 && !l.led.Load()
 		v = h.Judge(survey, l.flags.Peers())
 		if lasted := l.yields.note(v.Yield != nil, l.leaderTimeout()); lasted || v.Ranked {
 			l.giveWay(v.Yield, h.State)
@@ -159,12 +162,30 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
 		found = &condition.Condition{
 			Text: fmt.Sprintf("split brain: the data of a peer has diverged from the data of this member (cluster %x): %v", l.Self().Cluster, v.Rivals),
-			Remedy: "To keep this member's data, run keelson member accept on each diverged peer, as that peer's log says. " +
-				"The command needs a leader, so if this member has none, recover it first. " +
-				"If a diverged peer still serves clients, stop it, move its data directory away, and start it again",
+			Plan: l.planAgainst(v.Rivals, own),
 		}
 	}
 	l.rivalry.set(bySurvey, found)
+}
+
+// planAgainst returns the plan that keeps this member's history. A spare only has to stop, because the cluster does not miss it.
+func (m *manager) planAgainst(rivals selfmanage.Survey, own *peerspb.State) remedy.Plan {
+	var steps []remedy.Step
+	if own.Leader == 0 {
+		steps = append(steps, remedy.Follow(condition.NoLeader))
+	}
+	var wanted selfmanage.Survey
+	for _, a := range rivals {
+		if a.State.Phase == peerspb.State_MEMBER && m.flags.Peers().Rank(a.Name) >= m.wantedMembers() {
+			steps = append(steps, remedy.Stop().On(a.Name))
+		} else {
+			wanted = append(wanted, a)
+		}
+	}
+	if len(wanted) > 0 {
+		steps = append(steps, m.flags.Site().Discard(own, wanted)...)
+	}
+	return remedy.If("you keep the data of "+m.flags.Name, steps...).Losing(selfmanage.OnlyOn(rivals.Names()...))
 }
 
 // noteClearSurvey lets the member follow any leader, once a member with a leader has answered. It does not wait for ever, because --peers may

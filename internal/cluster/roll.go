@@ -51,13 +51,6 @@ func (m *manager) followRoll(ctx context.Context, ix *mvcc.Index) error {
 	return nil
 }
 
-func (m *manager) howToShrink() string {
-	if m.flags.Roll != nil {
-		return "remove the lost ones with keelson member evict"
-	}
-	return "run keelson member resize with a smaller size"
-}
-
 // RefusesUpdate keeps a client from changing a peer URL. A URL without TLS would lead the Raft log past the members' keys (KY1).
 func (c *Cluster) RefusesUpdate() error {
 	if c.flags.Roll == nil {

@@ -5,9 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // pair has two members, and the share with their witness.
@@ -20,12 +24,15 @@ type pair struct {
 func wholePair(t *testing.T) pair {
 	p := pair{first: newServer(t), second: newServer(t), share: t.TempDir()}
 	p.second.Name = "n1"
+	p.first.fellows = []*server{p.first, p.second}
+	p.second.fellows = p.first.fellows
 	p.start(p.first)
 	p.start(p.second)
 	p.first.ready() // the founding is over
 	p.first.awaitStatus(func(st status) bool {
 		return st.sound() && len(st.Members) == 2 && !strings.Contains(fmt.Sprint(st.Members), "learner")
 	})
+	p.first.put("before", 1)
 	return p
 }
 
@@ -34,48 +41,63 @@ func (p pair) start(s *server) {
 	s.start("--peers=n0="+p.first.PeerURL+",n1="+p.second.PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
 }
 
-func (p pair) loseShare(t *testing.T) cure {
+// loseShare returns the hand that brings the share back.
+func (p pair) loseShare(t *testing.T) operator.Hand {
 	away := filepath.Join(t.TempDir(), "away")
 	assert.OK(t, os.Rename(p.share, away))
-	return func(string) { assert.OK(t, os.Rename(away, p.share)) }
+	return operator.Only(t, filepath.Join(p.share, "witness"), sync.OnceFunc(func() { assert.OK(t, os.Rename(away, p.share)) }))
 }
 
-func oneDisk(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.OneDisk, func(t *testing.T) situation {
 	p := wholePair(t)
 	p.second.stop()
-	return p.first, func(string) { p.start(p.second) }
+	p.first.awaitPlan(condition.OneDisk, remedy.ActionStart)
+	return p.first.inCluster(0)
+})
+
+// awaitPlan waits until the server has found out enough to begin the plan of a condition with an action.
+func (s *server) awaitPlan(name condition.Name, first remedy.Action) {
+	s.awaitStatus(func(st status) bool { return st.has(name) && st.find(name).Plan[0].Steps[0].Action == first })
 }
 
-func noFailover(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 	p := wholePair(t)
 	mistaken := p
 	mistaken.share = t.TempDir()
 	mistaken.start(p.second)
-	return p.second, func(string) { p.start(p.second) }
-}
+	return situation{server: p.second, way: 1, choices: map[string]string{"PLACE": filepath.Join(p.share, "witness")}}
+})
 
-func witnessFailing(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.WitnessFailing, func(t *testing.T) situation {
 	p := wholePair(t)
-	return p.first, p.loseShare(t)
-}
+	return situation{server: p.first, hands: operator.Hands{remedy.ActionRepairPlace: p.loseShare(t)}}
+})
 
-func awaitsPartner(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {
 	p := wholePair(t)
-	p.loseShare(t)
+	repair := p.loseShare(t)
 	p.second.Kill()
-	return p.first, func(string) { p.start(p.second) }
-}
+	p.first.awaitPlan(condition.AwaitsPartner, remedy.ActionStart)
+	s := p.first.inCluster(0)
+	start := s.everyHand()[remedy.ActionStart]
+	s.hands[remedy.ActionStart] = func(step remedy.Step, machine string) {
+		start(step, machine)
+		// The lost share is a condition of its own, which remains once the member serves again.
+		left := p.first.awaitStatus(func(st status) bool { return !st.has(condition.AwaitsPartner) && st.has(condition.WitnessFailing) })
+		repair(left.find(condition.WitnessFailing).Plan[0].Steps[0], machine)
+	}
+	return s
+})
 
-func witnessUnused(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.WitnessUnused, func(t *testing.T) situation {
 	s := newServer(t)
 	alone := "--peers=n0=" + s.PeerURL
 	s.start(alone).ready()
-	return s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir()), func(string) { s.start(alone) }
-}
+	return situation{server: s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir())}
+})
 
-func noReplacement(t *testing.T) (*server, cure) {
+var _ = bringsAbout(condition.NoReplacement, func(t *testing.T) situation {
 	p := wholePair(t)
 	s := p.second
-	s.start("--peers=n1="+s.PeerURL+",n2="+newServer(t).PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
-	return s, func(string) { p.start(s) }
-}
+	return situation{server: s.start("--peers=n1="+s.PeerURL+",n2="+newServer(t).PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")}
+})

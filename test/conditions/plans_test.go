@@ -27,6 +27,10 @@ type situation struct {
 	choices map[string]string
 	// keepsKeys is set if the loss that the way names is not that of a key.
 	keepsKeys bool
+	// waits is set if the server has no client port, so that top has nothing to show.
+	waits bool
+	// keeps is a key that the store must have afterwards, or "".
+	keeps string
 }
 
 // situations has the ways to bring about each condition. The files of this package fill it.
@@ -53,7 +57,13 @@ func TestEveryPlan(t *testing.T) {
 // isCured follows the plan. Afterwards the store must be well, and must have its keys unless the plan has named a loss.
 func (s situation) isCured(name condition.Name) {
 	s.t.Helper()
-	s.shows(name)
+	if s.waits {
+		s.awaitStatus(func(st status) bool { return st.has(name) })
+		s.awaitMetric(name, 1)
+		s.wantInReport(string(name))
+	} else {
+		s.shows(name)
+	}
 	plan := s.awaitStatus(func(st status) bool { return st.has(name) }).find(name).Plan
 	if s.way >= len(plan) {
 		s.t.Fatalf("the plan has no way %d: %v", s.way, plan)
@@ -69,6 +79,9 @@ func (s situation) isCured(name condition.Name) {
 		if after[key] < revision && (way.Loses == "" || s.keepsKeys) {
 			s.t.Errorf("the key %q of revision %d is lost, and the plan has named no loss: %v", key, revision, remedy.Plan{way})
 		}
+	}
+	if s.keeps != "" {
+		s.wantKey(s.keeps)
 	}
 	s.put("k", 1)
 }

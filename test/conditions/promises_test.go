@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 func TestMajorityLosesItsFiles(t *testing.T) {
@@ -37,12 +38,9 @@ func TestMajorityLosesItsFiles(t *testing.T) {
 		other.start(peers)
 	}
 	st := s.awaitStatus(func(st status) bool {
-		says := func(text string) bool { return strings.Contains(st.find(condition.NoLeader).Remedy, text) }
+		says := func(text string) bool { return strings.Contains(st.find(condition.NoLeader).Text, text) }
 		return lacksLeader(st) && says("n1 has no data") && says("n2 has no data") && says("n0 has the newest data")
 	})
-	if strings.Contains(st.text, "that is down") || !strings.Contains(st.text, "member recover --local on n0") {
-		t.Errorf("the remedies are %s", st.text)
-	}
-	s.order("keelson member recover --data-dir=" + s.DataDir)
+	operator.Follow(t, condition.NoLeader, st.find(condition.NoLeader).Plan[0], s.inCluster(0).hands)
 	s.ready().awaitStatus(whole)
 }

@@ -363,6 +363,11 @@ func TestRestoreLocalCluster(t *testing.T) {
 
 	b.run("restore --local --yes --to 2", 0, "run on a, c:", "waits: the cluster has 1 of its 3 members")
 	a.run("restore --local --rejoin", 1, "give --yes")
+	c.systemctl("start") // on its old data, so it waits
+	await.Until(t, "c to wait", func() bool {
+		_, _, out := b.try("status -w json --endpoints " + b.url)
+		return strings.Contains(out, "c keeps a diverged history")
+	})
 	var joining sync.WaitGroup
 	for _, m := range []*box{a, c} {
 		joining.Go(func() {

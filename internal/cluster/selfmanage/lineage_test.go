@@ -68,6 +68,8 @@ func TestJudgeByLineage(t *testing.T) {
 	}
 	other := func(l *lineage.Lineage) *peerspb.State { return at(l, foreign(led("a", 2))) }
 	waiting := func(l *lineage.Lineage) *peerspb.State { return at(l, leaderless(led("ab", 2))) }
+	old := func() *peerspb.State { return at(original, leaderless(led("abc", 3))) }
+	starting := func(h *History) { h.Starting = true }
 	notCurrent := func(h *History) { h.Current = false }
 	removedA := func(h *History) { h.Removed = func(id uint64) bool { return id == 'a' } }
 	// The judge is b.
@@ -92,6 +94,14 @@ func TestJudgeByLineage(t *testing.T) {
 		"H7: another store's restore":       {states{other(unrelated.Restore(50)), waiting(original)}, startingPair, "reports"},
 		"H7: they meet later":               {states{other(restored), at(original, led("b", 2))}, nil, "yields"},
 		"H7: later, as the restored one":    {states{other(original), at(restored, led("b", 2))}, nil, "reports"},
+		"H11: a restore that waits":         {states{founding(other(restored)), old(), old()}, starting, "stops"},
+		"H11: before it has a leader":       {states{founding(leaderless(other(restored))), old(), nil}, starting, "stops"},
+		"H11: one that serves alone":        {states{other(restored), old(), old()}, starting, "stops"},
+		"H11: the old side serves":          {states{founding(other(restored)), old(), at(original, led("cab", 3))}, starting, "reports"},
+		"H11: during an election":           {states{founding(other(restored)), old(), old()}, nil, "reports"},
+		"H11: a drill":                      {states{at(restored, foreign(led("a", 1))), old(), old()}, starting, "reports"},
+		"H11: a founding without a restore": {states{founding(other(unrelated)), old(), old()}, starting, "reports"},
+		"H11: as the restored one":          {states{founding(other(original)), at(restored, leaderless(led("b", 3))), nil}, starting, "reports"},
 		"H8: an old copy":                   {states{waiting(original), at(copied, led("b", 1))}, nil, "stops"},
 		"H8: an old copy that was raised":   {states{waiting(original), raised(at(copied, led("b", 1)))}, nil, "stops"},
 		"H8: an old copy of a lone member":  {states{waiting(original), at(copied, alone("ba"))}, nil, "stops"},
@@ -190,7 +200,8 @@ func TestLineageStopsOneSideAtMost(t *testing.T) {
 			for nameB, b := range peers {
 				b.Cluster = cluster
 				both := []*peerspb.State{a, b}
-				got := []string{outcome(both, 0, startingPair), outcome(both, 1, startingPair)}
+				starts := func(h *History) { h.Starting, h.StartingPair = true, true }
+				got := []string{outcome(both, 0, starts), outcome(both, 1, starts)}
 				if !slices.Contains(got, "stops") {
 					continue
 				}

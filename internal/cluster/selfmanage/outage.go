@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // RestoreAlone is the advice for a restore that cannot wait for all peers.
@@ -15,8 +16,9 @@ const RestoreAlone = "If a machine is lost for good, run keelson restore --alone
 
 // Outage explains why a server finds no leader.
 type Outage struct {
-	// Advice says what is wrong, and what the operator can do.
-	Advice string
+	// Why says what is wrong, and Plan what the operator can do.
+	Why  string
+	Plan remedy.Plan
 	// Newest is the ID of the only member that may recover. It is 0 if none may.
 	Newest uint64
 	// Lossy is set if a backup, or a superseded or damaged server, may have newer data than Newest. A recovery then needs --accept-loss.
@@ -25,85 +27,201 @@ type Outage struct {
 	Backup *peerspb.Backup
 }
 
-// Outage examines the cluster with the given ID. 0 stands for the cluster of the first member that answers. A member of the cluster
-// must be in the survey.
-func (s Survey) Outage(cluster uint64) Outage {
+// Advice returns the cause and the plan, for a log or an error.
+func (o Outage) Advice() string { return o.Why + ". " + o.Plan.String() }
+
+// Observer is the server that examines an outage.
+type Observer struct {
+	Site
+	// Cluster is the ID of its cluster. 0 stands for the cluster of the first member that answers.
+	Cluster uint64
+	// Pair is set for a member of a pair, whose partner may have taken over.
+	Pair bool
+}
+
+// Outage examines a cluster without a leader. A member of the cluster must be in the survey.
+func (s Survey) Outage(o Observer) Outage {
 	all := s.where(Answer.isMember)
-	cluster = cmp.Or(cluster, all[0].State.Cluster)
+	cluster := cmp.Or(o.Cluster, all[0].State.Cluster)
+	self := s.where(func(a Answer) bool { return a.Name == o.Name })
 	for _, a := range all {
 		switch {
 		case a.State.Leader == 0:
 		case a.State.Cluster == cluster:
-			return Outage{Advice: fmt.Sprintf("the cluster has a leader, according to %s, but the leader cannot reach this server: check the network and DNS", a.Name)}
+			return Outage{
+				Why:  fmt.Sprintf("the cluster has a leader, according to %s, but the leader cannot reach this server", a.Name),
+				Plan: remedy.Do(Connect(self.Peers())...),
+			}
 		default:
-			return Outage{Advice: fmt.Sprintf("%v, which has a leader. This server has the data of cluster %x. "+
-				"If that data is not needed, empty this server's data directory, and it joins the other cluster", a, cluster)}
+			return Outage{
+				Why:  fmt.Sprintf("%v, which has a leader. This server has the data of cluster %x", a, cluster),
+				Plan: remedy.If("that data is not needed", o.Discard(a.State, self)...).Losing(OnlyOn(o.Name)),
+			}
 		}
 	}
 	own := all.where(func(a Answer) bool { return a.State.Cluster == cluster })
 	newest := slices.MaxFunc(own, byAge)
 	if len(newest.State.Members) == 0 {
-		return Outage{Advice: fmt.Sprintf("the cluster has no leader, and %s has not received its data yet: start the other members", newest.Name)}
+		plan := remedy.Do(remedy.Wait("the other members have elected a leader"))
+		if silent := s.Silent(); len(silent) > 0 {
+			plan = Bring(silent.Peers())
+		}
+		return Outage{Why: fmt.Sprintf("the cluster has no leader, and %s has not received its data yet", newest.Name), Plan: plan}
 	}
 	running, silent, lost := s.sortVoters(newest.State)
 	voters := len(running) + len(silent) + len(lost)
 	if len(running) > voters/2 {
-		return Outage{Advice: fmt.Sprintf("%d of the %d voting members are running, "+
-			"but have elected no leader: check the network and DNS between them, and their disks", len(running), voters)}
+		return Outage{
+			Why:  fmt.Sprintf("%d of the %d voting members are running, but have elected no leader", len(running), voters),
+			Plan: remedy.Do(Connect(running.Peers())...).OrIf("a member's disk hangs", remedy.RepairDisk("that member")),
+		}
 	}
 	if misplaced := s.where(func(a Answer) bool { return a.misplacedIn(cluster) }); len(misplaced) > 0 {
-		return Outage{Advice: fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v. "+
-			"Stop those servers, and give each its own volume", misplaced)}
+		names := misplaced.Names()
+		return Outage{
+			Why:  fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v", misplaced),
+			Plan: remedy.Do(remedy.Stop().On(names...), remedy.Mount(OwnVolume, DataDirectory).On(names...), remedy.Start().On(names...)),
+		}
 	}
-	text := fmt.Sprintf("the cluster has lost quorum, and serves no clients: only %d of its %d voters are running with their data; %v. ",
-		len(running), voters, slices.Concat(lost, silent))
+	q := lostQuorum{Observer: o, survey: s, newest: newest, silent: silent, voters: voters, mayReturn: len(running)+len(silent) > voters/2}
+	return q.outage(fmt.Sprintf("the cluster has lost quorum, and serves no clients: only %d of its %d voters are running with their data; %v",
+		len(running), voters, slices.Concat(lost, silent)))
+}
+
+// OwnVolume is what a server with another's volume must mount.
+const OwnVolume = "the server's own volume"
+
+// lostQuorum describes a cluster in which too few voters run with their data.
+type lostQuorum struct {
+	Observer
+	survey, silent Survey
+	newest         Answer
+	voters         int
+	// mayReturn is set if the silent voters would complete a quorum.
+	mayReturn bool
+}
+
+func (q lostQuorum) outage(why string) Outage {
+	name, revision, backup := q.newest.Name, q.newest.State.Revision, q.newest.State.Backup
+	kept, damaged := q.survey.where(Answer.isSuperseded), q.survey.where(Answer.isDamaged)
 	switch {
-	case len(running)+len(silent) > voters/2 && voters == 2: // only the witness knows whether a lone member's writes are gone
-		text += "Start the other member on its newest data. Only if that server is gone for good: "
-	case len(running)+len(silent) > voters/2:
-		text += "Start the servers that do not respond, and nothing is lost. If they are running, fix the network. " +
-			shrinkAdvice(newest, voters) + ". Only if those servers are gone for good: "
-	case len(silent) > 0:
-		text += "The servers that do not respond may have newer data, so start them if you can. "
-	}
-	backup := newest.State.Backup
-	if backup.GetNewer() == "" && backup.GetUnknown() == "" {
+	case backup.GetNewer() != "":
+		why += fmt.Sprintf(". The backup is newer than every running member: %s, and %s has revision %d", backup.Newer, name, revision)
+	case backup.GetUnknown() != "":
+		why += fmt.Sprintf(". Of the members, %s is the newest, with revision %d. The backup may be newer, but %s", name, revision, backup.Unknown)
+	default:
 		backup = nil
+		why += ". "
+		if len(kept) > 0 {
+			why += "Of the members that are not superseded, "
+		}
+		why += fmt.Sprintf("%s has the newest data, up to revision %d", name, revision)
 	}
-	steps := backup.GetSteps()
-	if len(silent) > 0 {
-		steps += ". " + RestoreAlone
-	}
-	kept := s.where(Answer.isSuperseded)
-	if len(kept) > 0 && backup == nil {
-		text += "Of the members that are not superseded, "
-	}
-	text += recoveryAdvice(newest, backup, steps)
 	if len(kept) > 0 {
-		text += fmt.Sprintf(". But %v. Give --accept-loss to the command, on the server whose data you keep", kept)
+		why += fmt.Sprintf(". But %v", kept)
 	}
-	damaged := s.where(Answer.isDamaged)
 	if len(damaged) > 0 {
-		text += fmt.Sprintf(". But %v, which may be newer: try keelson repair there first, or give --accept-loss", damaged)
+		why += fmt.Sprintf(". But %v, which may be newer", damaged)
 	}
-	if newest.State.Corrupt {
-		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differs from that of the others: "+
-			"prefer a backup, or stop %[1]s and see which member the logs then name", newest.Name)
+	if q.newest.State.Corrupt {
+		why += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differs from that of the others, so a backup is safer. "+
+			"While %[1]s is stopped, the logs name the next member", name)
 	}
-	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0, Backup: backup}
+	if q.Pair {
+		why += ". In a pair the other member may have taken over, so a recovery needs --accept-loss"
+	}
+	o := Outage{Why: why, Newest: q.newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0 || q.Pair, Backup: backup}
+	o.Plan = q.withoutLoss(backup).Or(q.withLoss(o))
+	return o
 }
 
-// inKubernetes reports whether a peer has the name of a pod behind a service, as in the Helm chart.
-func (p Peer) inKubernetes() bool {
-	return strings.Contains(p.URL, ".svc.") || strings.Contains(p.URL, ".svc:")
+// withoutLoss returns the ways that may bring newer data back.
+func (q lostQuorum) withoutLoss(backup *peerspb.Backup) (plan remedy.Plan) {
+	if names := q.silent.Names(); len(names) > 0 {
+		start := remedy.Start().On(names...)
+		switch {
+		case !q.mayReturn:
+			start.Note = "That does not restore quorum, but those servers may have newer data"
+		case q.voters == 2: // only the witness knows whether a lone member's writes are gone
+			start.Note = "It must start on its newest data"
+		default:
+			start.Note = "With their data nothing is lost. " + q.howToShrink()
+		}
+		plan = remedy.Do(start)
+		if listed := q.silent.where(func(a Answer) bool { return a.URL != "" }); len(listed) > 0 {
+			plan = plan.OrIf(Be(listed.Names())+" running", Connect(listed.Peers())...)
+		}
+	}
+	if names := q.survey.where(Answer.isDamaged).Names(); len(names) > 0 {
+		plan = plan.OrIf("you need the damaged data", remedy.Run("see how to repair it", "keelson", "status", "--local").On(names...))
+	}
+	if backup.GetNewer() == "" && backup.GetUnknown() != "" {
+		plan = plan.OrIf("the backup may still exist", remedy.RepairPlace("the backup's destination").On(q.newest.Name).Noting("This plan then changes"))
+	}
+	return plan
 }
 
-// shrinkAdvice is for an operator who has stopped servers to make the cluster smaller.
-func shrinkAdvice(newest Answer, voters int) string {
-	if newest.inKubernetes() {
-		return fmt.Sprintf("After kubectl scale, scale back to %d. To shrink a cluster, run helm upgrade --set replicas=N", max(int(newest.State.Wanted), voters))
+// withLoss returns the ways that continue without the silent voters.
+func (q lostQuorum) withLoss(o Outage) (plan remedy.Plan) {
+	name, gone := q.newest.Name, ""
+	if len(q.silent) > 0 {
+		gone = Be(q.silent.Names()) + " lost for good"
 	}
-	return "To shrink a cluster, first run keelson member resize, or keelson member evict if it was set up by keelson init"
+	and := func(clause string) string {
+		if gone == "" {
+			return clause
+		}
+		return gone + ", and " + clause
+	}
+	var flags []string
+	if o.Lossy {
+		flags = []string{"--accept-loss"}
+	}
+	clause := gone
+	if o.Backup.GetNewer() != "" {
+		// The last way needs no other machine. The first may be simpler, if all of them run.
+		ways, silent := remedy.Decode(o.Backup.Plan, o.Backup.Steps, nil), q.survey.Silent().Names()
+		if len(silent) > 0 && len(ways) > 0 {
+			ways = ways[len(ways)-1:]
+		}
+		if len(ways) > 0 {
+			plan = remedy.If(gone, withoutMachines(ways[0].Steps, silent)...).Losing("the writes that the backup lacks")
+		}
+	}
+	if o.Backup != nil {
+		clause = and("you do without the backup")
+	}
+	recovery := q.Recover(name, flags...).Noting("The other servers then join " + name)
+	plan = plan.OrIf(clause, recovery).Losing(fmt.Sprintf("the writes that %s lacks", name))
+	for _, a := range q.survey.where(Answer.isSuperseded) {
+		if q.survey.newestKept(a.State, a.Name) == a.Name {
+			plan = plan.OrIf(and("you keep the data of "+a.Name), q.Recover(a.Name, "--accept-loss")).Losing(fmt.Sprintf("the writes that %s lacks", a.Name))
+		}
+	}
+	return plan
+}
+
+// withoutMachines returns the steps without those on machines that are lost.
+func withoutMachines(steps []remedy.Step, lost []string) (rest []remedy.Step) {
+	for _, step := range steps {
+		left := filter(step.Machines, func(name string) bool { return !slices.Contains(lost, name) })
+		if len(left) > 0 || len(step.Machines) == 0 {
+			rest = append(rest, step.On(left...))
+		}
+	}
+	return rest
+}
+
+// howToShrink is for an operator who has stopped servers to make the cluster smaller.
+func (q lostQuorum) howToShrink() string {
+	switch {
+	case q.InKubernetes:
+		return fmt.Sprintf("After kubectl scale, that means to scale back to %d. Only helm upgrade --set replicas=N shrinks the cluster",
+			max(int(q.newest.State.Wanted), q.voters))
+	case q.Invited:
+		return "Only keelson member evict shrinks the cluster"
+	}
+	return "Only keelson member resize shrinks the cluster"
 }
 
 // byAge orders the members of one history. The last one has the newest data.
@@ -114,27 +232,6 @@ func byAge(a, b Answer) int {
 
 func (a Answer) misplacedIn(cluster uint64) bool {
 	return a.State.GetPhase() == peerspb.State_MISPLACED && a.State.Cluster == cluster
-}
-
-// recoveryAdvice says which data to go on with after a lost majority. backup is nil if no backup can be newer than the member.
-func recoveryAdvice(newest Answer, backup *peerspb.Backup, restoreSteps string) string {
-	name := newest.Name
-	revision := newest.State.Revision
-	switch {
-	case backup == nil:
-		command := "keelson member recover --local on " + name
-		if newest.inKubernetes() {
-			command = "kubectl exec " + name + " -- keelson member recover"
-		}
-		return fmt.Sprintf("%s has the newest data, up to revision %d. "+
-			"To continue with that data, run %s. The other members then join it. Writes that it lacks are lost", name, revision, command)
-	case backup.Newer != "":
-		return fmt.Sprintf("The backup is newer than every running member: %s, and %s has revision %d. %s. "+
-			"To continue with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, restoreSteps)
-	}
-	return fmt.Sprintf("Of the members, %s is the newest, with revision %d. The backup may be newer, but %s. "+
-		"Once the backup can be read, this advice changes. "+
-		"To continue without the backup, run keelson member recover --accept-loss on %[1]s", name, revision, backup.Unknown)
 }
 
 // sortVoters sorts the voters that a member knows. A voter is lost if its URL answers, but not under its ID.

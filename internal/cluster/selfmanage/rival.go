@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
-// This file decides which of two histories serves. DESIGN.md has the rules H1 to H9.
+// This file decides which of two histories serves. DESIGN.md has the rules H1 to H11.
 
 // History is what a member knows of its own history. The member must have the entry that adds it.
 type History struct {
@@ -22,6 +22,8 @@ type History struct {
 	Current bool
 	// StartingPair is set for a member of a pair that does not serve yet (H7).
 	StartingPair bool
+	// Starting is set for a member that has neither served nor followed a leader since its start (H11).
+	Starting bool
 }
 
 // Reaction says what a member does about the other histories in a survey.
@@ -51,11 +53,13 @@ type relation struct {
 	unrecorded bool
 }
 
+const whyRestored = "the cluster was restored without this member, and %s has the restored data"
+
 func (h History) relate(x *peerspb.State) (r relation) {
 	if x.Cluster != h.Cluster || x.Origin != nil && x.GetOrigin() != h.GetOrigin() {
 		r = relation{apart: true, foreign: true}
 		if r.loses = h.StartingPair && x.Cluster != h.Cluster && x.Leader != 0 && !x.Founding && restoredWithout(x, h.State); r.loses {
-			r.why = "the cluster was restored without this member, and %s has the restored data"
+			r.why = whyRestored
 		}
 		return r
 	}
@@ -179,6 +183,9 @@ func (h History) Judge(s Survey, peers Peers) (v Reaction) {
 			continue
 		}
 		r := h.relate(a.State)
+		if h.isAwaitedByRestore(a, s) {
+			r.loses, r.why = true, whyRestored
+		}
 		byFork := len(r.ours) > 0 || r.split(h.Member) != nil || r.unrecorded
 		byLineage := r.why != ""
 		if h.Leader == 0 && a.State.CallerRemoved && !byFork && !byLineage {
@@ -202,6 +209,17 @@ func (h History) Judge(s Survey, peers Peers) (v Reaction) {
 		}
 	}
 	return v
+}
+
+// isAwaitedByRestore implements H11.
+func (h History) isAwaitedByRestore(a Answer, s Survey) bool {
+	x := a.State
+	if !h.Starting || x.Cluster == h.Cluster || !restoredWithout(x, h.State) {
+		return false
+	}
+	replacesCluster := x.Founding || x.Wanted > 1 && votesAt(h.State, a.URL) // a drill with a list of its own does neither
+	stillServes := slices.ContainsFunc(s, func(b Answer) bool { return h.Shares(b) && b.State.Member != h.Member && b.State.Leader != 0 })
+	return replacesCluster && !stillServes
 }
 
 // ledBy reports whether another server names a leader of this history. After an ordinary removal that may be any member of it: the
@@ -306,14 +324,18 @@ func (s Survey) MayRevive(own *peerspb.State) error {
 	if led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 }); len(led) > 0 {
 		return fmt.Errorf("a diverged history is being served: %v. To discard it and use the data of this server, stop those servers first", led)
 	}
-	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
-	newest := slices.MaxFunc(s.where(func(a Answer) bool {
-		x := a.State
-		return x == own || a.isSuperseded() && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
-			lists(own, x.Member) && lists(x, own.Member) && slices.EqualFunc(x.Forks, own.Forks, sameForks)
-	}), byAge)
-	if newest.State != own {
+	if newest := slices.MaxFunc(s.keeping(own), byAge); newest.State != own {
 		return fmt.Errorf("%s has the newest data of this history: run the command there", newest.Name)
 	}
 	return nil
+}
+
+// keeping returns the superseded servers that have the history of own.
+func (s Survey) keeping(own *peerspb.State) Survey {
+	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
+	return s.where(func(a Answer) bool {
+		x := a.State
+		return x == own || a.isSuperseded() && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
+			lists(own, x.Member) && lists(x, own.Member) && slices.EqualFunc(x.Forks, own.Forks, sameForks)
+	})
 }

@@ -151,7 +151,7 @@ func TestVerdictSaysWhetherAForkLiesBetween(t *testing.T) {
 
 func TestRecoveryBesideSupersededServerIsLossy(t *testing.T) {
 	kept := with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Phase = peerspb.State_SUPERSEDED })
-	if o := surveyOf(memberOf("abc", 1, 1), kept, empty(1)).Outage(1); o.Newest != 'a' || !o.Lossy {
+	if o := surveyOf(memberOf("abc", 1, 1), kept, empty(1)).Outage(observer); o.Newest != 'a' || !o.Lossy {
 		t.Errorf("got %+v, want a recovery that needs --accept-loss", o)
 	}
 }

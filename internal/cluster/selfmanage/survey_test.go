@@ -78,6 +78,8 @@ func TestLed(t *testing.T) {
 	}
 }
 
+var observer = Observer{Site: Site{Name: "a", DataDir: "/data"}, Cluster: 1}
+
 func TestOutage(t *testing.T) {
 	foreign := func(s *peerspb.State) { s.Cluster = 2 }
 	misplaced := func(cluster uint64) *peerspb.State {
@@ -90,24 +92,24 @@ func TestOutage(t *testing.T) {
 	}{
 		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. c has the newest data"},
 		{surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Corrupt = true }), empty(1), empty(1)), 'a', "CORRUPT alarm"},
-		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "first run keelson member resize"},
+		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "Only keelson member resize shrinks"},
 		{surveyOf(memberOf("abc", 2, 9)), 'a', "--peers does not list it"},
-		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the servers that do not respond, and nothing is lost"},
+		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the server on c. With their data nothing is lost"},
 		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "may have newer data"},
-		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
-		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
-		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "recover --local on b"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
+		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 7, 99), foreign), empty(1)), 'a', "b is a member of cluster 2"},
-		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "check the network"},
+		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "Allow connections from the other members"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, according to b"},
-		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "joins the other cluster"},
-		{surveyOf(memberOf("ab", 2, 9), nil), 'a', "Start the other member on its newest data"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "move the data directory away on a"},
+		{surveyOf(memberOf("ab", 2, 9), nil), 'a', "Start the server on b. It must start on its newest data"},
 		{surveyOf(memberOf("ab", 2, 9), empty(1)), 'a', "b has no data. a has the newest data"},
 		{surveyOf(memberOf("abc", 2, 9), misplaced(1), nil), 0, "volumes are mixed up: b has the volume of c"},
 		{surveyOf(memberOf("abc", 2, 9), misplaced(2), nil), 'a', "a has the newest data"},
 		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not received its data"},
 	} {
-		if got := c.survey.Outage(1); got.Newest != c.newest || !strings.Contains(got.Advice, c.want) || strings.Contains(got.Advice, "recover") != (c.newest != 0) {
+		if got := c.survey.Outage(observer); got.Newest != c.newest || !strings.Contains(got.Advice(), c.want) || strings.Contains(got.Advice(), "recover") != (c.newest != 0) {
 			t.Errorf("%v:\ngot %+v\nwant member %d and %q", c.survey, got, c.newest, c.want)
 		}
 	}
@@ -118,11 +120,12 @@ func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
 	const (
 		newer    = "The backup is newer than every running member: timeline 2"
 		unknown  = "The backup may be newer, but it is unreachable"
+		without  = "If b is lost for good, stop the server on a and c"
 		among    = "Of the members that are not superseded"
-		diverged = "on the server whose data you keep"
-		repair   = "try keelson repair there first"
+		diverged = "you keep the data of b"
+		repair   = "you need the damaged data"
 	)
-	ahead := &peerspb.Backup{Newer: "timeline 2"}
+	ahead := &peerspb.Backup{Newer: "timeline 2", Plan: observer.Restore(peersOf("abc"), nil).Encode()}
 	superseded := &peerspb.State{Phase: peerspb.State_SUPERSEDED}
 	for name, c := range map[string]struct {
 		backup *peerspb.Backup
@@ -132,14 +135,14 @@ func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
 		"no backup":                      {nil, empty(1), nil},
 		"an older backup":                {&peerspb.Backup{}, empty(1), nil},
 		"a newer backup":                 {ahead, empty(1), []string{newer}},
-		"a newer one, and a silent peer": {ahead, nil, []string{newer, RestoreAlone}},
+		"a newer one, and a silent peer": {ahead, nil, []string{newer, without}},
 		"an unreadable backup":           {&peerspb.Backup{Unknown: "it is unreachable"}, empty(1), []string{unknown}},
 		"a superseded server":            {nil, superseded, []string{among, diverged}},
 		"that, and a newer backup":       {ahead, superseded, []string{newer, diverged}},
 		"a damaged server":               {nil, &peerspb.State{Phase: peerspb.State_DAMAGED}, []string{repair}},
 	} {
-		o := surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = c.backup }), c.b, empty(1)).Outage(1)
-		got := filter([]string{newer, unknown, RestoreAlone, among, diverged, repair}, func(part string) bool { return strings.Contains(o.Advice, part) })
+		o := surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = c.backup }), c.b, empty(1)).Outage(observer)
+		got := filter([]string{newer, unknown, without, among, diverged, repair}, func(part string) bool { return strings.Contains(o.Advice(), part) })
 		if !slices.Equal(got, c.want) || o.Lossy != (c.want != nil) {
 			t.Errorf("%s: got %+v, want advice with %q", name, o, c.want)
 		}
@@ -152,9 +155,11 @@ func TestUnlistedServerIsToldToCheckItsName(t *testing.T) {
 
 func TestOnlyPodsGetAdviceForKubectl(t *testing.T) {
 	s := surveyOf(memberOf("abc", 2, 9), nil, nil)
-	plain := s.Outage(1).Advice
+	plain := s.Outage(observer).Advice()
 	s[0].URL = "https://a.keelson-headless.default.svc.cluster.local:2380"
-	pod := s.Outage(1).Advice
+	inPod := observer
+	inPod.InKubernetes = s.Peers().InKubernetes()
+	pod := s.Outage(inPod).Advice()
 	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "scale back to 3") || !strings.Contains(pod, "kubectl exec a -- keelson member recover") {
 		t.Errorf("a process gets %q, and a pod %q", plain, pod)
 	}

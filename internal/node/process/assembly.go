@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/damage/healing"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/node/token"
@@ -30,7 +31,8 @@ type assembly struct {
 	metrics *prometheus.Registry
 	counted *metrics.Metrics
 	// conditions are those of the start and of the store. They end with the assembly.
-	conditions *condition.List
+	conditions   *condition.List
+	installation selfmanage.Installation
 	// hosted is set for a store of a host, which checks the disk and the certificates once for all stores.
 	hosted bool
 	// remedies make the plans for the backup's conditions. They read opened, which is the store as soon as it has loaded.
@@ -74,7 +76,9 @@ func newAssembly(opts config.Options, host Host) *assembly {
 		metrics: prometheus.NewRegistry(),
 		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
 	}
-	a.conditions.Locate(siteOf(&opts, host))
+	site := siteOf(&opts, host)
+	a.conditions.Locate(site)
+	a.installation = installationOf(site, opts.PKIDir)
 	a.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	a.conditions.Reword(host.Reword)
 	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: siteOf(&opts, host).Alike, Members: a.memberNames}

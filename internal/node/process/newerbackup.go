@@ -10,7 +10,9 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It needs no key, and compares no clocks.
@@ -21,8 +23,8 @@ type backupComparer struct {
 	continuous     bool
 	storeID        string // --backup-store
 	restoreIfEmpty bool
-	firstPeer      string // the first name in --peers
-	installed      bool   // keelson init or join has set the server up
+	identityFile   string
+	flags          cluster.Flags
 }
 
 // compare implements cluster.Options.CompareBackup.
@@ -49,11 +51,12 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		return nil, err
 	}
 	found := new(peerspb.Backup)
+	var plan remedy.Plan
 	t, b := furthestLacked(own, s, snapshots)
 	switch {
 	case b != nil:
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		found.Steps = c.restoreSteps("--from that snapshot")
+		plan = c.restore(c.place.FileFlags(b.Name()))
 	case t != nil:
 		newest := t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
@@ -62,21 +65,31 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		}
 		lacked := lackedBy(s, t)
 		found.Newer += lacked
-		found.Steps = c.restoreSteps(fmt.Sprintf("--backup-store %s --timeline %s --from that destination", s.ID, t.ID))
-		if c.restoreIfEmpty && !c.installed && t == s.Timelines[0] && lacked == "" {
-			found.Steps = stopForBackup + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
+		plan = c.restore(append(c.place.ReadFlags(), "--backup-store="+s.ID.String(), "--timeline="+t.ID.String()))
+		if c.restoreIfEmpty && !c.flags.Installation.Installed() && t == s.Timelines[0] && lacked == "" {
+			// Such a restore needs all peers. The second way also works if a machine is lost.
+			anew := selfmanage.StartAnew(c.flags.Peers())
+			anew[0].Steps[len(anew[0].Steps)-1].Note = "Once all are running, they restore it"
+			plan = anew.Or(plan)
 		}
 	}
+	found.Steps, found.Plan = plan.String(), plan.Encode()
 	return found, nil
 }
 
-const stopForBackup = "To continue from the backup, stop all servers, and move their data directories away. "
-
-func (c backupComparer) restoreSteps(source string) string {
-	if c.installed {
-		return "To continue from the backup, stop the other servers. Run keelson restore --local " + source + " here, and give --alone if a machine is lost"
+// restore returns the plan that continues from a backup. source has the flags that choose it.
+func (c backupComparer) restore(source []string) remedy.Plan {
+	site := c.flags.Site()
+	if c.identityFile != "" {
+		source = append(source, "--backup-identity-file="+c.identityFile)
 	}
-	return fmt.Sprintf("%sRun keelson restore %s, with the --name, --data-dir and --peers of %s. Then start all servers", stopForBackup, source, c.firstPeer)
+	if !site.Installed() {
+		source = append(source, "--data-dir="+site.DataDir)
+		if c.flags.WALDir != "" {
+			source = append(source, "--wal-dir="+absoluteIfSet(c.flags.WALDir))
+		}
+	}
+	return site.Restore(c.flags.Peers(), source)
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.

@@ -75,6 +75,7 @@ func (a *assembly) sharedSettings() ([]byte, error) {
 // memberFlags returns the flags of a member, with the list of machines if there is one.
 func (a *assembly) memberFlags() cluster.Flags {
 	f := cluster.FlagsOf(&a.opts)
+	f.Installation = a.installation
 	if a.keeper != nil {
 		f.Roll = a.keeper.Roll
 	}

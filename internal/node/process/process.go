@@ -160,8 +160,8 @@ func (p *Process) memberOptions() (cluster.Options, error) {
 			continuous:     p.opts.BackupContinuous != 0,
 			storeID:        p.opts.BackupStore,
 			restoreIfEmpty: p.opts.RestoreIfEmpty,
-			firstPeer:      o.Flags.Peers()[0].Name,
-			installed:      p.keeper != nil,
+			flags:          o.Flags,
+			identityFile:   absoluteIfSet(p.opts.BackupIdentityFile),
 		}
 		o.CompareBackup = comparer.compare
 	}

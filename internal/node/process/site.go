@@ -2,8 +2,10 @@ package process
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -19,6 +21,18 @@ func siteOf(o *config.Options, host Host) remedy.Site {
 		site.Alike = o.PKIDir != ""
 	}
 	return site
+}
+
+// installationOf recognizes the layouts of package installed.
+func installationOf(site remedy.Site, pkiDir string) selfmanage.Installation {
+	dir := filepath.Dir(site.File)
+	switch invited := pkiDir != "" && filepath.Base(site.File) == "keelson.yaml"; {
+	case invited && dir == filepath.Dir(absoluteIfSet(pkiDir)):
+		return selfmanage.Installation{Dir: dir}
+	case site.Service != "", invited && strings.HasSuffix(dir, "/etc/keelson"):
+		return selfmanage.Installation{Packaged: true}
+	}
+	return selfmanage.Installation{}
 }
 
 func runsAsService() bool {

@@ -42,8 +42,9 @@ type Facts struct {
 
 // Settings has the flags that decide a start.
 type Settings struct {
-	// DataDirFlag leads an order to this server, for a shell.
-	Name, DataDir, DataDirFlag string
+	Name, DataDir string
+	// Site completes the commands in plans.
+	Site selfmanage.Site
 	// PeerURLs are this server's own, and AdvertisedURLs is --initial-advertise-peer-urls.
 	PeerURLs, AdvertisedURLs []string
 	// Peers is --peers. Terms has the flags on which all peers must agree before one founds.

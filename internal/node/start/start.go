@@ -180,7 +180,7 @@ func (f *Facts) findCluster() Step {
 	case led != nil:
 		return f.askToJoin(led)
 	case first.HasMember():
-		return wait(Transient{errors.New(first.Outage(0).Advice)})
+		return wait(Transient{errors.New(first.Outage(selfmanage.Observer{Site: f.Site}).Advice())})
 	}
 	// F1 and F2. All peers must answer, must be empty, and must have the same flags. That must hold in a second survey too.
 	switch err := first.Vacant(f.Terms); {
@@ -244,14 +244,8 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	case errors.Is(obstacle, selfmanage.ErrAhead) && f.Remains.Doubt == nil:
 		return Step{Action: Supersede, Why: obstacle, Leader: survey.Leader(led)}
 	}
-	remedy := "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
-		"To discard the data and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server"
-	if led == nil && f.Ended.Unsaved {
-		remedy = "Its database is empty, so only its Raft log can have writes. Bring that log back, for example by mounting --wal-dir, " +
-			"or start the other servers. If the cluster has never had data, stop this server, empty its data directory, and start it again"
-	}
 	return wait(condition.Condition{
-		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps it: " + obstacle.Error(), Remedy: remedy,
+		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps it: " + obstacle.Error(), Plan: f.planForDamaged(survey),
 	})
 }
 
@@ -364,13 +358,7 @@ func (f *Facts) parked() condition.Condition {
 	if text += ", so it keeps its data and does not serve"; lacked != (lineage.Loss{}) {
 		text += ". " + lacked.In("The other history")
 	}
-	return condition.Condition{
-		Name: condition.Superseded,
-		Text: text,
-		Remedy: fmt.Sprintf("To discard this member's data and rejoin, start the servers of the other history until they have a leader, and run keelson member accept %s "+
-			"on this server. To keep this member's data instead, stop the servers of the other history, move their data away, "+
-			"and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
-	}
+	return condition.Condition{Name: condition.Superseded, Text: text, Plan: f.planForSuperseded()}
 }
 
 // resumeRecovery goes on with a recovery. Unless this process has just accepted the order as a member, any time may have passed, so the
@@ -464,8 +452,7 @@ func (f *Facts) wrongVolume(owner string) condition.Condition {
 	return condition.Condition{
 		Name: condition.WrongVolume,
 		Text: fmt.Sprintf("this volume belongs to %s: %s has the data of the member %[1]s, and this server is %[3]s", owner, f.DataDir, f.Name),
-		Remedy: fmt.Sprintf("Stop this server, give the volume back to %s, and start this server with its own volume. "+
-			"If %[1]s has its volume and this is a copy, empty the data directory instead", owner),
+		Plan: f.planForWrongVolume(owner),
 	}
 }
 

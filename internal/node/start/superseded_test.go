@@ -53,5 +53,5 @@ func TestSupersededServerSaysWhatEachHistoryLacks(t *testing.T) {
 	why := superseded(t, theirs, theirs).Why
 	assert.Fails(t, why, "this member has revisions 11 to 20, which the other history lacks")
 	assert.Fails(t, why, "The other history has revisions 11 to 30")
-	assert.Fails(t, superseded(t, shared, shared).Why, "does not serve. To discard") // the other history has no writes of its own
+	assert.Fails(t, superseded(t, shared, shared).Why, "does not serve. If you keep") // the other history has no writes of its own
 }

@@ -221,8 +221,7 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 	slices.Sort(away)
 	switch {
 	case len(away) > 0:
-		return s.memberAway("the server has no connection to "+strings.Join(away, ", "),
-			"Start each member that is down, or fix the network. If a member is gone for good, replace it as docs/every-day/members.md says")
+		return s.memberAway("the server has no connection to " + strings.Join(away, ", "))
 	case len(s.Group.Members()) < s.raft.WantedMembers():
 		return s.tooFewMembers()
 	}
@@ -239,21 +238,15 @@ func (s *Store) tooFewMembers() []condition.Condition {
 	if s.raft.Absence().Founding {
 		text += ", and serves no clients until all of them have joined"
 	}
-	return s.memberAway(text, "Start the other servers in --peers, and they join automatically. To keep the cluster smaller, use keelson member resize")
+	return s.memberAway(text)
 }
 
-// memberAway gives the usual remedy only if the member knows no better one.
-func (s *Store) memberAway(text, usual string) []condition.Condition {
-	switch a := s.raft.Absence(); {
-	case a.OfLeader != "":
-		return one(condition.MemberAway, text, "Follow the remedy of no_leader first")
-	case a.OfMembers != "":
-		return one(condition.MemberAway, text, a.OfMembers)
-	case a.ByInvitation:
-		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network. To see which machines respond, use keelson cert list. "+
-			"If a machine is gone for good, remove it with keelson member evict, or replace it with keelson member invite and keelson join under the same name")
+func (s *Store) memberAway(text string) []condition.Condition {
+	plan := s.raft.Absence().OfMembers
+	if plan == nil { // the member has connected meanwhile
+		return nil
 	}
-	return one(condition.MemberAway, text, usual)
+	return []condition.Condition{{Name: condition.MemberAway, Text: text, Plan: plan}}
 }
 
 func (s *Store) checkQuotas(context.Context) []condition.Condition {

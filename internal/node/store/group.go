@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -117,14 +118,14 @@ type Redundancy interface {
 	Absence() Absence
 }
 
-// Absence is what a member has found out about those that it misses. Only a member with --peers can ask them.
+// Absence is what a member knows about those that it misses.
 type Absence struct {
-	// OfLeader says why there is no leader, and what to do. OfMembers is about servers that run, but do not join. Either may be empty.
-	OfLeader, OfMembers string
+	// OfLeader is the plan for no_leader, and OfMembers that for member_away. Each counts only while its condition holds.
+	OfLeader, OfMembers remedy.Plan
+	// WhyNoLeader may be empty: only a member with --peers can ask the others.
+	WhyNoLeader string
 	// Founding is set while the cluster has never had all its members.
 	Founding bool
-	// ByInvitation is set if machines come with "keelson join".
-	ByInvitation bool
 }
 
 // Equals is a group whose servers share one log. Each of them may append. An in-memory server is such a group with one server.

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/node/locks"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/history"
@@ -167,7 +168,10 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
 	usageOptions := s.usageOptions()
 	if s.raft != nil {
-		usageOptions.WhyNoLeader = func() string { return s.raft.Absence().OfLeader }
+		usageOptions.WhyNoLeader = func() (string, remedy.Plan) {
+			a := s.raft.Absence()
+			return a.WhyNoLeader, a.OfLeader
+		}
 	}
 	overview := usage.New(usageOptions)
 	s.overview = overview

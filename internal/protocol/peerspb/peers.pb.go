@@ -654,7 +654,9 @@ type Backup struct {
 	// newer describes the backup that has more than the member. It is empty if none has.
 	Newer string `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
 	// steps say how to go on from that backup.
-	Steps         string `protobuf:"bytes,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	Steps string `protobuf:"bytes,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	// plan has those steps in version 1 of the JSON of package remedy. Release 0.5 never sets it.
+	Plan          []byte `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -708,6 +710,13 @@ func (x *Backup) GetSteps() string {
 		return x.Steps
 	}
 	return ""
+}
+
+func (x *Backup) GetPlan() []byte {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
 }
 
 // Notes is the file "notes" in the member directory.
@@ -1501,11 +1510,12 @@ const file_peers_proto_rawDesc = "" +
 	"\toverrules\x18\b \x03(\x06R\toverrules\"=\n" +
 	"\aRemoval\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\x03R\bposition\"N\n" +
+	"\bposition\x18\x02 \x01(\x03R\bposition\"b\n" +
 	"\x06Backup\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12\x14\n" +
 	"\x05newer\x18\x02 \x01(\tR\x05newer\x12\x14\n" +
-	"\x05steps\x18\x03 \x01(\tR\x05steps\"\xa2\x01\n" +
+	"\x05steps\x18\x03 \x01(\tR\x05steps\x12\x12\n" +
+	"\x04plan\x18\x04 \x01(\fR\x04plan\"\xa2\x01\n" +
 	"\x05Notes\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12,\n" +
 	"\x05forks\x18\x02 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x120\n" +

@@ -95,17 +95,22 @@ func (j *judge) ofQuota(bytes int64) float64 {
 
 func size(bytes int64) string { return humanize.Bytes(uint64(max(bytes, 0))) }
 
-// NoLeader is the condition of a member without a leader.
+// NoLeader is the condition of a member without a leader. The member itself has a better plan, which names the machines.
 var NoLeader = condition.Condition{
 	Name: condition.NoLeader, Text: "the server has no leader, so writes fail",
-	Remedy: "Start the members that are down, or fix the network between them. If quorum is lost for good, see docs/emergencies/no-leader.md",
+	Plan: remedy.If("members are down", remedy.Start().On("those members")).
+		OrIf("all members are running", remedy.Open("the peer port", "the other members").On(remedy.AllServers).
+			Noting("docs/emergencies/no-leader.md says what to do if quorum is lost for good")),
 }
 
 func (j *judge) leader() {
 	switch {
 	case slices.ContainsFunc(j.Servers, (*usagepb.Server).GetLeader):
 	case j.SharedDatabase:
-		j.add(condition.NoLeader, "the server has no connection to its database, so writes fail", "Start the database, or fix the network to it")
+		j.found = append(j.found, condition.Condition{
+			Name: condition.NoLeader, Text: "the server has no connection to its database, so writes fail",
+			Plan: remedy.Do(remedy.StartOther(remedy.Database)).OrIf("the database is running", remedy.Open(remedy.Database, "this server")),
+		})
 	default:
 		j.found = append(j.found, NoLeader)
 	}

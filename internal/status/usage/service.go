@@ -47,8 +47,8 @@ type Options struct {
 	Leader  func() uint64
 	// RepairBackup returns the plan for a backup that fails or is late, with its destination. Optional.
 	RepairBackup func() remedy.Plan
-	// WhyNoLeader returns a better remedy for no_leader than the usual one, or "". Optional.
-	WhyNoLeader func() string
+	// WhyNoLeader returns the cause of no_leader, which may be "", and the plan for this cluster. Optional.
+	WhyNoLeader func() (cause string, _ remedy.Plan)
 	// Setup completes the plans of conditions. Optional.
 	Setup func() health.Setup
 	// SyncMode describes --sync. Optional.

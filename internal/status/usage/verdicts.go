@@ -1,7 +1,6 @@
 package usage
 
 import (
-	"cmp"
 	"sync"
 	"sync/atomic"
 
@@ -18,10 +17,10 @@ const takeoverMS = 120_000
 // measure, the latest check that has it decides.
 type verdicts struct {
 	part         *condition.Part
-	whyNoLeader  func() string       // may be nil
-	setup        func() health.Setup // may be nil
-	repairBackup func() remedy.Plan  // may be nil
-	begun        atomic.Int64        // numbers the checks
+	whyNoLeader  func() (string, remedy.Plan) // may be nil
+	setup        func() health.Setup          // may be nil
+	repairBackup func() remedy.Plan           // may be nil
+	begun        atomic.Int64                 // numbers the checks
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
@@ -50,7 +49,10 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	}
 	for _, c := range setup.Judge(o) {
 		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
-			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
+			var cause string
+			if cause, c.Plan = v.whyNoLeader(); cause != "" {
+				c.Text += ": " + cause
+			}
 		}
 		if (c.Name == condition.BackupFailing || c.Name == condition.BackupLate) && v.repairBackup != nil {
 			c.Plan = v.repairBackup()
