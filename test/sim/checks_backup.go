@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/test/sim/load"
@@ -132,4 +134,17 @@ func (w *world) checkKeylessChange() {
 		}
 		return fmt.Errorf("no timeline passes position %d", before)
 	})
+}
+
+var lostSnapshots = regexp.MustCompile(`so (?:the snapshot of revision (\d+)|snapshots between revision (\d+) .* and revision (\d+)) `)
+
+// namesMovedSnapshots reports whether a text of backup_lost names only snapshots that the operator has moved away.
+func (w *world) namesMovedSnapshots(text string) bool {
+	moved := []string{""}
+	for name := range w.movedAway.Range {
+		b, _ := backup.Parse(name.(string))
+		moved = append(moved, fmt.Sprint(b.Revision))
+	}
+	m := lostSnapshots.FindStringSubmatch(text)
+	return m != nil && !slices.ContainsFunc(m[1:], func(revision string) bool { return !slices.Contains(moved, revision) })
 }

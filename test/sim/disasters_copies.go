@@ -6,7 +6,6 @@ import (
 	"path"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -379,15 +378,8 @@ func (c *copies) mendMembers() error {
 	return err
 }
 
-func (c *copies) acceptMembersLosses() (err error) {
-	for _, n := range c.nodes {
-		for _, name := range []condition.Name{condition.Superseded, condition.DamagedMember} {
-			if remedy, _ := n.remedy(name); strings.Contains(remedy, "keelson member accept") {
-				err = errors.Join(err, c.paste(acceptCommand.FindString(remedy)))
-			}
-		}
-	}
-	return err
+func (c *copies) acceptMembersLosses() error {
+	return c.attendWaiting(condition.Superseded, condition.DamagedMember)
 }
 
 // returnTo gives all servers the disks that they had before.

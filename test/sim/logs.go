@@ -73,7 +73,7 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 	case record.Level == slog.LevelInfo:
 		r.life.conditions.Delete(name)
 	default:
-		if _, known := r.life.conditions.Swap(name, values["remedy"]); !known {
+		if _, known := r.life.conditions.Swap(name, nil); !known {
 			r.w.noteCondition(r.node, name, record.Message)
 		}
 	}
@@ -88,19 +88,11 @@ func (r logReader) announce() {
 	}
 }
 
-// remedy returns what the server's log advises for a condition. It reports whether the condition holds.
-func (n *node) remedy(name condition.Name) (string, bool) {
-	if l := n.running(); l != nil {
-		if text, ok := l.conditions.Load(name); ok {
-			return text.(string), true
-		}
-	}
-	return "", false
-}
-
+// reports reports whether the server's log has one of the conditions.
 func (n *node) reports(names ...condition.Name) bool {
-	return slices.ContainsFunc(names, func(name condition.Name) bool {
-		_, holds := n.remedy(name)
+	l := n.running()
+	return l != nil && slices.ContainsFunc(names, func(name condition.Name) bool {
+		_, holds := l.conditions.Load(name)
 		return holds
 	})
 }

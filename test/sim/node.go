@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simnet"
@@ -75,7 +76,9 @@ type life struct {
 	raftFailed atomic.Bool // its Raft loop has ended
 	hadCopy    atomic.Bool // it is a standby, and had a whole copy before its last download
 	process    atomic.Pointer[process.Process]
-	// conditions has the remedy for each condition.Name that the log has reported, and not ended.
+	// list is what keelson status --local would read on the machine of a server that waits.
+	list atomic.Pointer[condition.List]
+	// conditions has each condition.Name that the log has reported, and not ended.
 	conditions sync.Map
 }
 
@@ -183,7 +186,7 @@ func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logg
 	if l.node.w.plan.hosted {
 		return serveHost(ctx, opts, logger)
 	}
-	p, err := process.Open(ctx, opts, process.Host{Logger: logger, Connect: l.connect})
+	p, err := process.Open(ctx, opts, process.Host{Logger: logger, Connect: l.connect, ShareConditions: l.list.Store})
 	for p != nil {
 		l.process.Store(p)
 		ended := p.Run(ctx)

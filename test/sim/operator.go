@@ -2,12 +2,10 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // keelson runs the real command line, and returns what it prints. The error has what it prints as errors.
@@ -87,8 +86,9 @@ type status struct {
 	Promises   []promise
 	Members    []statusMember
 	Conditions []struct {
-		Name                  condition.Name
-		Text, Remedy, Command string
+		Name condition.Name
+		Text string
+		Plan remedy.Plan
 	}
 }
 
@@ -131,7 +131,7 @@ func (w *world) setUp(p condition.Promise) bool {
 	return (p != condition.Failover || w.size.Load() > 1 && !w.plan.shared) && (p != condition.Restore || hasBackups(w.plan))
 }
 
-// attend runs keelson status, and pastes its remedies, or only those of some conditions. It returns nil if the store was well.
+// attend runs keelson status, and follows its plans, or only those of some conditions. It returns nil if the store was well.
 func (w *world) attend(only ...condition.Name) error {
 	status, err := w.status()
 	if err != nil {
@@ -156,24 +156,54 @@ func (w *world) attend(only ...condition.Name) error {
 			continue
 		}
 		ill = append(ill, fmt.Errorf("%s: %s", c.Name, c.Text))
-		if m := unclearSnapshot.FindStringSubmatch(c.Text); m != nil && w.inDisaster.Load() {
-			ill = append(ill, w.moveAway(m[1]))
-		}
-		if m := besideDrill.FindStringSubmatch(c.Text); m != nil && !w.plan.trueClocks() && status.hasReached(m[1]) {
-			ill = append(ill, w.moveAway(m[2]))
-		}
-		if c.Name == condition.AtQuota && w.era.Load() == nil { // a restore has brought back the quota of setQuota
-			ill = append(ill, w.paste("keelson quota remove /registry/pods/"))
-		}
-		// The remedy for a damaged value may delete its key, which the clients' model would not know.
-		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
-			ill = append(ill, w.paste(line))
+		// The plan for a damaged value may delete its key, which the clients' model would not know. The task setQuota removes its own quota.
+		if c.Name != condition.DamagedValue && (c.Name != condition.AtQuota || w.era.Load() == nil) {
+			ill = append(ill, w.follow(c.Plan))
 		}
 	}
 	return errors.Join(ill...)
 }
 
-func (w *world) paste(line string) error {
+// follow takes the first way of a plan in which the operator may take every step. It does nothing if there is no such way.
+func (w *world) follow(plan remedy.Plan) error {
+	i := slices.IndexFunc(plan, func(way remedy.Way) bool {
+		return !slices.ContainsFunc(way.Steps, func(s remedy.Step) bool { return !w.mayTake(s) })
+	})
+	if i < 0 {
+		return nil
+	}
+	for _, step := range plan[i].Steps {
+		var err error
+		switch step.Action {
+		case remedy.ActionRun:
+			err = w.paste(step)
+		case remedy.ActionMoveAway:
+			err = w.moveAway(step.Target)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mayTake reports whether the operator has a hand for a step. Faults end by themselves, so the operator starts and repairs nothing.
+// Only tasks and disasters change the members or replace the data, because they tell the checks what to expect.
+func (w *world) mayTake(s remedy.Step) bool {
+	switch s.Action {
+	case remedy.ActionRun:
+		changesMembers := len(s.Words) > 1 && s.Words[1] == "member"
+		accepts := len(s.Words) > 2 && s.Words[2] == "accept" && (changesMembers || s.Words[1] == "backup")
+		return accepts || s.Connects && s.Words[0] == "keelson" && !changesMembers
+	case remedy.ActionMoveAway: // with true clocks and no disaster, such a step would hide a false alarm
+		_, isSnapshot := backup.Parse(s.Target)
+		return isSnapshot && (w.inDisaster.Load() || !w.plan.trueClocks())
+	}
+	return false
+}
+
+// paste runs the command of a step.
+func (w *world) paste(step remedy.Step) error {
 	if era := w.era.Load(); era != nil { // the remedy may be keelson reclaim
 		end, err := era.AllowCompaction()
 		if err != nil {
@@ -181,60 +211,48 @@ func (w *world) paste(line string) error {
 		}
 		defer end()
 	}
-	w.tell("$ %.100s", line)
-	_, err := w.keelson(strings.Fields(strings.ReplaceAll(line, "'", ""))[1:]...)
+	args := slices.Clone(step.Words[1:])
+	if i := slices.Index(args, "--local"); i >= 0 { // a simulated machine has no /proc
+		for _, n := range w.nodes {
+			if slices.Contains(step.Machines, n.name) {
+				args[i] = "--data-dir=" + n.dataDir()
+			}
+		}
+	}
+	w.tell("$ %.100s", step.Words)
+	_, err := w.keelson(args...)
 	if err == nil {
 		w.reach(pathRemedy)
 	}
 	return err
 }
 
-// unclearSnapshot finds one that is dated ahead, and has lost the file with its lineage.
-var unclearSnapshot = regexp.MustCompile(`(\S+) is the last, but lacks writes`)
-
-// besideDrill finds the last snapshot of a restored store, and one that seems newer. A snapshot from before the restore does so if
-// either was dated by a wrong clock.
-var besideDrill = regexp.MustCompile(`(\S+) is of a restored copy, and the store has made (\S+) since`)
-
-// hasReached reports whether the store has reached the revision of a snapshot. It is far below the snapshots of a drill.
-func (s status) hasReached(snapshot string) bool {
-	b, ok := backup.Parse(snapshot)
-	return ok && slices.ContainsFunc(s.Members, func(m statusMember) bool { return m.Revision >= b.Revision })
-}
-
-// moveAway follows the remedy for a snapshot that keeps a restore from choosing.
+// moveAway takes a snapshot out of the backup's destination.
 func (w *world) moveAway(snapshot string) error {
 	w.tell("%s is moved away", snapshot)
 	w.movedAway.Store(snapshot, nil)
 	return w.objects(w.folder()).RemoveObject(context.Background(), snapshot)
 }
 
-var lostSnapshots = regexp.MustCompile(`so (?:the snapshot of revision (\d+)|snapshots between revision (\d+) .* and revision (\d+)) `)
-
-// namesMovedSnapshots reports whether a text of backup_lost names only snapshots that the operator has moved away.
-func (w *world) namesMovedSnapshots(text string) bool {
-	moved := []string{""}
-	for name := range w.movedAway.Range {
-		b, _ := backup.Parse(name.(string))
-		moved = append(moved, fmt.Sprint(b.Revision))
-	}
-	m := lostSnapshots.FindStringSubmatch(text)
-	return m != nil && !slices.ContainsFunc(m[1:], func(revision string) bool { return !slices.Contains(moved, revision) })
-}
-
-var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S*[^\s.])+`)
-
-// acceptLosses pastes the remedies of servers that wait. Only their logs have those.
-func (w *world) acceptLosses() (err error) {
+// attendWaiting follows the plans for these conditions, on the servers that may have no client port.
+func (w *world) attendWaiting(names ...condition.Name) (err error) {
 	for _, n := range w.nodes {
-		for _, name := range []condition.Name{condition.Superseded, condition.DamagedMember, condition.NewerBackup} {
-			remedy, _ := n.remedy(name)
-			if line := acceptCommand.FindString(remedy); line != "" {
-				err = errors.Join(err, w.paste(line))
+		l := n.running()
+		if l == nil {
+			continue
+		}
+		for _, c := range l.list.Load().All() {
+			if slices.Contains(names, c.Name) {
+				err = errors.Join(err, w.follow(c.Plan))
 			}
 		}
 	}
 	return err
+}
+
+// acceptLosses follows the plans of servers that wait for a decision.
+func (w *world) acceptLosses() error {
+	return w.attendWaiting(condition.Superseded, condition.DamagedMember, condition.NewerBackup)
 }
 
 // settle follows the remedies until the cluster is whole and well.

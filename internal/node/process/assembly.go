@@ -81,7 +81,10 @@ func newAssembly(opts config.Options, host Host) *assembly {
 	a.installation = installationOf(site, opts.PKIDir)
 	a.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	a.conditions.Reword(host.Reword)
-	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: siteOf(&opts, host).Alike, Members: a.memberNames}
+	if host.ShareConditions != nil {
+		host.ShareConditions(a.conditions)
+	}
+	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: site.Alike, Members: a.memberNames}
 	return a
 }
 

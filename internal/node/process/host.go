@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -30,6 +31,8 @@ type Host struct {
 	Spellings map[string]string
 	// Reword adapts the prose in conditions to the command that runs the server: see condition.List.Reword. Optional.
 	Reword func(string) string
+	// ShareConditions gets the list of conditions before each start, so that the caller can read it while the server waits. Optional.
+	ShareConditions func(*condition.List)
 	// OpenS3 takes the place of the registered client of s3://. Optional.
 	OpenS3 destination.Opener
 	// Attachments are the program's own features of the store. Optional.
