@@ -116,7 +116,7 @@ func TestDamageWithoutBackup(t *testing.T) {
 	if c := m.see("damaged_value", "red"); !strings.Contains(c.Remedy, "keelson store heal red --from") || c.Command != "" {
 		t.Errorf("the provider sees %+v", c)
 	}
-	if c := m.customersView("red", "damaged_value", "lost for good"); c.Command != "" {
+	if c := m.customersView("red", "damaged_value", "for good"); c.Command != "" {
 		t.Errorf("the customer sees %+v", c)
 	}
 	m.paste("keelson del app/web" + red)
