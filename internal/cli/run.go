@@ -118,11 +118,14 @@ func refuseGroup(p *command.Program, c *command.Command, args []string) error {
 	return command.UsageError("unknown command 'keelson %s %s'", c.Name, printable.Name(args[0]))
 }
 
+// inWords replaces Go's texts for an ended context. gRPC passes them on only as text.
+var inWords = strings.NewReplacer(context.DeadlineExceeded.Error(), "no response in time", context.Canceled.Error(), "interrupted")
+
 // printError prints the error of a command. c is nil for the server without the word serve.
 func printError(p *command.Program, c *command.Command, err error) {
 	switch {
 	case c != nil:
-		fmt.Fprintf(p.Stderr, "keelson: %s: %s\n", c.Name, strings.TrimPrefix(rpctext.Plain(p.Message(err)), "keelson: "))
+		fmt.Fprintf(p.Stderr, "keelson: %s: %s\n", c.Name, strings.TrimPrefix(inWords.Replace(rpctext.Plain(p.Message(err))), "keelson: "))
 	case errors.Is(err, config.ErrUsage):
 		fmt.Fprintln(p.Stderr, err) // as etcd prints it
 	default:

@@ -209,11 +209,8 @@ func serverCertFailure(refused *tls.CertificateVerificationError) *ConnectError 
 			"clock of the server, and renew its certificate", validity(invalid.Cert))
 	}
 	if wrong, ok := errors.AsType[x509.HostnameError](refused.Err); ok {
-		names := slices.Clone(leaf.DNSNames)
-		for _, ip := range leaf.IPAddresses {
-			names = append(names, ip.String())
-		}
-		return because(ServerCertMisnamed, "the server's certificate is not valid for %s. It has the names %q", wrong.Host, names)
+		return because(ServerCertMisnamed, "the server's certificate is not valid for %s. It has the DNS names %q, and the IP addresses %v",
+			wrong.Host, leaf.DNSNames, leaf.IPAddresses)
 	}
 	if errors.As(refused.Err, new(x509.UnknownAuthorityError)) {
 		return because(ServerCertUntrusted, "the server's certificate is signed by an unknown CA, %q: give that CA with --cacert", leaf.Issuer.CommonName)

@@ -134,9 +134,10 @@ func TestCertificates(t *testing.T) {
 	m.once("get a --local --rev 99", 1, "Found the server default", "server.crt")
 	pki.Issue("healthcheck-client")
 	for _, line := range []string{"status", "top", "get a", "history a", "size", "member list", "quota list", "snapshot save file"} {
-		m.await(line+" --local", 0, "healthcheck-client.crt")
+		m.await(line+" --local", 0)
 	}
-	m.await("status --local --cacert ca.crt", 1, "x509")
+	m.once("get a --local --rev 99", 1, "healthcheck-client.crt")
+	m.await("status --local --cacert ca.crt", 1, "is not valid for 127.0.0.1")
 	m.reaches(m.client(address), "--local")
 }
 
@@ -146,7 +147,7 @@ func TestConditionsWithoutAnswer(t *testing.T) {
 	testcert.NewDir(t, ".").Save("server", testcert.SelfSigned("server", testcert.Expired))
 	m.serve(url, "--cert-file server.crt --key-file server.key")
 	m.await("status --local", 1, "certificate_expiring")
-	m.await("status --endpoints "+url, 1, "x509", "certificate_expiring")
+	m.await("status --endpoints "+url, 1, "this machine's clock says", "certificate_expiring")
 }
 
 // The files change after the start, so the server has not noticed their faults.

@@ -92,7 +92,7 @@ func (s *Server) loadClient(files nameplate.KeyPair, roots *x509.CertPool) (*tls
 		o.Intermediates.AddCert(c)
 	}
 	if _, err := chain[0].Verify(o); err != nil {
-		return nil, fmt.Errorf("%s: %w", files.CertFile, err)
+		return nil, fmt.Errorf("%s: %s", files.CertFile, pemfile.DescribeDistrust(err))
 	}
 	return pair, nil
 }

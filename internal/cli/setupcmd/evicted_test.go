@@ -96,3 +96,15 @@ func TestLocalFindsTheDirectory(t *testing.T) {
 	assert.Equal(t, a.run("get", "greeting", "--local").want(t, 0, "hello").stderr, "")
 	a.run("get", "greeting", "--local", "--rev=99").want(t, 1, "Found the server a")
 }
+
+func TestRevokedCertificateIsNamed(t *testing.T) {
+	t.Parallel()
+	a, out := inDir(t, "a"), t.TempDir()
+	a.init().want(t, 0)
+	a.serve()
+	a.insist(func() output { return a.here("cert", "issue", "app", "--out", out) })
+	get := []string{"get", "k", "--endpoints=https://" + a.address, "--cacert=" + out + "/ca.crt", "--cert=" + out + "/client.crt", "--key=" + out + "/client.key"}
+	a.insist(func() output { return a.run(get...) })
+	a.here("cert", "revoke", "app").want(t, 0)
+	a.run(get...).want(t, 1, `"app"`, "has been revoked")
+}
