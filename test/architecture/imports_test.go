@@ -175,7 +175,7 @@ var allowed = map[string]string{
 		internal/cluster/equals/loss internal/damage/repair internal/backup/source internal/cluster/pki internal/node/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/backup/source internal/node/quota internal/protocol/quotapb",
-	"internal/cli/local":   "",
+	"internal/cli/local":   "internal/status/health",
 
 	"internal/cli/installed": "internal/cli/command server/config",
 

@@ -20,6 +20,7 @@ var ownProcesses = map[string]string{
 	"bench/server/process.go":           "a server whose start is measured",
 	"browser/chromium_test.go":          "Chromium",
 	"chart/release_test.go":             "kubectl proxy",
+	"conditions/urls_test.go":           "a process that holds a network namespace",
 	"conformance/ctl/session.go":        "etcdctl",
 	"conformance/kine/process_test.go":  "kine and its replacements, whose command line is under test",
 	"conformance/migrate/kill_test.go":  "keelson migrate",

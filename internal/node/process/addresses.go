@@ -21,6 +21,19 @@ import (
 // A foreign address alone is no fault: NAT, a container's port and a load balancer have one, and so has a virtual IP that has moved.
 // So the address is examined only after a knock at it has failed.
 
+// addressSettings has what a plan must change beside the client URLs. The fields for peers are empty with --datastore.
+type addressSettings struct {
+	// bySetUp is set for a server of keelson init or keelson join.
+	bySetUp bool
+	// correct is the step that edits the settings.
+	correct remedy.Step
+
+	listenHTTPURLs, listenMetricsURLs config.URLs
+	listenPeerURLs, advertisePeerURLs config.URLs
+	peerTLS                           config.TLS
+	peers, initialCluster             string
+}
+
 // ownAddresses has the IP addresses of a machine, without those of its loopback.
 type ownAddresses struct {
 	machine machine.Machine
@@ -107,7 +120,7 @@ func (a *ownAddresses) String() string {
 // hasLost reports whether an address is known to have been this machine's. Before the start, that is so for an address that keelson init
 // or keelson join has accepted: they refuse a foreign one that is private, or that is in one of the machine's networks.
 func (p *clientProof) hasLost(ip netip.Addr, t clientTarget) bool {
-	checkedAtSetUp := p.options.PKIDir != "" && !p.inContainer && t.hasIP() && (ip.IsPrivate() || p.own.isNear(ip))
+	checkedAtSetUp := p.bySetUp && !p.inContainer && t.hasIP() && (ip.IsPrivate() || p.own.isNear(ip))
 	return p.own.lacks(ip) && (p.own.seen[ip] || checkedAtSetUp)
 }
 
@@ -130,7 +143,7 @@ func (p *clientProof) regain(old netip.Addr, t clientTarget) remedy.Plan {
 		return plan
 	case !t.hasIP():
 		return plan.OrIf(keeps, remedy.Resolve(t.host(), next.String()))
-	case p.options.Peers == "" && hasFiles(p.options) && p.members() > 1 && usesHost(p.options.AdvertisePeerURLs, old):
+	case p.peers == "" && p.members() > 1 && usesHost(p.advertisePeerURLs, old):
 		assign.Note += ". The other members know this one by that address, and docs/advanced/members-by-hand.md says how to change it"
 		return remedy.Do(assign)
 	}
@@ -149,7 +162,6 @@ func ipOf(host string) netip.Addr {
 
 // move returns the steps that give the server another address.
 func (p *clientProof) move(old, next netip.Addr, t clientTarget) (steps []remedy.Step) {
-	o := p.options
 	moved := strings.NewReplacer("//"+net.JoinHostPort(old.String(), ""), "//"+net.JoinHostPort(next.String(), "")).Replace
 	set := func(setting, value string, machines ...string) {
 		if moved(value) != value {
@@ -161,32 +173,30 @@ func (p *clientProof) move(old, next netip.Addr, t clientTarget) (steps []remedy
 			return len(chain) > 0 && chain[0].VerifyHostname(next.String()) != nil
 		}
 		step := remedy.Renew(absoluteIfSet(files.CertFile), "a certificate that also names "+next.String())
-		if o.PKIDir == "" && !selfSigns(files) && usesHost(advertised, old) && lacksNext(readCertificates(files.CertFile)) {
+		if !p.bySetUp && !selfSigns(files) && usesHost(advertised, old) && lacksNext(readCertificates(files.CertFile)) {
 			steps = append(steps, step)
 		}
 	}
-	renew(o.ClientTLS, o.AdvertiseClientURLs)
-	set("advertise-client-urls", shown(o.AdvertiseClientURLs))
-	set("listen-client-urls", shown(o.ListenClientURLs))
-	set("listen-client-http-urls", shown(o.ListenClientHTTPURLs))
-	set("listen-metrics-urls", shown(o.ListenMetricsURLs))
+	renew(p.tls, p.advertiseURLs)
+	if p.peerTLS.CertFile != p.tls.CertFile {
+		renew(p.peerTLS, p.advertisePeerURLs)
+	}
+	set("advertise-client-urls", shown(p.advertiseURLs))
+	set("listen-client-urls", shown(p.listenURLs))
+	set("listen-client-http-urls", shown(p.listenHTTPURLs))
+	set("listen-metrics-urls", shown(p.listenMetricsURLs))
+	set("initial-advertise-peer-urls", shown(p.advertisePeerURLs))
+	set("listen-peer-urls", shown(p.listenPeerURLs))
 	restart := remedy.Restart()
-	if hasFiles(o) {
-		if o.PeerTLS.CertFile != o.ClientTLS.CertFile {
-			renew(o.PeerTLS, o.AdvertisePeerURLs)
-		}
-		set("initial-advertise-peer-urls", shown(o.AdvertisePeerURLs))
-		set("listen-peer-urls", shown(o.ListenPeerURLs))
-		switch {
-		case o.PKIDir != "": // the server tells the other machines
-		case o.Peers == "":
-			set("initial-cluster", o.InitialCluster)
-		case p.members() > 1 && moved(o.Peers) != o.Peers:
-			set("peers", o.Peers, remedy.AllServers)
-			restart = restart.On(remedy.AllServers).Noting("this server must be the last")
-		default:
-			set("peers", o.Peers)
-		}
+	switch {
+	case p.bySetUp: // the server tells the other machines
+	case p.peers == "":
+		set("initial-cluster", p.initialCluster)
+	case p.members() > 1 && moved(p.peers) != p.peers:
+		set("peers", p.peers, remedy.AllServers)
+		restart = restart.On(remedy.AllServers).Noting("the server with the new address must be the last")
+	default:
+		set("peers", p.peers)
 	}
 	return append(steps, restart, remedy.Redirect("the clients", moved(t.url)))
 }

@@ -31,7 +31,7 @@ func (a *assembly) watchCertificates() {
 		return
 	}
 	f := &a.opts
-	all := certificateFiles{reload: a.reloadUnlessKept, options: f}
+	all := certificateFiles{reload: a.reloadUnlessKept, kept: f.PKIDir != "", setUpDir: setUpDir(f)}
 	all.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
 	all.add(f.PeerTLS, f.ListenPeerURLs)
 	a.check(all.check)
@@ -72,8 +72,9 @@ type certificateFiles struct {
 	chains, authorities []string
 	// others are the keys and the revocation lists.
 	others []string
-	// options are the server's settings. Optional.
-	options *config.Options
+	// kept is set if the files are in --pki-dir. setUpDir is then the --dir for commands, if they need one.
+	kept     bool
+	setUpDir string
 	// reload returns why the server does not use the files on the disk, or nil.
 	reload func() error
 }
@@ -144,7 +145,7 @@ func (c certificateFiles) expiring() []condition.Condition {
 
 // renewal knows that the operator does not write the files in --pki-dir.
 func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan {
-	if c.options == nil || c.options.PKIDir == "" {
+	if !c.kept {
 		return health.Renewal(time.Now(), due)
 	}
 	plan := remedy.Do(remedy.Follow(condition.CertificateUnusable).Noting("the server renews its certificates as soon as it can"))
@@ -154,8 +155,8 @@ func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan 
 		}
 		if cert.IsCA {
 			rotate := remedy.Run("begin a rotation of the CA", "keelson", "cert", "rotate-ca").Noting("that command says how to finish it")
-			if dir := setUpDir(c.options); dir != "" {
-				rotate.Words = append(rotate.Words, "--dir="+dir)
+			if c.setUpDir != "" {
+				rotate.Words = append(rotate.Words, "--dir="+c.setUpDir)
 			}
 			plan = remedy.Do(rotate)
 		}

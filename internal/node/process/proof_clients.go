@@ -37,7 +37,7 @@ var (
 )
 
 type clientURLSettings struct {
-	options                   *config.Options // for the plans
+	addressSettings
 	machine                   machine.Machine
 	tls                       config.TLS
 	advertiseBound            bool
@@ -286,7 +286,7 @@ func (p *clientProof) plan(t clientTarget, err error) remedy.Plan {
 	case keptOut(err) && (!t.advertised || p.own.has(ip) && p.listensAt(ip, t)):
 		return remedy.Do(remedy.Open(t.address, "the clients and the server itself").Noting("the server listens there, so a firewall keeps them out"))
 	case !t.advertised:
-		return remedy.Do(correctSettings(p.options), remedy.Restart())
+		return remedy.Do(p.correct, remedy.Restart())
 	case p.own.has(ip) || t.network == "unix" || errors.Is(err, errOtherPort):
 		return p.matchListener(t, ip)
 	}
@@ -316,7 +316,10 @@ func (p *clientProof) matchListener(t clientTarget, ip netip.Addr) remedy.Plan {
 	case t.network == "unix":
 		return remedy.Do(p.advertise(t, "URL")...)
 	case i >= 0:
-		return remedy.Do(p.advertise(t, p.listenURLs[i].Scheme+"://"+net.JoinHostPort(t.host(), p.listenURLs[i].Port()))...)
+		if fitting := p.listenURLs[i].Scheme + "://" + net.JoinHostPort(t.host(), p.listenURLs[i].Port()); fitting != t.url {
+			return remedy.Do(p.advertise(t, fitting)...)
+		}
+		return remedy.Do(remedy.StopOther("the program or the rule that intercepts connections to " + t.address))
 	}
 	scheme, _, _ := strings.Cut(t.url, ":")
 	_, port, _ := net.SplitHostPort(t.address)

@@ -308,7 +308,7 @@ func listenURLs(o *config.Options) config.URLs {
 
 func clientURLSettingsOf(o *config.Options, host Host) clientURLSettings {
 	return clientURLSettings{
-		options: o, machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
+		addressSettings: addressSettingsOf(o), machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
 		listenURLs: o.ListenClientURLs, advertiseURLs: o.AdvertiseClientURLs, otherURLs: slices.Concat(o.ListenPeerURLs, o.ListenMetricsURLs),
 	}
 }
