@@ -67,10 +67,6 @@ func (s *Store) checkRegularly(ctx context.Context, overview *usage.Service) err
 	return nil
 }
 
-func one(name condition.Name, text, remedy string, command ...string) []condition.Condition {
-	return []condition.Condition{{Name: name, Text: text, Remedy: remedy, Command: command}}
-}
-
 func planned(name condition.Name, text string, plan remedy.Plan) []condition.Condition {
 	return []condition.Condition{{Name: name, Text: text, Plan: plan}}
 }

@@ -64,10 +64,6 @@ func (s Setup) Judge(o *usagepb.OverviewResponse) []condition.Condition {
 	return j.found
 }
 
-func (j *judge) add(name condition.Name, text, remedy string, command ...string) {
-	j.found = append(j.found, condition.Condition{Name: name, Text: text, Remedy: remedy, Command: command})
-}
-
 func (j *judge) report(name condition.Name, text string, plan remedy.Plan) {
 	j.found = append(j.found, condition.Condition{Name: name, Text: text, Plan: plan})
 }
