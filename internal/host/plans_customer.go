@@ -42,26 +42,24 @@ func customersPlan(c condition.Condition) remedy.Plan {
 	return c.Plan
 }
 
-// damageForCustomer keeps the ways that need only the store's commands, such as writing the key again.
+// damageForCustomer keeps the ways that do without the damaged value. A way that repairs it may name the host's backup.
 func damageForCustomer(c condition.Condition) remedy.Plan {
 	own := slices.DeleteFunc(slices.Clone(c.Plan), func(way remedy.Way) bool {
-		return slices.ContainsFunc(way.Steps, func(s remedy.Step) bool {
-			return !s.Connects || s.Action != remedy.ActionRun || runs(s, "backup", "heal")
-		})
+		return slices.ContainsFunc(way.Steps, func(s remedy.Step) bool { return runs(s, "backup", "heal") || s.Action == remedy.ActionQuote })
 	})
-	heal := remedy.If("you have a backup or a snapshot", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
 	_, command := c.Released()
 	switch {
 	case runs(remedy.Step{Words: command}, "reclaim"):
-		return remedy.Do(remedy.Call("compact away the old versions of all keys, up to the revision that replaced the damaged one", command...)).
-			Losing("those old versions").Or(heal)
+		own = remedy.If("you have no backup with that value", remedy.Call("discard the damaged version", command...)).
+			Losing("the old versions of all keys, up to the revision that replaced the damaged one")
 	case c.Reason != reason.NoSoundCopy:
-		return remedy.Do(remedy.Tell(theProvider + ", who may have an intact copy")).Or(heal)
+		own = remedy.Do(remedy.Tell(theProvider + ", who may have an intact copy"))
 	case len(own) == 0: // an older host has stored the condition
-		own = remedy.If("you know the value", remedy.Call("write the key again", "keelson", "put", "KEY", "VALUE")).
-			OrIf("you can do without the key", remedy.Call("delete it", "keelson", "del", "KEY")).Losing("its value for good")
+		own = remedy.If("you have no backup", remedy.Tell("the key's owner to write it again")).Losing("the damaged value").
+			OrIf("nothing else helps", remedy.Call("delete the key", "keelson", "del", "KEY")).Losing("the key and its value for good")
 	}
-	return remedy.Do(remedy.Tell(theProvider).Noting("The host has found no intact copy, but the provider may have another backup")).Or(heal).Or(own)
+	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
+	return slices.Insert(own, 1, heal...)
 }
 
 // forCustomer returns an interceptor that takes the host's affairs out of a store's overview.

@@ -156,6 +156,10 @@ func (p provider) steps(way []remedy.Step) (all []remedy.Step) {
 			s.Words = admin.Command("heal", p.Name, s.Words[3:]...)
 		case s.Connects && !runs(s, "store"):
 			s = askCustomer(s)
+		case s.Action == remedy.ActionStop: // the other stores must go on serving
+			s = remedy.Run("suspend the store", admin.Command("suspend", p.Name, p.host.adminFlag)...)
+		case s.Action == remedy.ActionStart:
+			s = remedy.Run("resume the store", admin.Command("resume", p.Name, p.host.adminFlag)...)
 		}
 		all = append(all, s)
 	}

@@ -37,8 +37,9 @@ func TestPlansOfFindings(t *testing.T) {
 		{stored(damaged, reason.NoSoundCopy, remedy.Do(heal).OrIf("y", del)), "customer to delete it: keelson del k", "keelson del k"},
 		{stored(failing, reason.OnlyCopy, remedy.Do(remedy.PutBack("/secret"))), "keelson store restore red", askProvider},
 		{stored(failing, "", remedy.Do(remedy.Call("save it", "keelson", "snapshot", "save", "/secret"))), "customer to save it", askProvider},
+		{stored(condition.Fenced, "", remedy.Do(remedy.Stop())), "keelson store suspend red", askProvider},
 		{stored(condition.NoSpace, "", remedy.Do(remedy.Set("secret", "1"))), "keelson store set red --quota=SIZE", "keelson reclaim"},
-		{older(damaged, "use keelson backup heal. The last resort is keelson del"), "keelson store heal red", "keelson put KEY"},
+		{older(damaged, "use keelson backup heal. The last resort is keelson del"), "keelson store heal red", "keelson del KEY"},
 		{older(damaged, "or keelson reclaim --up-to 7", heal.Words...), "keelson store reclaim red --up-to 7: keelson store heal red", askProvider},
 		{older(failing, "any words", "keelson", "snapshot", "save", "/secret"), "keelson store restore red", askProvider},
 	} {

@@ -93,7 +93,7 @@ func TestBuriedWritesOutlastUnload(t *testing.T) {
 		t.Errorf("the customer's status:\n%s", out)
 	}
 	m.awaitUnloaded()
-	m.follow(c, operating{})
+	m.follow(c, m.accepting(c))
 	m.seeEnd("buried_writes", "red")
 }
 

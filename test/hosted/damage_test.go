@@ -113,15 +113,17 @@ func TestDamageWithoutBackup(t *testing.T) {
 	m.paste("keelson snapshot save red.db" + red)
 	m.run("restore red --from red.db") // otherwise the Raft log would heal the value
 	m.damage("red", red)
-	if c := m.see("damaged_value", "red"); !strings.Contains(c.Remedy, "keelson store heal red --from") || c.Command != "" {
-		t.Errorf("the provider sees %+v", c)
+	damaged := m.see("damaged_value", "red")
+	if damaged.Command != "" {
+		t.Errorf("the provider sees %+v", damaged)
 	}
-	if c := m.customersView("red", "damaged_value", "for good"); c.Command != "" {
+	if c := m.customersView("red", "damaged_value", "value for good"); c.Command != "" {
 		t.Errorf("the customer sees %+v", c)
 	}
 	m.paste("keelson del app/web" + red)
 	m.paste("keelson get app/ --prefix" + red)
-	m.paste("keelson store heal red --from red.db" + m.as("admin"))
+	m.follow(damaged, operating{way: 1, choices: []string{"BACKUP", "red.db"}})
+	m.paste("keelson store heal red --from red.db" + m.as("admin")) // an administrator's certificate works too
 	m.seeEnd("damaged_value", "red")
 	m.run("suspend red")
 	for name, want := range map[string]string{"red": "accepts no clients", "rot": "there is no store"} {

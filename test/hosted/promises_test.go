@@ -58,7 +58,7 @@ func TestPromisesOfIdleStores(t *testing.T) {
 	if out := m.wantWithheld("red"); !strings.Contains(out, "backup_lost") {
 		t.Errorf("the customer's status:\n%s", out)
 	}
-	m.follow(lost, lastWay(lost))
+	m.follow(lost, m.accepting(lost))
 	m.seeEnd("backup_lost", "red")
 	m.awaitPromises("red", "{kept}")
 }

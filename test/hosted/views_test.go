@@ -166,8 +166,15 @@ func (m *mishap) repairing(action remedy.Action, target string, repair func() er
 	return operating{hands: operator.Hands{action: operator.Only(m.t, target, func() { assert.OK(m.t, repair()) })}}
 }
 
-// lastWay is for a plan whose last way accepts a loss.
-func lastWay(c shownCondition) operating { return operating{way: len(c.Plan) - 1} }
+// accepting chooses the way of a plan that accepts a loss.
+func (m *mishap) accepting(c shownCondition) operating {
+	m.t.Helper()
+	i := slices.IndexFunc(c.Plan, func(way remedy.Way) bool { return way.Loses != "" && slices.Contains(way.Steps[0].Words, "accept") })
+	if i < 0 {
+		m.t.Fatalf("no way accepts a loss: %v", c.Plan)
+	}
+	return operating{way: i}
+}
 
 // wantValue fails unless a store's key k has the value.
 func (m *mishap) wantValue(store, value string) {
