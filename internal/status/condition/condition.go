@@ -17,7 +17,6 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,8 +44,6 @@ type Condition struct {
 	Command []string
 	// Reason tells the causes of one condition apart, where a program needs that.
 	Reason reason.Reason
-	// Template is Remedy with a gap for each command that differs between a store and a host. Only damaged_value has one.
-	Template Template
 	// Causes lists the conditions that follow from this one. While it holds, their remedies point to it.
 	Causes []Name
 	// Since is set by List.Set.
@@ -91,14 +88,6 @@ func (c Condition) FullRemedy() string {
 		return c.Remedy
 	}
 	return c.Remedy + ". Run: " + Command(c.Command...)
-}
-
-// Template is a remedy with the gaps {heal} and {reclaim}.
-type Template string
-
-// Fill returns the remedy for a reader who has these commands.
-func (t Template) Fill(heal, reclaim string) string {
-	return strings.NewReplacer("{heal}", heal, "{reclaim}", reclaim).Replace(string(t))
 }
 
 // Words converts a command between its forms in memory and in a message. A key need not be UTF-8.
