@@ -18,8 +18,6 @@ import (
 
 const (
 	theProvider = "the provider of this store"
-	askProvider = "Tell " + theProvider
-	askRoot     = "Ask a user with the role root to run keelson status"
 )
 
 // customersPlan is for a condition whose kind is ForCustomer. The store's own plan may name the host's flags and its backup.
@@ -94,9 +92,9 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			}
 			switch {
 			case !c.Name.Kind().ForCustomer:
-				c = health.Withhold(c, askProvider)
+				c = health.Withhold(c, theProvider)
 			case o.GetResponder().GetRestricted(): // the store has not withheld what the host has added
-				c = health.Withhold(c, askRoot)
+				c = health.Withhold(c, health.Root)
 			default:
 				c.Plan = customersPlan(c)
 			}

@@ -35,13 +35,13 @@ func TestPlansOfFindings(t *testing.T) {
 		{stored(damaged, "", remedy.Do(heal).OrIf("y", reclaim)), "keelson store heal red --from=/secret", "who may have an intact copy"},
 		{stored(damaged, "", remedy.Do(reclaim).OrIf("y", heal)), "keelson store reclaim red --up-to=7", "keelson reclaim --up-to=7"},
 		{stored(damaged, reason.NoSoundCopy, remedy.Do(heal).OrIf("y", del)), "customer to delete it: keelson del k", "keelson del k"},
-		{stored(failing, reason.OnlyCopy, remedy.Do(remedy.PutBack("/secret"))), "keelson store restore red", askProvider},
-		{stored(failing, "", remedy.Do(remedy.Call("save it", "keelson", "snapshot", "save", "/secret"))), "customer to save it", askProvider},
-		{stored(condition.Fenced, "", remedy.Do(remedy.Stop())), "keelson store suspend red", askProvider},
+		{stored(failing, reason.OnlyCopy, remedy.Do(remedy.PutBack("/secret"))), "keelson store restore red", "Tell " + theProvider},
+		{stored(failing, "", remedy.Do(remedy.Call("save it", "keelson", "snapshot", "save", "/secret"))), "customer to save it", "Tell " + theProvider},
+		{stored(condition.Fenced, "", remedy.Do(remedy.Stop())), "keelson store suspend red", "Tell " + theProvider},
 		{stored(condition.NoSpace, "", remedy.Do(remedy.Set("secret", "1"))), "keelson store set red --quota=SIZE", "keelson reclaim"},
 		{older(damaged, "use keelson backup heal. The last resort is keelson del"), "keelson store heal red", "keelson del KEY"},
-		{older(damaged, "or keelson reclaim --up-to 7", heal.Words...), "keelson store reclaim red --up-to 7: keelson store heal red", askProvider},
-		{older(failing, "any words", "keelson", "snapshot", "save", "/secret"), "keelson store restore red", askProvider},
+		{older(damaged, "or keelson reclaim --up-to 7", heal.Words...), "keelson store reclaim red --up-to 7: keelson store heal red", "Tell " + theProvider},
+		{older(failing, "any words", "keelson", "snapshot", "save", "/secret"), "keelson store restore red", "Tell " + theProvider},
 	} {
 		var found finding
 		if err := json.Unmarshal([]byte(c.file), &found); err != nil {

@@ -191,9 +191,9 @@ var allowed = map[string]string{
 	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/backup/history internal/backup/source internal/etcdclient internal/node/quota
 		internal/protocol/quotapb internal/status/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
-	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
+	"internal/cli/membercmd": `internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
 		internal/protocol/sizepb internal/etcdclient`,
-	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
+	"internal/cli/pastcmd": `internal/status/survey backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
 		internal/cluster/selfmanage internal/backup/timemachine internal/backup/archive internal/backup/history
 		internal/backup/audit internal/damage/heal internal/status/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/host/catalogbackup

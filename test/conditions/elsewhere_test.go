@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-// elsewhere returns the conditions that need another rig. Their tests fail unless a server reports them: see package sighting.
+// elsewhere returns the conditions that need another rig. Their tests fail unless they follow the plans: see package operator.
 func elsewhere(t *testing.T) (names []condition.Name) {
 	root := os.DirFS("../..")
 	for _, folder := range []string{"internal/cli", "test/hosted"} { // CI runs these tests for each commit
@@ -31,7 +31,7 @@ func elsewhere(t *testing.T) (names []condition.Name) {
 	return names
 }
 
-// demanded returns the arguments of the calls of sighting.Demand that surely run. Such a call is the first statement of a test, in a file
+// demanded returns the arguments of the calls of operator.Demand that surely run. Such a call is the first statement of a test, in a file
 // without build tags. Only slow.Test may come before it.
 func demanded(t *testing.T, source string) (names []condition.Name) {
 	if strings.HasPrefix(source, "//go:build") {
@@ -49,7 +49,7 @@ func demanded(t *testing.T, source string) (names []condition.Name) {
 		if text(first) == "slow.Test(t)" && len(f.Body.List) > 1 {
 			first = f.Body.List[1]
 		}
-		if !strings.HasPrefix(text(first), "sighting.Demand(") && !strings.HasPrefix(text(first), "operator.Demand(") {
+		if !strings.HasPrefix(text(first), "operator.Demand(") {
 			continue
 		}
 		for _, argument := range first.(*ast.ExprStmt).X.(*ast.CallExpr).Args[1:] {
@@ -63,11 +63,11 @@ func demanded(t *testing.T, source string) (names []condition.Name) {
 
 func TestElsewhereNamesItsConditions(t *testing.T) {
 	got := demanded(t, `package p
-		// sighting.Demand(t, "in_a_comment")
+		// operator.Demand(t, "in_a_comment")
 		const name = "in_a_string"
-		func helper(t *testing.T) { sighting.Demand(t, "never_called") }
-		func TestSkips(t *testing.T) { t.Skip(); sighting.Demand(t, "skipped") }
-		func TestSees(t *testing.T) { sighting.Demand(t, "one", "two") }`)
+		func helper(t *testing.T) { operator.Demand(t, "never_called") }
+		func TestSkips(t *testing.T) { t.Skip(); operator.Demand(t, "skipped") }
+		func TestSees(t *testing.T) { operator.Demand(t, "one", "two") }`)
 	if want := []condition.Name{"one", "two"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// Each condition needs a test that follows its plan.
+// TestEveryCondition fails for a new condition, because each needs a test that follows its plan.
 func TestEveryCondition(t *testing.T) {
 	t.Parallel()
 	others := elsewhere(t)

@@ -1,7 +1,6 @@
 package conditions
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -131,8 +130,8 @@ func (s *server) awaitMetric(name condition.Name, value int) {
 	})
 }
 
-// shows waits until all three views have a condition. It returns the remedy's command, if there is one.
-func (s *server) shows(name condition.Name) (command string) {
+// shows waits until all three views have a condition.
+func (s *server) shows(name condition.Name) {
 	s.t.Helper()
 	e := s.awaitStatus(func(st status) bool { return st.has(name) }).find(name)
 	if e.Severity != name.Kind().Severity || e.Since.IsZero() || e.Text == "" || e.Remedy == "" {
@@ -144,8 +143,6 @@ func (s *server) shows(name condition.Name) (command string) {
 	}
 	s.awaitFindings(func(all []finding) bool { return slices.Contains(all, want) == (name != condition.NoBackup) })
 	s.awaitMetric(name, 1)
-	_, inside, _ := strings.Cut(e.Remedy, "run: ")
-	return cmp.Or(e.Command, inside)
 }
 
 // ends waits until no view has a condition.

@@ -3,7 +3,6 @@
 //	assert       checks of errors and values
 //	await        waits for a condition
 //	testlog      collects a server's log
-//	sighting     proves that a test has seen a server report a condition
 //	operator     carries out the plan of a condition
 //
 //	simtime      simulated time

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/survey"
 )
 
 // MemberRecover is "keelson member recover".
@@ -137,6 +138,9 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	order := datadir.Recover
 	if o.acceptLoss {
 		order = datadir.RecoverWithLoss
+	}
+	if warning := survey.BeforeGoingOnAlone(ctx, flaggroup.LocalPKIDir(p.Flags, o.dataDir), p.Machine); warning != "" {
+		p.Note(warning)
 	}
 	if o.dryRun {
 		return o.preview(ctx, p, order, recoveryEffect)

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -252,7 +253,13 @@ func (r *replacement) obstacle(ctx context.Context) error {
 			"  1. Stop all servers, and move their data away.\n  2. Run here: %s\n"+
 			"  3. Repeat that on each member, with the flags that it prints. Then start all servers", condition.Command(flags...))
 	}
-	return in.checkOthersStopped(ctx, r.others)
+	if err := in.checkOthersStopped(ctx, r.others); err != nil {
+		return err
+	}
+	if warning := survey.BeforeGoingOnAlone(ctx, o.PKIDir, o.Machine); warning != "" {
+		in.p.Note(warning)
+	}
+	return nil
 }
 
 // steps lists what will be done to the server. from is "" if nothing is restored.

@@ -104,8 +104,9 @@ func Write(ctx context.Context, w io.Writer, o top.Options, storeStatus any) ([]
 			continue
 		}
 		for _, c := range overviews[own].Conditions {
-			c.Command = nil // Mask cannot read base64, and the status has the commands
+			c.Command, c.Plan = nil, nil // Mask cannot read base64, and the status has the plans
 		}
+		overviews[own].View = nil
 		p.addJSON("overview.json", overviews[own])
 		wg.Go(func() { p.ask(ctx, o, string(server.Endpoint)) })
 	}

@@ -11,7 +11,6 @@ func (l *List) explained(c Condition) Condition {
 	for name, h := range l.held {
 		if slices.ContainsFunc(h.reports, func(r report) bool { return slices.Contains(r.Causes, c.Name) }) {
 			c.Plan = remedy.Do(remedy.Follow(name))
-			c.Remedy, c.Command = c.Released()
 		}
 	}
 	return c

@@ -37,11 +37,6 @@ type Condition struct {
 	Text string
 	// Plan says how to end the condition.
 	Plan remedy.Plan
-	// Remedy says how to end the condition. Like Text, it has no last full stop.
-	Remedy string
-	// Command is the remedy as the words of a client's command, if it is one. A view adds the flags with which it has reached the server.
-	// A command that needs no connection stands in Remedy instead.
-	Command []string
 	// Reason tells the causes of one condition apart, where a program needs that.
 	Reason reason.Reason
 	// Causes lists the conditions that follow from this one. While it holds, their remedies point to it.
@@ -53,12 +48,7 @@ type Condition struct {
 }
 
 // Released returns the remedy in the two fields of the released formats.
-func (c Condition) Released() (text string, command []string) {
-	if c.Plan == nil {
-		return c.Remedy, c.Command
-	}
-	return c.Plan.Released(c.here)
-}
+func (c Condition) Released() (text string, command []string) { return c.Plan.Released(c.here) }
 
 // Locate tells the list how its server is run, which completes each plan. It must be called before the list is used.
 func (l *List) Locate(site remedy.Site) { l.site = site }
@@ -68,27 +58,15 @@ func (l *List) Site() remedy.Site { return l.site }
 
 func (l *List) located(c Condition) Condition {
 	c.here = l.site.Name
-	if c.Plan == nil {
-		return c
-	}
 	c.Plan = c.Plan.At(l.site)
-	c.Remedy, c.Command = c.Released()
 	return c
 }
 
 // Error returns the sentence and the remedy. So a server that waits or refuses can give the condition as its reason.
 func (c Condition) Error() string { return c.Text + ". " + c.FullRemedy() }
 
-// FullRemedy returns the remedy with its command.
-func (c Condition) FullRemedy() string {
-	if c.Plan != nil && !c.Plan.Quoted() {
-		return c.Plan.Line(c.here)
-	}
-	if len(c.Command) == 0 {
-		return c.Remedy
-	}
-	return c.Remedy + ". Run: " + Command(c.Command...)
-}
+// FullRemedy returns the remedy on one line, with all its commands.
+func (c Condition) FullRemedy() string { return c.Plan.Line(c.here) }
 
 // Words converts a command between its forms in memory and in a message. A key need not be UTF-8.
 func Words[To, From string | []byte](from []From) (to []To) {

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -35,7 +36,7 @@ func TestList(t *testing.T) {
 		var log bytes.Buffer
 		l, began := NewList(slog.New(slog.NewTextHandler(&log, nil))), time.Now()
 		for range 90 {
-			l.Set(Condition{Name: BuriedWrites, Text: "writes are buried", Remedy: "Dig"})
+			l.Set(Condition{Name: BuriedWrites, Text: "writes are buried", Plan: remedy.Quote("Dig", nil)})
 			time.Sleep(time.Second)
 		}
 		if all := l.All(); len(all) != 1 || !all[0].Since.Equal(began) || all[0].Error() != "writes are buried. Dig" {

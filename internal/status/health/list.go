@@ -27,9 +27,12 @@ func Messages(conditions []condition.Condition) (all []*usagepb.Condition) {
 	return all
 }
 
-// Withhold returns a condition without its keys, paths and numbers. The remedy says whom to ask.
-func Withhold(c condition.Condition, remedy string) condition.Condition {
-	return condition.Condition{Name: c.Name, Since: c.Since, Text: strings.ReplaceAll(c.Name.Kind().Meaning, "`", ""), Remedy: remedy}
+// Root is whom a user tells who may not see a condition.
+const Root = "a user with the role root, who sees more in keelson status"
+
+// Withhold returns a condition without its keys, paths and numbers. Its plan says whom to tell.
+func Withhold(c condition.Condition, whom string) condition.Condition {
+	return condition.Condition{Name: c.Name, Since: c.Since, Text: strings.ReplaceAll(c.Name.Kind().Meaning, "`", ""), Plan: remedy.Do(remedy.Tell(whom))}
 }
 
 // Entry is a condition of a store, with the servers that report it. Scripts read its JSON.

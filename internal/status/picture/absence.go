@@ -124,7 +124,10 @@ func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 	first := plan[:1].Map(func(s remedy.Step) remedy.Step {
 		return s.Noting("Its address is " + port.Address + ", and " + failures[port.Reach] + ". So the machine may be off")
 	})
-	return first.OrIf(m.Name+" runs at that address", remedy.Open(port.Address, "the other machines").On(m.Name)).Or(plan[1:])
+	if !slices.ContainsFunc(plan.Steps(), func(s remedy.Step) bool { return s.Action == remedy.ActionOpen }) {
+		first = first.OrIf(m.Name+" runs at that address", remedy.Open(port.Address, "the other machines").On(m.Name))
+	}
+	return first.Or(plan[1:])
 }
 
 // Moment returns a time for a reader whose clock shows now. It leaves out today's date.

@@ -117,10 +117,24 @@ func (j *judge) correctPlans() {
 				stopped = append(stopped, name)
 			}
 		}
-		if len(stopped) < len(start.Machines) {
+		if len(stopped) == len(start.Machines) {
+			e.SetPlan(slices.DeleteFunc(slices.Clone(e.Plan), j.opensStopped))
+		} else {
 			e.SetPlan(j.planFor(e.Plan, stopped, hanging, slices.CompactFunc(causes, func(a, b remedy.Step) bool { return a.Target == b.Target })))
 		}
 	}
+}
+
+// opensStopped reports whether a way only opens the ports of servers that are known to be stopped (PU4). A recorded machine that ran
+// behind a firewall would call the others.
+func (j *judge) opensStopped(w remedy.Way) bool {
+	return !slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
+		if s.Action != remedy.ActionOpen || len(s.Machines) != 1 || j.Named(s.Machines[0]) == nil {
+			return true
+		}
+		m := j.Named(s.Machines[0])
+		return m.Stopped == nil && !(m.Recorded() && m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Refused }))
+	})
 }
 
 // dropEchoes keeps only one of the findings of a name that merely point to the same cause: the one that most servers report.

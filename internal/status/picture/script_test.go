@@ -47,9 +47,9 @@ var noon = time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC)
 
 // world stands in for the servers and for package survey.
 type world struct {
-	nodes          []*node
-	shared         bool
-	asker, evicted string
+	nodes                 []*node
+	shared                bool
+	asker, evicted, alone string
 }
 
 type node struct {
@@ -76,6 +76,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			w.asker = name
 		case "evict":
 			w.evicted = name
+		case "restore-on":
+			w.alone = name
 		case "stopped":
 			n.stopped = true
 		case "off":
@@ -206,6 +208,9 @@ func (w *world) verdict() string {
 	p := Compose(e)
 	if w.evicted != "" {
 		return p.Evicting(w.evicted)
+	}
+	if w.alone != "" {
+		return p.GoingOnAlone(w.alone)
 	}
 	v := p.Judge()
 	var roles []string

@@ -43,8 +43,9 @@ func AsClient(ctx context.Context, e *picture.Evidence, o top.Options) error {
 }
 
 // AsMachine adds the answers of all machines in a directory's record. The servers have the given time for their evidence.
+// With 0 they only describe themselves.
 func AsMachine(ctx context.Context, e *picture.Evidence, dir *pki.Dir, within time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, 2*within)
+	ctx, cancel := context.WithTimeout(ctx, within+max(within, Patience))
 	defer cancel()
 	e.Own = &picture.View{Observer: dir.Self().Name}
 	for _, r := range look.Recorded(ctx, dir.System(), dir, dir.Machines(), pki.Question{ProveMS: within.Milliseconds()}) {
@@ -63,6 +64,17 @@ func OfMachines(ctx context.Context, dir *pki.Dir) *picture.Picture {
 	e := Begin(dir.System())
 	AsMachine(ctx, e, dir, Patience)
 	return picture.Compose(*e)
+}
+
+// BeforeGoingOnAlone returns Picture.GoingOnAlone for the machine of a --pki-dir. It returns "" if there is no such directory.
+func BeforeGoingOnAlone(ctx context.Context, pkiDir string, on machine.Machine) string {
+	dir, err := pki.Open(pkiDir, on)
+	if pkiDir == "" || err != nil || len(dir.Peers()) < 2 {
+		return ""
+	}
+	e := Begin(on)
+	AsMachine(ctx, e, dir, 0)
+	return picture.Compose(*e).GoingOnAlone(dir.Self().Name)
 }
 
 // leaders returns 1 if a server knows a leader, and otherwise 0.

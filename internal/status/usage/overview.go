@@ -65,7 +65,7 @@ func (s *Service) withhold(all []condition.Condition, v *viewer) (shown []condit
 	readable := func(r mvcc.Range) bool { return v.ix.CheckRead(v.caller, r) == nil }
 	for _, c := range all {
 		if c.Name != condition.AtQuota || s.opts.NearQuota(readable) {
-			shown = append(shown, health.Withhold(c, "Ask a user with the role root to run keelson status"))
+			shown = append(shown, health.Withhold(c, health.Root))
 		}
 	}
 	return shown
