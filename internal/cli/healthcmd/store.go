@@ -129,7 +129,7 @@ func (s *storeStatus) addMachine(m *picture.Machine) {
 		line.shown = string(picture.Waiting)
 	case state == picture.Down:
 		line.shown, line.Error = "down", cmp.Or(m.Error, "the server is down")
-	case state == picture.Runs && m.Role == picture.NoRole:
+	case state == picture.Runs && m.Role == picture.NoRole && m.Self == nil:
 		s.Notes = append(s.Notes, m.Name+" is no member, and runs an older Keelson that does not say why.")
 	default:
 		line.shown, line.Error = "no answer", cmp.Or(m.Error, "the server has not responded")
