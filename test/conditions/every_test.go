@@ -12,7 +12,7 @@ func TestEveryCondition(t *testing.T) {
 	t.Parallel()
 	others := elsewhere(t)
 	for _, kind := range condition.Kinds {
-		if !slices.Contains(others, kind.Name) && situations[kind.Name] == nil {
+		if !slices.Contains(others, kind.Name) && situations[kind.Name] == nil && emptyServers[kind.Name] == nil {
 			t.Errorf("the condition %s has no case", kind.Name)
 		}
 	}

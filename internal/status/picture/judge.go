@@ -109,6 +109,8 @@ func (j *judge) correctPlans() {
 		var causes []remedy.Step
 		for _, name := range start.Machines {
 			switch m, cause := j.Named(name), j.causes[name]; {
+			case cause == condition.MemberAway && m != nil && m.State() <= Down: // the plan's other ways, such as a recovery, must stay
+				stopped = append(stopped, name)
 			case cause != "" && cause != e.Name:
 				causes = append(causes, remedy.Follow(cause))
 			case m != nil && m.State() == Hangs:
