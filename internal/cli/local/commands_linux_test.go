@@ -72,7 +72,8 @@ func (m *machine) once(line string, code int, texts ...string) {
 func (m *machine) try(ctx context.Context, line string, code int, texts []string) error {
 	var out strings.Builder
 	got := cli.Run(ctx, &command.Program{Args: strings.Fields(line), Environ: m.environ, Proc: m.proc, Stdout: &out, Stderr: &out})
-	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out.String(), text) }) {
+	all := out.String() + strings.Join(strings.Fields(out.String()), " ") // the length of a path decides where a line is broken
+	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(all, text) }) {
 		return fmt.Errorf("want the exit code %d and %q, got %d and:\n%s", code, texts, got, &out)
 	}
 	if strings.Contains(out.String(), "/proc/self/fd") {

@@ -3,6 +3,7 @@ package setupcmd_test
 import (
 	"context"
 	"net"
+	"strings"
 	"testing"
 
 	platform "github.com/keelson-io/keelson/internal/base/machine"
@@ -26,6 +27,17 @@ func (n privacyNetwork) Listen(ctx context.Context, c *net.ListenConfig, network
 	return n.Network.Listen(ctx, c, network, "127.0.0.1:0")
 }
 
+// openNetwork reaches the addresses of privacyNetwork.
+type openNetwork struct{ platform.Network }
+
+func (n openNetwork) Dial(ctx context.Context, d *net.Dialer, network, address string) (net.Conn, error) {
+	if !strings.HasPrefix(address, "[2001:db8:") {
+		return n.Network.Dial(ctx, d, network, address)
+	}
+	conn, _ := net.Pipe()
+	return conn, nil
+}
+
 type temporaryConn struct{ net.Conn }
 
 func (temporaryConn) LocalAddr() net.Addr { return &net.UDPAddr{IP: net.ParseIP("2001:db8::abcd")} }
@@ -34,6 +46,7 @@ func TestJoinChoosesAStableAddress(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	a, b, proc := inDir(t, "a"), inDir(t, "b"), t.TempDir()
+	a.system.Network = openNetwork{a.system.Net()}
 	a.init().want(t, 0)
 	a.serve()
 	b.prepare = func(p *command.Program) { p.Proc, p.Machine.Network = proc, privacyNetwork{p.Machine.Net()} }

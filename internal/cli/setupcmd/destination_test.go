@@ -26,7 +26,7 @@ func newBucket(t *testing.T) string {
 func TestNewSchemeKeepsContinuousBackup(t *testing.T) {
 	t.Parallel()
 	url, old := newBucket(t), withPackage(t, "a")
-	old.init("--backup-to", url).want(t, 0, "All is well", "kept, to ")
+	old.init("--backup-to", url).want(t, 0, "All is well", "You can restore back to")
 	old.client("put", "greeting", "hello")
 	_, err := old.systemd.Systemctl(t.Context(), "stop") // a server that stops uploads the rest
 	assert.OK(t, err)
@@ -65,7 +65,7 @@ func TestNewSchemeKeepsSnapshots(t *testing.T) {
 		return nil
 	})
 	await.Success(t, "the status to prove the restore", func(context.Context) error {
-		if o := m.status(); o.code != 0 || !strings.Contains(o.stdout, "kept, to ") {
+		if o := m.status(); o.code != 0 || !strings.Contains(o.stdout, "You can restore back to") {
 			return errors.New(o.stdout + o.stderr)
 		}
 		return nil

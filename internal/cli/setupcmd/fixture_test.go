@@ -217,8 +217,10 @@ func (m *machine) unchanged(run func() output) output {
 // want ends the test unless a command has the exit code, and has printed all the texts.
 func (o output) want(t *testing.T, code int, texts ...string) output {
 	t.Helper()
+	all := o.stdout + o.stderr
+	all += strings.Join(strings.Fields(all), " ") // the length of a path decides where a line is broken
 	for _, text := range append(texts, "") {
-		if o.code != code || !strings.Contains(o.stdout+o.stderr, text) {
+		if o.code != code || !strings.Contains(all, text) {
 			t.Fatalf("got the exit code %d, want %d and %q:\n%s%s", o.code, code, text, o.stdout, o.stderr)
 		}
 	}

@@ -29,7 +29,7 @@ func TestInitWithPackage(t *testing.T) {
 	}
 	m.unchanged(func() output { return m.init(append(flags, "--dry-run")...) }).want(t, 0, "backup-continuous: 5s", "Nothing was changed")
 
-	got := m.init(flags...).want(t, 0, "All is well", "kept, to ", "ca-and-key.pem", m.settings+"/backup-identity", "keelson member invite")
+	got := m.init(flags...).want(t, 0, "All is well", "You can restore back to", "ca-and-key.pem", m.settings+"/backup-identity", "keelson member invite")
 	settings := read(t, m.settings+"/keelson.yaml")
 	if strings.Contains(got.stdout+got.stderr+settings, key.String()) {
 		t.Errorf("got %+v and %s", got, settings)
@@ -202,7 +202,7 @@ func TestInitFromTakesOverBackup(t *testing.T) {
 	old, m := inDir(t, "old"), inDir(t, "new")
 	old.init(flags...).want(t, 0)
 	stop := old.serve()
-	await.Until(t, "the backup", func() bool { return strings.Contains(old.client("status"), "kept, to ") })
+	await.Until(t, "the backup", func() bool { return strings.Contains(old.client("status"), "You can restore back to") })
 	refusal := make(chan output, 1)
 	go func() { refusal <- m.init(flags...) }()
 	await.Until(t, "the end of init", func() bool {

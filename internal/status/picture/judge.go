@@ -104,26 +104,11 @@ func (j *judge) correctPlans() {
 		if len(e.Plan) == 0 || e.Plan[0].If != "" || len(e.Plan[0].Steps) != 1 || e.Plan[0].Steps[0].Action != remedy.ActionStart {
 			continue
 		}
-		start := e.Plan[0].Steps[0]
-		var stopped, hanging []string
-		var causes []remedy.Step
-		for _, name := range start.Machines {
-			switch m, cause := j.Named(name), j.causes[name]; {
-			case cause == condition.MemberAway && m != nil && m.State() <= Down: // the plan's other ways, such as a recovery, must stay
-				stopped = append(stopped, name)
-			case cause != "" && cause != e.Name:
-				causes = append(causes, remedy.Follow(cause))
-			case m != nil && m.State() == Hangs:
-				hanging = append(hanging, name)
-			case m == nil || m.State() <= Down:
-				stopped = append(stopped, name)
-			}
+		start, others := e.Plan[0].Steps[0], slices.DeleteFunc(slices.Clone(e.Plan[1:]), j.opensStopped)
+		if slices.ContainsFunc(start.Machines, func(name string) bool { return j.Named(name) != nil && j.Named(name).State() >= Runs }) {
+			others = nil
 		}
-		if len(stopped) == len(start.Machines) {
-			e.SetPlan(slices.DeleteFunc(slices.Clone(e.Plan), j.opensStopped))
-		} else {
-			e.SetPlan(j.planFor(e.Plan, stopped, hanging, slices.CompactFunc(causes, func(a, b remedy.Step) bool { return a.Target == b.Target })))
-		}
+		e.SetPlan(remedy.Do(j.stepsFor(e.Name, start)...).Or(others))
 	}
 }
 
@@ -154,10 +139,23 @@ func (j *judge) dropEchoes() {
 	}
 }
 
-// planFor replaces a plan that starts machines, of which not all are stopped.
-func (j *judge) planFor(old remedy.Plan, stopped, hanging []string, steps []remedy.Step) remedy.Plan {
-	if len(stopped) > 0 {
-		steps = append(steps, old[0].Steps[0].On(stopped...))
+// stepsFor replaces a step that starts machines, of which not all may be stopped. It is in the plan of the given finding.
+func (j *judge) stepsFor(finding condition.Name, start remedy.Step) (steps []remedy.Step) {
+	var stopped, hanging []string
+	for _, name := range start.Machines {
+		switch m, cause := j.Named(name), j.causes[name]; {
+		case cause != "" && cause != finding && cause != condition.MemberAway: // member_away says only that it is missing
+			if !slices.ContainsFunc(steps, func(s remedy.Step) bool { return s.Target == string(cause) }) {
+				steps = append(steps, remedy.Follow(cause))
+			}
+		case m != nil && m.State() == Hangs:
+			hanging = append(hanging, name)
+		case m == nil || m.State() <= Down:
+			stopped = append(stopped, name)
+		}
+	}
+	if len(stopped) > 0 || len(start.Machines) == 0 {
+		steps = append(steps, start.On(stopped...))
 	}
 	if len(hanging) > 0 {
 		restart := remedy.Do(remedy.Restart().On(hanging...).Noting("A very busy machine may also respond again by itself"))
@@ -166,7 +164,7 @@ func (j *judge) planFor(old remedy.Plan, stopped, hanging []string, steps []reme
 	if len(steps) == 0 {
 		steps = append(steps, remedy.Wait("the machines have connected to each other").Noting("All of them run"))
 	}
-	return remedy.Do(steps...)
+	return steps
 }
 
 func (j *judge) promises() condition.Answer {

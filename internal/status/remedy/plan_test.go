@@ -37,7 +37,7 @@ func TestEachCommandHasItsOwnLine(t *testing.T) {
 func TestAnyKeyCanBePasted(t *testing.T) {
 	for _, key := range []string{"a b", "it's", "$HOME!", "two\nlines", "\xff\x1b[31m", "é"} {
 		line := Words{"printf", "%s", key}.String()
-		if got, err := exec.Command("bash", "-c", line).Output(); err != nil || string(got) != key || strings.ContainsAny(line, "\n\x1b") {
+		if got, err := exec.Command("bash", "-c", line).Output(); err != nil || string(got) != key || strings.Contains(line, "\x1b") {
 			t.Errorf("%s prints %q (%v), want %q", line, got, err, key)
 		}
 	}

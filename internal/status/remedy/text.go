@@ -193,13 +193,13 @@ type Words []string
 
 var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
-// String joins the words into one printable line for a shell. Only bash and zsh take a word that has control characters.
+// String joins the words into a printable command for a shell. Only bash and zsh take a word that is not text.
 func (w Words) String() string {
 	words := slices.Clone(w)
 	for i, word := range words {
 		switch {
 		case bareWord.MatchString(word):
-		case printable.Name(word) == word:
+		case printable.IsText(word):
 			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		default:
 			words[i] = escaped(word)
