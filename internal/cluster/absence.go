@@ -140,7 +140,7 @@ func (m *manager) planForMissing(away selfmanage.Peers) remedy.Plan {
 	case len(silent) == 0, leader == 0:
 	case site.Invited:
 		for _, name := range silent {
-			plan = plan.OrIf(name+" is lost for good", remedy.Call("remove it", "keelson", "member", "evict", name).
+			plan = plan.OrIf(name+" is lost for good", site.Evict(name).
 				Noting("A new machine that joins under the name "+name+" replaces it without an eviction"))
 		}
 	case len(away) == 0 && !site.InKubernetes:

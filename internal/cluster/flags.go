@@ -155,7 +155,8 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 func (f *Flags) Site() selfmanage.Site {
 	dir, _ := filepath.Abs(f.DataDir)
 	return selfmanage.Site{
-		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.Roll != nil, InKubernetes: f.Peers().InKubernetes(),
+		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.Roll != nil,
+		InKubernetes: f.Peers().InKubernetes(), Namespace: f.Peers().Namespace(),
 	}
 }
 

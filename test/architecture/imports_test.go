@@ -184,7 +184,7 @@ var allowed = map[string]string{
 		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
 		server/config internal/backup/destination`,
-	"internal/cli/healthcmd": `internal/cli/installed internal/cluster/pki internal/node/process internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
+	"internal/cli/healthcmd": `server/config internal/cli/installed internal/cluster/pki internal/node/process internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
 		internal/status/reclaim internal/status/bundle internal/cli/local
 		internal/protocol/adminpb
 		internal/status/health internal/status/top internal/protocol/usagepb`,

@@ -20,7 +20,7 @@ import (
 
 const (
 	scaleAdvice   = `helm upgrade --set replicas=N`
-	recoverAdvice = `kubectl exec (\S+) -- keelson member recover`
+	recoverAdvice = `kubectl exec (\S+) --namespace=\S+ -- keelson member recover`
 	// restored is below every revision after a restore or a recovery.
 	restored = 1_000_000_000
 )

@@ -91,7 +91,9 @@ func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
 		return d.unmounted(dir, missingMount{point: d.apart, seen: true})
 	}
 	point := usualPoint(dir, on)
-	if point != "" && !slices.ContainsFunc(data, func(path string) bool { return mounts.Within(path, point) }) {
+	// On the root's disk, with the data elsewhere, the backup is sound whatever its name. A container's root has no disk, and vanishes.
+	atRisk := len(data) > 0 || strings.HasPrefix(on.Device, "0:")
+	if point != "" && atRisk && !slices.ContainsFunc(data, func(path string) bool { return mounts.Within(path, point) }) {
 		return d.unmounted(dir, missingMount{point: point})
 	}
 	if len(data) == 0 {

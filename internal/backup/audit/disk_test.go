@@ -23,6 +23,7 @@ func TestDisk(t *testing.T) {
 		{name: "in fstab, and mounted", dir: "/k/a b/c", mountinfo: root + `2 1 0:50 / /k/a\040b rw`, fstab: `nas:/x /k/a\040b nfs`},
 		{name: "a comment and a neighbour", dir: "/k/bb", mountinfo: root, fstab: "#x /k/bb nfs\nx /k/b nfs", want: same},
 		{name: "below /mnt", dir: "/mnt/k/b", mountinfo: root, want: "/mnt/k"},
+		{name: "below /mnt, with the data elsewhere", dir: "/mnt/k/b", mountinfo: root + "2 1 8:17 / /k/data rw"},
 		{name: "below /media", dir: "/media/k/b", mountinfo: root, want: "/media/k"},
 		{name: "below a mounted /mnt", dir: "/mnt/k/b", mountinfo: root + "2 1 0:50 / /mnt rw"},
 		{name: "on the data's disk in /mnt", dir: "/mnt/k/b", data: "/mnt/k/data", mountinfo: root + "2 1 8:17 / /mnt/k rw", want: same},

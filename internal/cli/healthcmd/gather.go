@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -13,9 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/survey"
@@ -41,6 +36,7 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 	if err = survey.AsClient(ctx, e, o.WithOlderServers()); err != nil {
 		return c.explainSilence(ctx, p, e, err), ctx.Err()
 	}
+	c.addRunningService(ctx, p, e)
 	return newStatus(picture.Compose(*e), o.Flags), nil
 }
 
@@ -115,49 +111,33 @@ func (c *statusCommand) askWithKey(ctx context.Context, p *command.Program, e *p
 
 // askStopped adds the server of the package, and what its next start would do. It returns false if there is none, or if it may run.
 func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *picture.Evidence) bool {
-	place, err := installed.At(p, "")
-	if err != nil {
+	s := findService(ctx, p)
+	if s == nil || !s.Stopped() && !s.Failed() || errors.Is(s.unread, installed.ErrNoSettings) {
 		return false
 	}
-	if state, err := place.State(ctx); err != nil || !state.Stopped() && !state.Failed() {
-		return false
+	site := remedy.Site{Name: "this machine", Service: serviceName}
+	if s.unread == nil {
+		site.Name, site.File = s.options.Name, s.options.ConfigFile
 	}
-	o, err := place.Options()
-	invalid, isInvalid := errors.AsType[installed.InvalidError](err)
-	if err != nil && !isInvalid || errors.Is(invalid.Cause, fs.ErrPermission) {
-		return false
-	}
-	site := remedy.Site{Name: o.Name, File: o.ConfigFile, Service: "keelson"}
-	pkiDir := o.PKIDir
-	if isInvalid {
-		site.Name, pkiDir = "this machine", place.PKIDir
-	}
-	if name := c.askWithKey(ctx, p, e, pkiDir); name != "" {
+	if name := c.askWithKey(ctx, p, e, s.pkiDir()); name != "" {
 		site.Name, site.Alike = name, true
 	}
-	e.Here = &picture.Here{Name: site.Name, Site: site}
-	if isInvalid {
-		e.Here.NextStart = []nameplate.Condition{invalidSettings(invalid, site)}
-	} else {
-		e.Here.NextStart = slices.Concat(unusableKeys(p, o.PKIDir, site), process.NextStart(ctx, o, site))
-	}
+	e.Here = &picture.Here{Name: site.Name, Site: site, NextStart: s.nextStart(ctx, nil, site)}
 	return true
 }
 
-func invalidSettings(err installed.InvalidError, site remedy.Site) nameplate.Condition {
-	return cannotStart(err.Cause, remedy.Do(remedy.Correct(err.File), remedy.Start()).At(site))
-}
-
-func unusableKeys(p *command.Program, pkiDir string, site remedy.Site) []nameplate.Condition {
-	if _, err := pki.Open(pkiDir, p.Machine); pkiDir != "" && err != nil && !errors.Is(err, fs.ErrPermission) {
-		return []nameplate.Condition{cannotStart(err, remedy.Do(remedy.PutBack(pkiDir), remedy.Start()).At(site))}
+// addRunningService adds what the next start of the package's server would do, if the command has asked that server.
+func (c *statusCommand) addRunningService(ctx context.Context, p *command.Program, e *picture.Evidence) {
+	s := findService(ctx, p)
+	if s == nil || s.PID == 0 {
+		return
 	}
-	return nil
-}
-
-func cannotStart(cause error, plan remedy.Plan) nameplate.Condition {
-	name := condition.RestartUnsafe
-	return nameplate.Condition{
-		Name: string(name), Severity: string(name.Kind().Severity), Text: "the server cannot start: " + cause.Error(), Remedy: plan.String(), Plan: plan.Encode(),
+	m, err := c.client.SearchMachine()
+	if err != nil {
+		return
+	}
+	if server := m.At(c.client.EndpointList()); server != nil && server.PID() == s.PID {
+		site := remedy.Site{Name: server.Name, File: s.options.ConfigFile, Service: serviceName}
+		e.Here = &picture.Here{Name: server.Name, Site: site, NextStart: s.nextStart(ctx, server, site)}
 	}
 }

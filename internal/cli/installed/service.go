@@ -16,8 +16,11 @@ const (
 	unitName = "keelson.service"
 	// showTimeout bounds a question to systemd.
 	showTimeout = time.Minute
-	properties  = "LoadState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment"
+	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment"
 )
+
+// ErrMasked says that systemd refuses to start the service.
+var ErrMasked = errors.New("keelson.service is masked. Run: systemctl unmask keelson")
 
 var errNoService = errors.New("with --dir there is no service")
 
@@ -75,7 +78,7 @@ func (p *Layout) show(ctx context.Context) (unit, error) {
 	case "not-found", "": // in a chroot, systemctl prints nothing
 		return nil, fmt.Errorf("%w: install the package, or give --dir", ErrNotInstalled)
 	case "masked":
-		return nil, errors.New("keelson.service is masked. Run: systemctl unmask keelson")
+		return u, ErrMasked
 	default:
 		return nil, fmt.Errorf("systemd cannot load keelson.service (%s). See: systemctl status keelson", state)
 	}
@@ -91,6 +94,8 @@ type State struct {
 	Status string
 	// Restarts counts how often systemd has started the server again after a failure.
 	Restarts int
+	// Disabled is set if the service does not start at a boot.
+	Disabled bool
 }
 
 // Stopped reports whether no server runs, and systemd will start none by itself.
@@ -99,16 +104,16 @@ func (s State) Stopped() bool { return s.Active == "inactive" || s.Active == "fa
 // Failed reports whether the server has exited with an error. systemd may be about to start it again.
 func (s State) Failed() bool { return s.Active == "failed" || strings.HasPrefix(s.Sub, "auto-restart") }
 
-// State asks systemd. It returns ErrNotInstalled if there is no service.
+// State asks systemd. It returns ErrNotInstalled if there is no service. With ErrMasked it returns the state too.
 func (p *Layout) State(ctx context.Context) (State, error) {
 	u, err := p.show(ctx)
-	if err != nil {
+	if u == nil {
 		return State{}, err
 	}
-	s := State{Active: u.one("ActiveState"), Sub: u.one("SubState"), Status: u.one("StatusText")}
+	s := State{Disabled: u.one("UnitFileState") == "disabled", Active: u.one("ActiveState"), Sub: u.one("SubState"), Status: u.one("StatusText")}
 	s.PID, _ = strconv.Atoi(u.one("MainPID")) // a missing number is 0
 	s.Restarts, _ = strconv.Atoi(u.one("NRestarts"))
-	return s, nil
+	return s, err
 }
 
 // Active reports whether the service runs, starts, stops, or waits for a restart. It is false with --dir.

@@ -60,7 +60,12 @@ func (p *Layout) Options() (config.Options, error) {
 	return o, nil
 }
 
-// fileOf returns the file that has the server's settings.
+// SettingsFile returns the file that has the server's settings.
+func (p *Layout) SettingsFile() string {
+	l, _ := p.Launch() // without a launch that is the file of variables
+	return p.fileOf(l)
+}
+
 func (p *Layout) fileOf(l Launch) string {
 	if slices.ContainsFunc(l.Args, func(arg string) bool { return strings.HasSuffix(arg, p.ConfigFile) }) {
 		return p.ConfigFile

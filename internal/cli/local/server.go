@@ -26,6 +26,9 @@ func (s *Server) String() string {
 	return fmt.Sprintf("the %s %s (process %d)", kind, printable.Name(s.Name), s.process.pid)
 }
 
+// PID returns the ID of the server's process.
+func (s *Server) PID() int { return s.process.pid }
+
 // Waits reports whether the server has no client port yet.
 func (s *Server) Waits() bool { return len(s.Endpoints) == 0 }
 

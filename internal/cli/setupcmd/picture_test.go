@@ -79,3 +79,24 @@ func TestStatusOfAStoppedService(t *testing.T) {
 		a.client("status")
 	}
 }
+
+func TestStatusSeesTheUnit(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a := withPackage(t, "a")
+	a.init().want(t, 0, "All is well")
+	a.prepare = func(p *command.Program) { p.Proc = "/proc" }
+	file := a.settings + "/keelson.env"
+	intact := read(t, file)
+	write(t, file, "ETCD_HEARTBEAT_INTERVAL=often\n")
+	a.status().want(t, 1, "Restart:  not safe", "Correct "+file)
+	write(t, file, "ETCD_DATA_DIR=/elsewhere\n")
+	a.status().want(t, 1, "would use the data directory /elsewhere", "correct "+file)
+	write(t, file, intact)
+	a.systemd.Unit["UnitFileState"] = "disabled"
+	a.status().want(t, 1, "systemctl enable keelson")
+	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "masked", "masked"
+	a.status().want(t, 1, "systemctl unmask keelson")
+	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "enabled", "loaded"
+	a.client("status")
+}

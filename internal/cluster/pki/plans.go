@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -181,9 +182,19 @@ func (k *Keeper) initAgain(note string, flags ...string) remedy.Step {
 		Noting(note + ". The old keelson.yaml has any further flags, such as those for a bucket or for encryption")
 }
 
+// otherMembers returns the other machines that have the data. A spare has none. A server without a store goes by the order of the list.
+func (k *Keeper) otherMembers(r *trust.Record) []trust.Machine {
+	all := r.Staying()
+	if log := k.log.Load(); log != nil {
+		_, members := (*log).Latest()
+		return k.others(slices.DeleteFunc(all, func(m trust.Machine) bool { return !slices.Contains(members, m.Name) }))
+	}
+	return k.others(all[:min(len(all), selfmanage.SizeFor(len(all), k.o.Witness))])
+}
+
 // setUpAgain returns the steps that give this machine new keys, and keep the store's data.
 func (k *Keeper) setUpAgain(r *trust.Record) []remedy.Step {
-	in, members := k.o.Installation, k.others(r.Staying())
+	in, members := k.o.Installation, k.otherMembers(r)
 	steps := append([]remedy.Step{remedy.Stop()}, k.setAside()...)
 	switch {
 	case in.Datastore != "":

@@ -1,6 +1,7 @@
 package selfmanage
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,6 +23,8 @@ type Site struct {
 	Invited bool
 	// InKubernetes is set if the servers are pods, as in the Helm chart.
 	InKubernetes bool
+	// Namespace is that of the pods, or "".
+	Namespace string
 }
 
 // Installation says how "keelson restore" finds a server's settings. It is zero if the command cannot find them.
@@ -37,6 +40,19 @@ func (i Installation) Installed() bool { return i != Installation{} }
 // InKubernetes reports whether a peer has the name of a pod behind a service, as in the Helm chart.
 func (all Peers) InKubernetes() bool {
 	return slices.ContainsFunc(all, func(p Peer) bool { return strings.Contains(p.URL, ".svc.") || strings.Contains(p.URL, ".svc:") })
+}
+
+var podHost = regexp.MustCompile(`\.([a-z0-9-]+)\.svc[.:]`)
+
+// Namespace returns the namespace in the first peer's name, or "".
+func (all Peers) Namespace() string {
+	if len(all) == 0 {
+		return ""
+	}
+	if m := podHost.FindStringSubmatch(all[0].URL); m != nil {
+		return m[1]
+	}
+	return ""
 }
 
 // Names returns the names of the peers.
@@ -79,7 +95,11 @@ func (s Site) order(purpose, server string, words ...string) remedy.Step {
 	words = slices.Concat([]string{"keelson", "member"}, words)
 	switch {
 	case s.InKubernetes:
-		return remedy.Run(purpose, slices.Concat([]string{"kubectl", "exec", server, "--"}, words)...)
+		exec := []string{"kubectl", "exec", server}
+		if s.Namespace != "" {
+			exec = append(exec, "--namespace="+s.Namespace)
+		}
+		return remedy.Run(purpose, slices.Concat(exec, []string{"--"}, words)...)
 	case server == s.Name:
 		return remedy.Run(purpose, append(words, "--data-dir="+s.DataDir)...).On(server)
 	}
@@ -89,6 +109,15 @@ func (s Site) order(purpose, server string, words ...string) remedy.Step {
 // Accept returns the step that discards the data of a superseded or damaged server.
 func (s Site) Accept(server string) remedy.Step {
 	return s.order("set the data of "+server+" aside, and let it rejoin", server, "accept")
+}
+
+// Evict returns the step that removes a machine for good.
+func (s Site) Evict(machine string) remedy.Step {
+	words := []string{"keelson", "member", "evict", machine}
+	if s.Dir != "" {
+		words = append(words, "--dir="+s.Dir)
+	}
+	return remedy.Run("remove it", words...)
 }
 
 // Recover returns the step that makes a server the only member. The flags are those of "keelson member recover".

@@ -158,9 +158,9 @@ func TestOnlyPodsGetAdviceForKubectl(t *testing.T) {
 	plain := s.Outage(observer).Advice()
 	s[0].URL = "https://a.keelson-headless.default.svc.cluster.local:2380"
 	inPod := observer
-	inPod.InKubernetes = s.Peers().InKubernetes()
+	inPod.InKubernetes, inPod.Namespace = s.Peers().InKubernetes(), s.Peers().Namespace()
 	pod := s.Outage(inPod).Advice()
-	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "scale back to 3") || !strings.Contains(pod, "kubectl exec a -- keelson member recover") {
+	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "scale back to 3") || !strings.Contains(pod, "kubectl exec a --namespace=default -- keelson member recover") {
 		t.Errorf("a process gets %q, and a pod %q", plain, pod)
 	}
 }

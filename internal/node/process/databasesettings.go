@@ -2,6 +2,7 @@ package process
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -30,7 +31,7 @@ func checkDurability(db tunedDatabase) condition.Check {
 }
 
 func databaseUnsafe(off []string) []condition.Condition {
-	if len(off) == 0 {
+	if !slices.Contains(off, "fsync") { // full_page_writes = off alone is safe on ZFS, and only the operator knows the file system
 		return nil
 	}
 	var steps []remedy.Step

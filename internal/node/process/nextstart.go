@@ -1,29 +1,63 @@
 package process
 
 import (
+	"cmp"
 	"context"
+	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// NextStart returns the reasons for which a stopped server would not start with these settings. It runs the proofs that a running server
-// has for its restart, and changes nothing.
-func NextStart(ctx context.Context, o config.Options, site remedy.Site) []nameplate.Condition {
-	stopped := newSettingsProof(o, Host{})
-	stopped.stopped = true
-	found := stopped.prove(ctx, condition.Full).Against
-	if hasFiles(&o) && len(found) == 0 {
-		found = directoryProof{Dirs: datastore.Dirs(&o)}.prove(ctx, condition.Full).Against
+// NextStart is the next start of a service, as a command sees it. Unlike the running server, a command can read the settings of
+// the service's unit. But it has other variables, another working directory, and none of the credentials that systemd passes on.
+type NextStart struct {
+	Options config.Options
+	// File has those settings.
+	File string
+	// Runs is set while the server runs, and so holds its ports and its data.
+	Runs bool
+}
+
+// Obstacles returns the reasons for which that start would fail. It runs the steps of a start that read files, and changes nothing.
+func (n NextStart) Obstacles(ctx context.Context) []condition.Condition {
+	o := &n.Options
+	proof := newSettingsProof(*o, Host{})
+	if o.PKIDir == "" { // the keeper would make these files anew
+		proof.running.ClientTLS, proof.running.PeerTLS = config.TLS{}, config.TLS{}
 	}
-	for i, c := range found {
-		if len(c.Plan) > 0 {
-			steps := append(c.Plan[0].Steps[:len(c.Plan[0].Steps):len(c.Plan[0].Steps)], remedy.Start())
-			found[i].Plan = remedy.Do(steps...).At(site)
+	err, files := cmp.Or(refuseOthers(*o), refuseUnprotected(o)), []string(nil)
+	if err == nil && !n.Runs {
+		err = checkAddresses(nil, listenURLs(o))
+	}
+	for _, step := range proof.steps(o) {
+		if err == nil && readsAsService(step.files) {
+			err, files = step.run(), step.files
 		}
 	}
-	return shownConditions(found)
+	switch {
+	case err != nil:
+		unnamed := correctSettings(o).Target
+		return restartUnsafe("the next start would fail: "+err.Error(), proof.repair(err, files).Map(func(s remedy.Step) remedy.Step {
+			if s.Action == remedy.ActionCorrect && s.Target == unnamed {
+				return remedy.Correct(n.File)
+			}
+			return s
+		})).Against
+	case !n.Runs && hasFiles(o) && filepath.IsAbs(o.DataDir):
+		return directoryProof{Dirs: datastore.Dirs(o)}.prove(ctx, condition.Full).Against
+	}
+	return nil
+}
+
+// readsAsService reports whether a step reads files, and a command sees them as the service does.
+func readsAsService(files []string) bool {
+	files = slices.DeleteFunc(slices.Clone(files), func(path string) bool { return path == "" })
+	return len(files) > 0 && !slices.ContainsFunc(files, func(path string) bool {
+		return !filepath.IsAbs(path) || isPipe(path) || strings.HasPrefix(path, "/run/credentials/")
+	})
 }

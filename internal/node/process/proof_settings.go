@@ -35,8 +35,6 @@ type settingsProof struct {
 	program program
 	// others returns the names of the other members. Optional.
 	others func() []string
-	// stopped is set if no server runs with these settings, so that its ports must be free.
-	stopped bool
 }
 
 // newSettingsProof should be called before the start reads its files.
@@ -239,21 +237,13 @@ type startStep struct {
 	run   func() error
 }
 
-// bound returns the URLs at which the running server listens.
-func (p *settingsProof) bound() config.URLs {
-	if p.stopped {
-		return nil
-	}
-	return listenURLs(&p.running)
-}
-
 func errorOf[T any](_ T, err error) error { return err }
 
 func (p *settingsProof) steps(o *config.Options) []startStep {
 	s3 := o.BucketAccess().S3
 	all := []startStep{
 		{nil, func() error {
-			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(p.bound(), listenURLs(o)), p.program.check())
+			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
 		}},
 		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
 		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -43,6 +44,9 @@ func (p *Process) ownDescription() *picture.Self {
 	if !p.serves.Load() {
 		s.Waits, _ = p.waiting.lastReason()
 		s.Spare = p.waiting.isSpare()
+	} else if usesDatabase(o) && p.group.HasLeader() {
+		address, _ := datastore.Address(o.Datastore) // the server has connected with it
+		s.Database = address + " (schema " + o.DatastoreName + ")"
 	}
 	return s
 }

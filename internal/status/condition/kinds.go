@@ -84,7 +84,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: DatabaseUnsafe, Severity: Warning, OfStore: true,
-		Meaning: "Postgres runs with `fsync` or `full_page_writes` off. A power failure can then lose acknowledged writes, or corrupt the database",
+		Meaning: "Postgres runs with `fsync` off. A power failure can then lose acknowledged writes, or corrupt the database",
 		Cure:    "[Turn the setting on](postgres.md#database-settings), and reload the configuration of Postgres",
 	},
 	{

@@ -129,7 +129,15 @@ func entryOf(m *usagepb.Condition) Entry {
 }
 
 func (e Entry) same(other Entry) bool {
-	return e.Name == other.Name && (e.Name.Kind().OfStore || e.Text == other.Text && e.Remedy == other.Remedy && slices.Equal(e.Command, other.Command))
+	alike := e.Text == other.Text && e.Remedy == other.Remedy && slices.Equal(e.Command, other.Command)
+	return e.Name == other.Name && (e.Name.Kind().OfStore || alike && (e.Name == condition.MemberAway || !replacesData(e.Plan)))
+}
+
+// replacesData reports whether a plan moves a server's files away, or restores them. Such a plan is for one machine at a time.
+func replacesData(p remedy.Plan) bool {
+	return slices.ContainsFunc(p.Steps(), func(s remedy.Step) bool {
+		return s.Action == remedy.ActionMoveAway || len(s.Words) > 1 && s.Words[1] == "restore"
+	})
 }
 
 // rank puts causes before their effects, as condition.Kinds does.

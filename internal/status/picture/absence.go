@@ -97,8 +97,10 @@ func (j *judge) ownAbsence(absent []*Machine) *health.Entry {
 	}
 	plan := remedy.Do(remedy.Start().On(e.Servers...))
 	if m := absent[0]; len(absent) == 1 && m.Recorded() && !m.Local && len(j.Overviews) > 0 {
-		evict := remedy.Run("remove it from the cluster", "keelson", "member", "evict", m.Name).On(j.Overviews[0].GetResponder().GetName())
-		plan = plan.OrIf(m.Name+" is gone for good", evict)
+		member := j.Named(j.Overviews[0].GetResponder().GetName())
+		if member != nil { // --local finds the server's directory, wherever it is
+			plan = plan.OrIf(m.Name+" is gone for good", remedy.Run("remove it", "keelson", "member", "evict", m.Name, "--local").On(member.Name))
+		}
 	}
 	e.SetPlan(plan.At(j.site(absent[0])))
 	return e
@@ -119,7 +121,8 @@ func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 		return remedy.If(m.Name+" is still at that address", other, plan[0].Steps[0]).Or(plan[1:])
 	case NoName:
 		host, _, _ := net.SplitHostPort(port.Address)
-		return remedy.Do(remedy.Resolve(host, "the address of "+m.Name), plan[0].Steps[0]).Or(plan[1:])
+		opens := func(w remedy.Way) bool { return w.Steps[0].Action == remedy.ActionOpen }
+		return plan[:1].OrIf(m.Name+" is running", remedy.Resolve(host, "its address")).Or(slices.DeleteFunc(slices.Clone(plan[1:]), opens))
 	}
 	first := plan[:1].Map(func(s remedy.Step) remedy.Step {
 		return s.Noting("Its address is " + port.Address + ", and " + failures[port.Reach] + ". So the machine may be off")

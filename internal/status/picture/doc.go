@@ -8,6 +8,7 @@
 //	PU3  No plan starts a machine that runs, or replaces one that runs.
 //	PU4  A finding names a cause only if some machine has seen that cause.
 //	PU5  The store is well only if every machine serves or is a spare, and there is nothing but advice.
+//	PU6  The plans do not together take the data of so many voters that the others have no quorum, unless they name that loss.
 //
 // The package does no I/O, and reads no clock.
 package picture

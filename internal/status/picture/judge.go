@@ -42,9 +42,11 @@ func (p *Picture) Judge() Verdict {
 	for _, m := range p.Machines {
 		j.judgeClock(m)
 		j.judgePorts(m)
+		j.judgeDatabase(m)
 	}
 	j.judgeAbsences()
 	j.correctPlans()
+	j.guardQuorum()
 	j.dropEchoes()
 	health.Sort(j.Findings)
 	j.Promises = j.promises()
@@ -60,18 +62,19 @@ func (p *Picture) Judge() Verdict {
 // addOwnConditions adds what a machine without an overview says about itself, and what its next start would say.
 func (j *judge) addOwnConditions(m *Machine) {
 	var own []nameplate.Condition
-	switch {
-	case m.Overview != nil:
-	case m.Self != nil:
+	if m.Overview == nil && m.Self != nil {
 		own = m.Self.Conditions
-	case m.Stopped != nil:
-		own = m.Stopped.NextStart
+	}
+	if j.reported(m, condition.RestartUnsafe, condition.CertificateUnusable) == "" { // the server knows its own files better
+		own = slices.Concat(own, m.NextStart)
 	}
 	for _, c := range own {
 		if condition.Severity(c.Severity) == condition.Advice {
 			continue
 		}
-		j.causes[m.Name] = cmp.Or(j.causes[m.Name], condition.Name(c.Name))
+		if m.Overview == nil {
+			j.causes[m.Name] = cmp.Or(j.causes[m.Name], condition.Name(c.Name))
+		}
 		j.Findings = health.Add(j.Findings, m.Name, &usagepb.Condition{
 			Name: c.Name, Severity: c.Severity, SinceUnixMs: max(c.Since.UnixMilli(), 0), Text: c.Text,
 			Remedy: c.Remedy, Command: condition.Words[[]byte](c.Command), Plan: c.Plan,
@@ -122,6 +125,34 @@ func (j *judge) opensStopped(w remedy.Way) bool {
 		m := j.Named(s.Machines[0])
 		return m.Stopped == nil && !(m.Recorded() && m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Refused }))
 	})
+}
+
+// guardQuorum implements rule PU6. Each member judges its own files, and counts on the others for a fresh copy.
+func (j *judge) guardQuorum() {
+	empties := func(w remedy.Way, m *Machine) bool {
+		stops := slices.ContainsFunc(w.Steps, func(s remedy.Step) bool { return s.Action == remedy.ActionStop })
+		return stops && w.Loses == "" && slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
+			return s.Action == remedy.ActionMoveAway && slices.Contains(s.Machines, m.Name)
+		})
+	}
+	votes := func(m *Machine) bool { return !j.Shared && (m.Role == Leader || m.Role == Voter) }
+	emptied := j.names(func(m *Machine) bool {
+		return votes(m) && slices.ContainsFunc(j.Findings, func(e health.Entry) bool {
+			return slices.ContainsFunc(e.Plan, func(w remedy.Way) bool { return empties(w, m) })
+		})
+	})
+	if len(emptied) < 2 || 2*len(emptied) < len(j.names(votes)) {
+		return
+	}
+	for i := range j.Findings {
+		e := &j.Findings[i]
+		unsafe := func(w remedy.Way) bool {
+			return len(j.names(func(m *Machine) bool { return votes(m) && empties(w, m) })) > 0
+		}
+		if rest := slices.DeleteFunc(slices.Clone(e.Plan), unsafe); len(rest) > 0 && len(rest) < len(e.Plan) {
+			e.SetPlan(rest)
+		}
+	}
 }
 
 // dropEchoes keeps only one of the findings of a name that merely point to the same cause: the one that most servers report.

@@ -33,7 +33,7 @@ func (j *judge) judgePorts(m *Machine) {
 	// A firewall may admit only the clients to the client port. So one connection from another machine is enough.
 	reached := m.Overview != nil && m.Error == "" && !m.Local || m.anySighting(func(s Sighting) bool { return s.Client.Reach == Open })
 	j.judgePort(m, func(s Sighting) Port {
-		if listens := m.Self != nil && m.Self.Waits == ""; reached || !listens && s.Client.Reach == Refused {
+		if listens := m.Self != nil && m.Self.Waits == ""; reached || !listens && (m.Self != nil || m.ID == 0 || s.Client.Reach == Refused) {
 			return Port{}
 		}
 		return s.Client

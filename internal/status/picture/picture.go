@@ -39,9 +39,9 @@ type Asked struct {
 // Here is what a command has found on its own machine.
 type Here struct {
 	Name string
-	// Self is nil if the server is stopped.
+	// Self is set for a server that runs, and has given no overview.
 	Self *Self
-	// Site and NextStart are for a stopped server. NextStart has the reasons for which it would not start.
+	// Site and NextStart are for the package's service. NextStart has the reasons for which it would not start.
 	Site      remedy.Site
 	NextStart []nameplate.Condition
 }
@@ -98,6 +98,8 @@ type Machine struct {
 	// Local is set for the command's own machine. Stopped is set if the command has seen there that the server does not run.
 	Local   bool
 	Stopped *Here
+	// NextStart is that of Here.
+	NextStart []nameplate.Condition
 }
 
 // Compose joins the evidence.
@@ -212,7 +214,7 @@ func (p *Picture) addHere(e Evidence) {
 		return
 	}
 	m := p.find(here.Name, "")
-	m.Local = true
+	m.Local, m.NextStart = true, here.NextStart
 	m.Self = cmp.Or(m.Self, here.Self)
 	if m.Self == nil && m.Overview == nil {
 		m.Stopped = here

@@ -57,6 +57,8 @@ type node struct {
 	id                         uint64
 	spare, leaving, older      bool
 	stopped, off, hangs, moved bool
+	filesDeleted, noName       bool
+	onPostgres, otherDatabase  bool
 	waitsFor                   condition.Name
 	closed                     []string
 	behind                     time.Duration
@@ -67,7 +69,7 @@ func (w *world) apply(t *testing.T, words []string) {
 		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == name })
 		if words[0] == "members" || words[0] == "postgres" || words[0] == "spare" {
 			i = len(w.nodes)
-			w.nodes = append(w.nodes, &node{name: name, id: uint64(i + 1), ip: fmt.Sprint("10.0.0.", i+1), spare: words[0] == "spare"})
+			w.nodes = append(w.nodes, &node{name: name, id: uint64(i + 1), ip: fmt.Sprint("10.0.0.", i+1), spare: words[0] == "spare", onPostgres: words[0] == "postgres"})
 			w.shared = w.shared || words[0] == "postgres"
 			continue
 		}
@@ -82,12 +84,19 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.stopped = true
 		case "off":
 			n.off = true
+		case "no-name":
+			n.noName = true
+			n.off = true
 		case "hangs":
 			n.hangs = true
 		case "leaving":
 			n.leaving = true
 		case "runs-0.5":
 			n.older = true
+		case "other-database":
+			n.otherDatabase = true
+		case "files-deleted":
+			n.filesDeleted = true
 		case "moved":
 			n.moved = true
 		case "superseded":
@@ -110,6 +119,8 @@ func (n *node) serves() bool { return n.runs() && !n.spare && n.waitsFor == "" }
 func (n *node) port(number string) Port {
 	p := Port{Address: n.ip + ":" + number, Reach: Open}
 	switch {
+	case n.noName:
+		p.Reach = NoName
 	case n.off, n.moved, slices.Contains(n.closed, number):
 		p.Reach = Silent
 	case n.stopped, number == "2379" && !n.serves() && !n.hangs:
@@ -125,6 +136,9 @@ func (n *node) self() *Self {
 	now := noon.Add(-n.behind)
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
+	if n.onPostgres {
+		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
+	}
 	if n.moved {
 		s.Addresses = []string{"10.0.0.99"}
 	}
@@ -152,7 +166,7 @@ func (w *world) viewOf(observer *node) View {
 		if s.Runs = reached || n.runs() && !w.shared; reached { // a machine that nobody reaches has no leader, and calls the others
 			s.Self = n.self()
 		}
-		if s.Connected = reached && n.serves(); !s.Connected && !n.spare {
+		if s.Connected = reached && n.serves() && !n.otherDatabase; !s.Connected && !n.spare {
 			s.AwaySince = noon.Add(-119*time.Minute - observer.behind)
 		}
 		v.Others = append(v.Others, s)
@@ -177,6 +191,12 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 	if len(away) > 0 {
 		own = append(own, condition.Condition{Name: condition.MemberAway, Text: "no connection", Plan: plan.At(remedy.Site{Name: n.name, Service: "keelson", Alike: true})})
 	}
+	if n.filesDeleted {
+		rebuild := remedy.If("the others are healthy", remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())
+		own = append(own, condition.Condition{
+			Name: condition.StorageFailing, Text: "its files are gone", Plan: rebuild.OrIf("they are not", remedy.PutBack("/data")).At(remedy.Site{Name: n.name}),
+		})
+	}
 	answer := condition.Answer{}
 	for _, p := range condition.Promises {
 		answer[p] = condition.KeptUnless()
@@ -189,7 +209,7 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 
 // listed returns the servers that an overview lists.
 func (w *world) listed() []*node {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.spare || w.shared && !n.serves() })
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.spare || w.shared && (!n.serves() || n.otherDatabase) })
 }
 
 func (w *world) verdict() string {

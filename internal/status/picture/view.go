@@ -29,6 +29,8 @@ type Self struct {
 	// CertificateEnds is set if the server signs its own certificate, by its own clock.
 	CertificateEnds time.Time   `json:"certificate_ends,omitzero"`
 	Site            remedy.Site `json:"site,omitzero"`
+	// Database names the database and the schema with which a server on Postgres works now.
+	Database string `json:"database,omitempty"`
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.

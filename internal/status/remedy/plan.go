@@ -149,7 +149,8 @@ type Site struct {
 // At returns the plan of a server that runs at a site. It fills in the machine, the file of settings, and the commands of systemd.
 func (p Plan) At(site Site) Plan {
 	return p.Map(func(s Step) Step {
-		if len(s.Machines) == 0 && !s.Connects && actions[s.Action].local && s.Target != Database && site.Name != "" {
+		remote := s.Connects || s.Target == Database || len(s.Words) > 0 && s.Words[0] == "kubectl"
+		if len(s.Machines) == 0 && actions[s.Action].local && !remote && site.Name != "" {
 			s.Machines = []string{site.Name}
 		}
 		if s.Action == ActionSet || s.Action == ActionUnset {

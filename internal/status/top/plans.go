@@ -27,7 +27,8 @@ func passagesOf(plan remedy.Plan, here string) (all []passage) {
 
 func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
 
-// mainCommand returns the command for a finding's JSON: the plan's released command, or else the last command of keelson that ends a way.
+// mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.
+// Releases up to 0.5 gave no other, and a script may run it without reading the ways.
 func mainCommand(plan remedy.Plan) []string {
 	if _, command := plan.Released(""); len(command) > 0 {
 		return command
@@ -36,7 +37,7 @@ func mainCommand(plan remedy.Plan) []string {
 		if len(way.Steps) == 0 {
 			continue
 		}
-		if last := way.Steps[len(way.Steps)-1]; !last.Connects && len(last.Words) > 0 && last.Words[0] == "keelson" {
+		if last := way.Steps[len(way.Steps)-1]; !last.Connects && len(last.Words) > 2 && last.Words[0] == "keelson" && last.Words[2] == "accept" {
 			return last.Words
 		}
 	}

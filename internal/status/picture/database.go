@@ -1,0 +1,51 @@
+package picture
+
+import (
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// judgeDatabase finds a recorded server that works with another database than the others. Different addresses alone prove nothing,
+// because one may be a pooler's. But servers on one database also see each other there.
+func (j *judge) judgeDatabase(m *Machine) {
+	database := func(m *Machine) string {
+		if m.Self == nil {
+			return ""
+		}
+		return m.Self.Database
+	}
+	misses := func(observer, other *Machine) bool {
+		return other.anySighting(func(s Sighting) bool { return s.by == observer.Name && !s.Connected })
+	}
+	var others []*Machine
+	for _, other := range j.Machines {
+		if database(m) != "" && database(other) != "" && database(other) != database(m) && (misses(other, m) || misses(m, other)) {
+			others = append(others, other)
+		}
+	}
+	alike := j.names(func(other *Machine) bool { return database(other) == database(m) })
+	if len(others) == 0 || len(alike) > len(others) { // the finding is about the smaller side
+		return
+	}
+	var names []string
+	for _, other := range others {
+		names = append(names, other.Name)
+	}
+	text := fmt.Sprintf("split brain: %s uses the database %s, unlike %s on %s", m.Name, database(m), remedy.List(names), database(others[0]))
+	steps := []remedy.Step{
+		remedy.Stop(),
+		remedy.Set("datastore", "URL").Noting("URL is the value on " + names[0] + ", and datastore-name must be the same too"),
+		remedy.Start(),
+	}
+	plan := remedy.If("the data of "+remedy.List(names)+" is the right one", steps...).
+		Losing("the writes that " + m.Name + " has taken since, although its present database keeps them")
+	j.add(m, condition.RivalCluster, text, plan)
+	j.causes[m.Name] = condition.RivalCluster
+	for _, name := range names { // seen from this machine, it is the others that are missing
+		if j.causes[name] == "" {
+			j.causes[name] = condition.RivalCluster
+		}
+	}
+}
