@@ -30,6 +30,8 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
 	case errors.Is(err, local.ErrNoServer) && c.askStopped(ctx, p, e):
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
+	case errors.Is(err, local.ErrNoServer):
+		return nil, errors.New(absence(ctx, p, err.Error()))
 	case err != nil:
 		return nil, err
 	}
@@ -61,7 +63,7 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 			line := remedy.Words(append([]string{"keelson", "status"}, client.LocalFlags(m.Servers[0])...))
 			note = fmt.Sprintf("To ask %v on this machine, run:\n  %s", m.Servers[0], line)
 		case len(m.Servers) == 0 && !client.NamesEndpoints():
-			note = m.Absence()
+			note = absence(ctx, p, m.Absence())
 		}
 	}
 	s := newStatus(picture.Compose(*e), client.ConnectionFlags())
@@ -75,6 +77,14 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 		s.Notes = append(s.Notes, note)
 	}
 	return s
+}
+
+// absence returns the usual words for a machine without a server, unless its package waits to be set up.
+func absence(ctx context.Context, p *command.Program, usual string) string {
+	if s := findService(ctx, p); s != nil && s.isNew() {
+		return setUp
+	}
+	return usual
 }
 
 // askThrough adds a server on this machine that does not answer at its client port.
@@ -112,7 +122,7 @@ func (c *statusCommand) askWithKey(ctx context.Context, p *command.Program, e *p
 // askStopped adds the server of the package, and what its next start would do. It returns false if there is none, or if it may run.
 func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *picture.Evidence) bool {
 	s := findService(ctx, p)
-	if s == nil || !s.Stopped() && !s.Failed() || errors.Is(s.unread, installed.ErrNoSettings) {
+	if s == nil || !s.Stopped() && !s.Failed() || errors.Is(s.unread, installed.ErrNoSettings) || s.isNew() {
 		return false
 	}
 	site := remedy.Site{Name: "this machine", Service: serviceName}

@@ -67,6 +67,9 @@ func (s *service) obstacles(ctx context.Context, running *local.Server) []condit
 	case s.unread != nil: // this user may not read the settings, or the unit is unusual
 		return nil
 	}
+	if _, _, err := s.Owner(); err != nil {
+		return unsafeRestart("the next start would fail: "+err.Error(), remedy.Do(remedy.Correct("the unit keelson.service, or its drop-in")))
+	}
 	file := s.SettingsFile()
 	if found := (process.NextStart{Options: s.options, File: file, Runs: running != nil}).Obstacles(ctx); len(found) > 0 && os.Geteuid() == 0 {
 		return found // another user may lack the permissions of the service
@@ -104,6 +107,19 @@ func sameFile(a, b string) bool {
 func unsafeRestart(text string, plan remedy.Plan) []condition.Condition {
 	return []condition.Condition{{Name: condition.RestartUnsafe, Text: text, Plan: plan}}
 }
+
+// isNew reports whether the package is as it was installed. A start would then create a new store, which is wrong for a machine of a cluster.
+func (s *service) isNew() bool {
+	edited, err := s.Edited()
+	_, data := os.Stat(s.DataDir)
+	return err == nil && !edited && errors.Is(data, fs.ErrNotExist)
+}
+
+// setUp is what the status says of a new package.
+const setUp = `Keelson is not set up on this machine. To add it to a cluster, run this on a member, and follow its output:
+  keelson member invite
+To create a new cluster, run:
+  keelson init`
 
 // nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
 func (s *service) nextStart(ctx context.Context, running *local.Server, site remedy.Site) (all []nameplate.Condition) {

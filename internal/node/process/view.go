@@ -90,6 +90,8 @@ func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
 	for i, r := range look.Recorded(ctx, p.given.Machine, p.keeper, machines, pki.Question{}) {
 		if !r.Runs { // a firewall that keeps this server out may still let the other machine call
 			r.CallsFrom, r.Runs = p.awaitCall(ctx, machines[i], began)
+		} else if last := p.keeper.LastCall(machines[i]); time.Since(last.At) < callTime {
+			r.CallsFrom = last.From
 		}
 		all = append(all, r.Sighting)
 	}

@@ -73,13 +73,25 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
 			e := entryOf(m)
 			if leaders := selfNamedLeaders(overviews); e.Name == condition.NoLeader && len(leaders) > 0 { // a member that is cut off would advise a recovery
-				e.SetPlan(remedy.Do(remedy.Follow(condition.MemberAway).Noting("Do not recover: " + leaders[0] + " leads the cluster")))
+				e.SetPlan(besideLeader(e.Plan, leaders[0]))
 			}
 			all = add(all, responder(o), e)
 		}
 	}
 	Sort(all)
 	return all
+}
+
+// besideLeader returns the plan of a member that has no leader, although the cluster has one. It keeps only the ways that lose nothing.
+func besideLeader(p remedy.Plan, leader string) remedy.Plan {
+	p = slices.DeleteFunc(slices.Clone(p), func(w remedy.Way) bool { return w.Loses != "" })
+	if len(p) == 0 || p.Quoted() {
+		p = remedy.Do(remedy.Wait("the server has found the leader").Noting("The network between the members, or another condition, keeps it from that"))
+	}
+	p = p.Map(func(s remedy.Step) remedy.Step { return s }) // a copy that may be changed
+	last := &p[0].Steps[len(p[0].Steps)-1]
+	last.Note = strings.TrimPrefix(last.Note+". Do not recover: "+leader+" leads the cluster", ". ")
+	return p
 }
 
 // Add returns the entries with a condition of one more server.

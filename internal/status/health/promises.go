@@ -76,7 +76,7 @@ func evidenceIn(o *usagepb.OverviewResponse, p condition.Promise, servers int) c
 	}
 	e := EvidenceOf(o.Promises[i])
 	if e.State == condition.NotKnown && servers > 1 {
-		e.Text = "on " + responder(o) + " " + e.Text
+		e.Text = "on " + responder(o) + ", " + e.Text
 	}
 	return e
 }

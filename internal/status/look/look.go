@@ -35,6 +35,9 @@ func Port(ctx context.Context, from machine.Machine, rawURL string) picture.Port
 	conn, err := from.Net().Dial(bounded, new(net.Dialer), "tcp", u.Host)
 	lookup, isLookup := errors.AsType[*net.DNSError](err)
 	failure, isNet := errors.AsType[net.Error](err)
+	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Addr != nil {
+		port.IP, _, _ = net.SplitHostPort(failed.Addr.String())
+	}
 	switch took := time.Since(began); {
 	case err == nil:
 		conn.Close()

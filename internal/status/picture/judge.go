@@ -43,10 +43,12 @@ func (p *Picture) Judge() Verdict {
 		j.judgeClock(m)
 		j.judgePorts(m)
 		j.judgeDatabase(m)
+		j.judgeCopy(m)
 	}
 	j.judgeAbsences()
 	j.correctPlans()
 	j.guardQuorum()
+	j.alignQuotas()
 	j.dropEchoes()
 	health.Sort(j.Findings)
 	j.Promises = j.promises()
@@ -189,7 +191,7 @@ func (j *judge) stepsFor(finding condition.Name, start remedy.Step) (steps []rem
 		steps = append(steps, start.On(stopped...))
 	}
 	if len(hanging) > 0 {
-		restart := remedy.Do(remedy.Restart().On(hanging...).Noting("A very busy machine may also respond again by itself"))
+		restart := remedy.Do(remedy.Restart().On(hanging...).Noting("A very busy machine looks the same, and so does a network that drops large packets"))
 		steps = append(steps, restart.At(j.site(j.Named(hanging[0]))).Steps()...)
 	}
 	if len(steps) == 0 {

@@ -57,6 +57,10 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	host, _, _ := net.SplitHostPort(failed.Address)
 	if failed.Reach == NoName {
 		plan = remedy.Do(remedy.Resolve(host, "the address of "+m.Name))
+	} else if failed.IP != "" && net.ParseIP(host) == nil && !slices.Contains(m.addresses(), failed.IP) {
+		text += ". That name leads to " + failed.IP
+		plan[0].If = failed.IP + " is the right address"
+		plan = remedy.If("that is not the address of "+m.Name, remedy.Resolve(host, "the address of "+m.Name)).Or(plan)
 	}
 	if ip, own := net.ParseIP(host), m.addresses(); ip != nil && !ip.IsLoopback() && len(own) > 0 && !slices.Contains(own, ip.String()) {
 		if j.reported(m, condition.URLUnusable) != "" && j.causes[m.Name] != "" { // the machine has noticed that itself
@@ -67,6 +71,21 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	}
 	delete(j.causes, m.Name) // what the machine says about its lost connections follows from this
 	j.add(m, condition.URLUnusable, text, plan)
+}
+
+// judgeCopy finds a second server with a machine's key, as after the cloning of a virtual machine.
+func (j *judge) judgeCopy(m *Machine) {
+	for _, s := range m.Seen {
+		host, _, _ := net.SplitHostPort(s.Peer.Address)
+		if s.Self == nil || !s.Connected || !slices.Contains(s.Self.Addresses, host) { // behind NAT a machine calls from a foreign address
+			continue
+		}
+		if from := net.ParseIP(s.CallsFrom); from != nil && !from.IsLoopback() && !slices.Contains(s.Self.Addresses, s.CallsFrom) {
+			text := fmt.Sprintf("a second server with the key of %s runs at %s, while %[1]s itself runs at %[3]s. It may be on a copy of that machine", m.Name, s.CallsFrom, host)
+			j.add(m, condition.RivalCluster, text, remedy.Do(remedy.StopOther("the server at "+s.CallsFrom).Noting("It must not start again with those files")))
+			return
+		}
+	}
 }
 
 // addresses returns the machine's own addresses, or else those from which it has called.

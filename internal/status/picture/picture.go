@@ -240,12 +240,12 @@ func (m *Machine) State() State {
 		return Down
 	case m.Self != nil, m.anySighting(func(s Sighting) bool { return s.Runs }):
 		return Runs
+	case m.anySighting(func(s Sighting) bool { return s.Connected && s.forMachines().Reach != Refused }): // a killed server seems connected for a moment
+		return Runs
 	case m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Open }):
 		return Hangs
 	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }):
 		return Down
-	case m.anySighting(func(s Sighting) bool { return s.Connected }):
-		return Runs
 	}
 	return Unknown
 }

@@ -53,15 +53,16 @@ type world struct {
 }
 
 type node struct {
-	name, ip                   string
-	id                         uint64
-	spare, leaving, older      bool
-	stopped, off, hangs, moved bool
-	filesDeleted, noName       bool
-	onPostgres, otherDatabase  bool
-	waitsFor                   condition.Name
-	closed                     []string
-	behind                     time.Duration
+	name, ip                     string
+	id                           uint64
+	spare, leaving, older        bool
+	stopped, off, hangs, moved   bool
+	filesDeleted, noName         bool
+	cloned, smallQuota, wrongDNS bool
+	onPostgres, otherDatabase    bool
+	waitsFor                     condition.Name
+	closed                       []string
+	behind                       time.Duration
 }
 
 func (w *world) apply(t *testing.T, words []string) {
@@ -97,6 +98,12 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.otherDatabase = true
 		case "files-deleted":
 			n.filesDeleted = true
+		case "cloned":
+			n.cloned = true
+		case "small-quota":
+			n.smallQuota = true
+		case "wrong-dns":
+			n.wrongDNS = true
 		case "moved":
 			n.moved = true
 		case "superseded":
@@ -119,6 +126,8 @@ func (n *node) serves() bool { return n.runs() && !n.spare && n.waitsFor == "" }
 func (n *node) port(number string) Port {
 	p := Port{Address: n.ip + ":" + number, Reach: Open}
 	switch {
+	case n.wrongDNS:
+		return Port{Address: n.name + ".example:" + number, IP: "10.0.0.77", Reach: NoRoute}
 	case n.noName:
 		p.Reach = NoName
 	case n.off, n.moved, slices.Contains(n.closed, number):
@@ -169,6 +178,9 @@ func (w *world) viewOf(observer *node) View {
 		if s.Connected = reached && n.serves() && !n.otherDatabase; !s.Connected && !n.spare {
 			s.AwaySince = noon.Add(-119*time.Minute - observer.behind)
 		}
+		if n.cloned {
+			s.CallsFrom = "10.0.0.55"
+		}
 		v.Others = append(v.Others, s)
 	}
 	return v
@@ -190,6 +202,11 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 	plan := remedy.Do(remedy.Start().On(away...)).OrIf("it is lost", remedy.Run("evict it", "keelson", "member", "evict"))
 	if len(away) > 0 {
 		own = append(own, condition.Condition{Name: condition.MemberAway, Text: "no connection", Plan: plan.At(remedy.Site{Name: n.name, Service: "keelson", Alike: true})})
+	}
+	if o.QuotaBytes = 2e9; n.smallQuota {
+		o.QuotaBytes = 1e6
+		raise := remedy.Do(remedy.Set("quota-backend-bytes", "2000000").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers))
+		own = append(own, condition.Condition{Name: condition.NearlyFull, Text: "it is nearly full", Plan: raise})
 	}
 	if n.filesDeleted {
 		rebuild := remedy.If("the others are healthy", remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())

@@ -53,7 +53,7 @@ type Sighting struct {
 	Connected bool `json:"connected,omitempty"`
 	// Runs is set if the machine has answered the observer, or has called it just now.
 	Runs bool `json:"runs,omitempty"`
-	// CallsFrom is the IP address of that call.
+	// CallsFrom is the IP address from which a server with the machine's key has just called.
 	CallsFrom string `json:"calls_from,omitempty"`
 	// AwaySince is when the observer first missed the machine, by the observer's clock. It is zero if that is unknown.
 	AwaySince time.Time `json:"away_since,omitzero"`
@@ -68,6 +68,8 @@ type Port struct {
 	// Address is a host and a port.
 	Address string `json:"address,omitempty"`
 	Reach   Reach  `json:"reach,omitempty"`
+	// IP is the address that the host stands for, if the connection has failed.
+	IP string `json:"ip,omitempty"`
 }
 
 // Reach says what became of a new connection. It is empty if none was tried, or if the result means nothing.
