@@ -133,16 +133,27 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 	}
 	fill(s.endpoint)
 	s.put("z\x1b", "1")
-	verify := "backup verify --backup-dir=" + s.frozen() + " --endpoints="
+	frozen := s.frozen()
+	verify := "backup verify --backup-dir=" + frozen + " --endpoints="
+	wantMarks := func(want int) {
+		t.Helper()
+		if marks, _ := filepath.Glob(frozen + "/continuous/v1/*/*/note-*-differs-*"); len(marks) != want {
+			t.Errorf("got the marks %v, want %d", marks, want)
+		}
+	}
 	expectOutput(t, 0, verify+s.endpoint, "49 keys are equal at revision 3", "equals the server")
 	if o := run(t, []string{"ETCDCTL_ENDPOINTS=" + s.endpoint}, "backup", "verify", "--backup-dir", s.place); !strings.Contains(o.stdout, "equals the server") {
 		t.Errorf("got %+v, want a comparison with the server of the variable", o)
 	}
 
 	expectOutput(t, 1, verify+other, "it is at revision 1", "another store", "differs from the server")
+	wantMarks(0)
 	fill(other)
 	expectOutput(t, 0, "put z\x1b 2 --endpoints="+other)
 	expectOutput(t, 1, verify+other, `1 key differs at revision 3`, `The first is "z\x1b", which has another value`)
+	wantMarks(1)
+	expectOutput(t, 0, verify+s.endpoint, "equals the server")
+	wantMarks(0)
 
 	s.put("later", "1")
 	expectOutput(t, 1, verify+s.endpoint+" --max-lag=1ms", "The server is 1 revision further")

@@ -59,7 +59,7 @@ func (p provider) failed(err error) condition.Condition {
 	case errors.Is(err, fs.ErrNotExist):
 		clause, step = "the data was only moved", remedy.PutBack(p.data)
 	case errors.Is(err, fs.ErrPermission):
-		clause, step = "", remedy.Permit(p.data)
+		clause, step = "", remedy.Permit(p.data, err)
 	case errors.Is(err, syscall.ENOSPC):
 		clause, step = "", remedy.FreeSpace(p.data)
 	}

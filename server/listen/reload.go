@@ -114,17 +114,32 @@ func (f *reloader) reload() {
 			fresh[i] = file
 		}
 	}
+	onDisk := fresh
+	var refusal error
 	for _, firstFresh := range []int{certFile, authorityFile, crlFile} {
 		copy(fresh[:firstFresh], f.used[:])
 		err := f.use(fresh)
 		if err == nil {
 			break
 		}
-		f.loadError = cmp.Or(f.loadError, err)
+		refusal = cmp.Or(refusal, err)
+	}
+	if f.loadError == nil && refusal != nil {
+		f.loadError = &pemfile.ChangeError{Err: refusal, Unused: f.unused(onDisk), CertFile: f.paths[certFile], CAFile: f.paths[authorityFile]}
 	}
 	if f.loadError == nil {
 		f.reminder.Over()
 	}
+}
+
+// unused returns the paths of those files that are not in use.
+func (f *reloader) unused(files tlsFiles) (paths []string) {
+	for i, file := range files {
+		if file != f.used[i] && !slices.Contains(paths, f.paths[i]) {
+			paths = append(paths, f.paths[i])
+		}
+	}
+	return paths
 }
 
 // reread returns f.used[i] if the content is the same.

@@ -105,7 +105,8 @@ var _ = bringsAbout(condition.BackupLate, func(t *testing.T) situation {
 })
 
 var _ = bringsAbout(condition.BackupLost, backupGone(0), backupGone(1),
-	verifyFails(continuous, bases, 0), verifyFails(continuous, bases, 1), verifyFails(scheduled, "*.db", 0))
+	verifyFails(continuous, bases, 0), verifyFails(continuous, bases, 1),
+	verifyFails(continuous, "continuous/v1/*/*/claim-*", 0), verifyFails(continuous, "continuous/v1/*/*/note-*-writer-*", 1), verifyFails(scheduled, "*.db", 0))
 
 const bases = "continuous/v1/*/*/base-*"
 
@@ -137,7 +138,7 @@ func verifyFails(flags func(string, ...string) []string, pattern string, way int
 			assert.OK(t, os.WriteFile(files[0], data, 0o600))
 		}
 		flip()
-		paste(t, fmt.Sprintf("! keelson backup verify --from=%s --snapshots-only=%t", place, pattern != bases))
+		paste(t, fmt.Sprintf("! keelson backup verify --from=%s --snapshots-only=%t", place, pattern == "*.db"))
 		flip()
 		s.start(flags(place)...).ready()
 		return situation{server: s, way: way, hands: operator.Hands{remedy.ActionPutBack: func(remedy.Step, string) {}}}

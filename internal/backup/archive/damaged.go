@@ -27,7 +27,7 @@ func damageNotes(all []*Findings) map[string]*Object {
 			if !ok {
 				continue
 			}
-			if o, ok := parseName(bad.Name); ok && (o.Kind == KindBase || o.Kind == KindLog) {
+			if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != Differs { // only the name of a mark counts
 				note := damageNote(o)
 				notes[note.Name()] = note
 			}
@@ -36,7 +36,7 @@ func damageNotes(all []*Findings) map[string]*Object {
 	return notes
 }
 
-// MarkDamage marks the bases and log objects in which Verify has found a fault.
+// MarkDamage marks the objects in which Verify has found a fault.
 func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
 	for name, note := range damageNotes(all) {
 		if err := s.place.PutObject(ctx, name, Encode(note, nil)); err != nil {
@@ -57,6 +57,32 @@ func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
 			if err := s.place.RemoveObject(ctx, note.Name()); err != nil {
 				return err
 			}
+		}
+	}
+	return nil
+}
+
+// FoundDifferent reports whether the last comparison of the timeline with its server has found a difference.
+func (t *Timeline) FoundDifferent() bool {
+	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == Differs })
+}
+
+// MarkDifferent records that the keys of a timeline differ from those of its server.
+func (s *Store) MarkDifferent(ctx context.Context, t *Timeline) error {
+	if t.FoundDifferent() {
+		return nil
+	}
+	return t.PutNote(ctx, s.place, s.NewNote(t, Differs))
+}
+
+// UnmarkDifferent undoes MarkDifferent.
+func (s *Store) UnmarkDifferent(ctx context.Context, t *Timeline) error {
+	for _, note := range t.Notes {
+		if note.Reason != Differs {
+			continue
+		}
+		if err := s.place.RemoveObject(ctx, note.Name()); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -27,6 +27,7 @@ type Remedies interface {
 	Verify(flags ...string) remedy.Step
 	Change(setting, value string) []remedy.Step
 	Elsewhere() []remedy.Step
+	Newest() []remedy.Step
 	Snapshot(backup.Backup) remedy.Plan
 	Timeline(archive.StoreID, archive.TimelineID) remedy.Plan
 	OtherStore(own, other archive.StoreID) remedy.Plan

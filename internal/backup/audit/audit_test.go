@@ -208,6 +208,20 @@ func TestLossOutlastsTheLeader(t *testing.T) {
 	})
 }
 
+func TestDifferenceFromTheServer(t *testing.T) {
+	bubble.Run(t, "marked", func(t *testing.T) {
+		s := newSite(t, 1, continuous)
+		s.want("kept")
+		catalog, err := archive.List(t.Context(), s.bucket)
+		assert.OK(t, err)
+		store := catalog.Stores[0]
+		assert.OK(t, store.MarkDifferent(t.Context(), store.Timelines[0]))
+		s.want("backup_failing")
+		assert.OK(t, store.UnmarkDifferent(t.Context(), store.Timelines[0]))
+		s.want("kept")
+	})
+}
+
 func TestDamagedFiles(t *testing.T) {
 	slow.Test(t)
 	harms := map[string]func(path string, data []byte) error{

@@ -213,7 +213,7 @@ func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condi
 		}
 		err = c.sample(ctx, files, b)
 	}
-	c.stand(append(c.findLoss(timelines, v), c.findOthers(v.Catalog)...))
+	c.stand(slices.Concat(c.findLoss(timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
 	c.save(ctx)
 	return err
 }
@@ -234,6 +234,11 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 				f.marked = o.Name()
 			}
 			files = append(files, f)
+		}
+		for _, o := range slices.Concat(t.Claims, t.Notes) { // the server does not read these, so only a mark counts
+			if t.Marked(o) {
+				files = append(files, file{id: idOf(o.Name()), size: o.Size, marked: o.Name()})
+			}
 		}
 	}
 	return files
@@ -281,6 +286,18 @@ func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []c
 	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }
 	had.Stretches = bothEnds(slices.DeleteFunc(present, forgotten))
 	return nil
+}
+
+// findDifference returns backup_failing while keelson backup verify has marked this server's timeline as different (AU7).
+// own may be nil.
+func (c *continuous) findDifference(own *archive.Timeline) []condition.Condition {
+	if own == nil || !own.FoundDifferent() {
+		return nil
+	}
+	return failing("keelson backup verify has found that the keys in "+c.place+" differ from the server's",
+		remedy.If("the server's data is right", c.Remedies.Elsewhere()...).
+			OrIf("the backup's data is right", c.Remedies.Newest()...).Losing("what only the server has").
+			OrIf("that command has compared the backup with another server", c.Remedies.Verify("--backup-store="+c.id().String(), "--local"))).Against
 }
 
 // extend notes that the chain of a timeline has reached a moment.

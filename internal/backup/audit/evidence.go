@@ -27,14 +27,15 @@ func Repair(place string, err error) remedy.Plan {
 	if destination.IsURL(place) {
 		return remedy.Do(remedy.RepairPlace(place).Noting(retries))
 	}
-	step := remedy.RepairPlace
+	dir := absolute(place)
+	step := remedy.RepairPlace(dir)
 	switch {
 	case errors.Is(err, backup.ErrNoRoom), errors.Is(err, syscall.ENOSPC):
-		step = remedy.FreeSpace
+		step = remedy.FreeSpace(dir)
 	case errors.Is(err, fs.ErrPermission):
-		step = remedy.Permit
+		step = remedy.Permit(dir, err)
 	}
-	return remedy.Do(step(absolute(place)).Noting(retries))
+	return remedy.Do(step.Noting(retries))
 }
 
 func absolute(dir string) string { return destination.Dir(dir).Absolute().String() }

@@ -29,6 +29,8 @@ type Comparison struct {
 	Key        string  `json:"key,omitempty"`
 	KeyBase64  []byte  `json:"key_base64,omitempty"`
 	Text       string  `json:"text"`
+	// related is set if some keys are equal. Otherwise the server is probably that of another store.
+	related bool
 }
 
 // keySums has a SHA-256 for each live key. It covers the key, the value, both revisions, the version and the lease.
@@ -137,7 +139,7 @@ func compareSums(saved, served keySums, at archive.Point) Comparison {
 		k.Text = fmt.Sprintf("%s equal at %s, with the hash %s", units.Agree(equal, "key is", "keys are"), at, k.BackupHash)
 		return k
 	}
-	k.Outcome, k.Key = Different, slices.Min(different)
+	k.Outcome, k.Key, k.related = Different, slices.Min(different), equal > 0
 	k.KeyBase64 = printable.BinaryKey([]byte(k.Key))
 	how := "has another value, revision or lease"
 	if _, ok := saved[k.Key]; !ok {

@@ -211,6 +211,13 @@ func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) (*arc
 	if err != nil {
 		k = Comparison{Outcome: Failed, Text: "the comparison failed: " + rpctext.Plain(source.Explain(err).Error())}
 	}
+	switch newest := source.NewestWhole(st); {
+	case c.Timeline != "" || newest == nil: // the server may write another timeline
+	case k.Outcome == Different && k.related:
+		c.recorded(st.MarkDifferent(ctx, newest))
+	case k.Outcome == Equal:
+		c.recorded(st.UnmarkDifferent(ctx, newest))
+	}
 	c.result.Server = k.Outcome
 	c.Observer.Compared(k)
 	return st, lag

@@ -37,6 +37,7 @@ func TestCertificates(t *testing.T) {
 		"the plan of a rotation":            followedRotation,
 		"the plans for a client":            followedExpiry,
 		"a lost key":                        lostKey,
+		"a lost directory":                  lostDirectory,
 		"renewal":                           renewal,
 		"a client that expires":             expiringClient,
 		"a lost log undoes no revocation":   lostLog,
@@ -139,6 +140,18 @@ func lostKey(t *testing.T) {
 			remedy.ActionPutBack: operator.Only(t, path, func() { assert.OK(t, os.Rename(path+".copy", path)) }),
 		})
 	}
+}
+
+// lostDirectory asks for no check, because keelson status cannot do that without the directory.
+func lostDirectory(t *testing.T) {
+	a := newSite(t, "").machine("a").found()
+	dir := a.path("pki")
+	assert.OK(t, os.Rename(dir, dir+".copy"))
+	await.Until(t, "the server to notice", func() bool { return a.running.Load().Conditions().Holds(condition.CertificateUnusable) })
+	contains(t, a.find(condition.CertificateUnusable).Plan[1:].String(), "--ca CA_FILE --from OLD_DATA_DIR")
+	a.follow(condition.CertificateUnusable, 0, operator.Hands{
+		remedy.ActionPutBack: operator.Only(t, dir, func() { assert.OK(t, os.Rename(dir+".copy", dir)) }),
+	})
 }
 
 func (m *server) serverCertificate() *x509.Certificate {

@@ -3,6 +3,7 @@ package local
 import (
 	"crypto/x509"
 	"errors"
+	"io/fs"
 	"slices"
 	"time"
 
@@ -27,6 +28,11 @@ func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
 		}
 		seen[text] = true
 	}
+	if s.lacksPKIDir() {
+		const note = "in a few seconds the server notices the loss, and keelson status then also shows the way without a copy"
+		add(condition.CertificateUnusable, s.Settings.PKIDir+" is gone", remedy.Do(remedy.PutBack(s.Settings.PKIDir).Noting(note)))
+		return all
+	}
 	// One valid certificate is enough: after a rotation the old CA stays in the file.
 	judge := func(paths []string, certs []*x509.Certificate, err error) {
 		path := paths[0]
@@ -48,6 +54,14 @@ func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
 		judge([]string{s.ClientCAFile}, certs, err)
 	}
 	return all
+}
+
+func (s *Server) lacksPKIDir() bool {
+	if s.Settings == nil || s.Settings.PKIDir == "" {
+		return false
+	}
+	_, err := s.readPEM(s.Settings.PKIDir)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // whyInvalid returns "" if the certificate is valid at that time.

@@ -29,8 +29,8 @@ checks that the files form an unbroken chain, and replays the log. It checks tha
 that point. It also checks the SHA-256 of every snapshot, unless --timeline is given. It changes no backup, and the server may keep
 running.
 
-If a file is damaged, the command leaves a small mark in the destination, so that 'keelson status' reports the damage too. It
-removes the mark when it finds the file intact again. If it cannot write to the destination, it only warns.
+If a file is damaged, or the keys differ from the server's, the command leaves a small mark in the destination, so that 'keelson
+status' reports that too. It removes the mark when the fault is gone. If it cannot write to the destination, it only warns.
 
 With --local, --endpoints or ETCDCTL_ENDPOINTS, the command first waits until the backup has the server's newest write, and fails
 if that takes longer than --max-lag. It then compares the keys at the backup's newest revision with the server's keys.

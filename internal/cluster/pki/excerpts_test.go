@@ -74,3 +74,5 @@ func TestStartAwaitsTheBackup(t *testing.T) {
 		})
 	}
 }
+
+func (slowPlace) String() string { return "s3://slow/" }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -36,6 +37,9 @@ const retryPause = time.Second
 func (k *Keeper) Follow(ctx context.Context, log Log) error {
 	k.log.Store(&log)
 	defer k.log.Store(nil)
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	go k.watchKey(watching)
 	for {
 		var retry <-chan time.Time
 		if !k.reconcile(ctx, log) {
@@ -49,6 +53,21 @@ func (k *Keeper) Follow(ctx context.Context, log Log) error {
 			return nil
 		case <-k.changed:
 		case <-retry:
+		}
+	}
+}
+
+// keyInterval is the time between two looks of watchKey.
+const keyInterval = 2 * time.Second
+
+// watchKey runs the checks when this machine's key is gone, or back. Without that key, keelson status cannot ask for them.
+func (k *Keeper) watchKey(ctx context.Context) {
+	for had := true; wait.Sleep(ctx, keyInterval); {
+		if has := exists(filepath.Join(k.o.Dir, trust.KeyFile)); has != had {
+			had = has
+			bounded, cancel := context.WithTimeout(ctx, keyInterval)
+			k.o.Conditions.Refresh(bounded)
+			cancel()
 		}
 	}
 }

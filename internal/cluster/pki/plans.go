@@ -200,6 +200,9 @@ func (k *Keeper) setUpAgain(r *trust.Record) []remedy.Step {
 	case in.Datastore != "":
 		return append(steps, k.initAgain("CA_FILE is a copy of the store's newest "+trust.SignerFile+", which each of its servers has",
 			"--datastore", in.Datastore, "--datastore-name", in.DatastoreName, "--ca", "CA_FILE"))
+	case len(members) == 0 && !exists(filepath.Join(k.o.Dir, trust.SignerFile)):
+		return append(steps, k.initAgain("CA_FILE is your copy of "+trust.SignerFile+". Without --ca, each client needs a new certificate. "+
+			"OLD_DATA_DIR is the data directory that was moved away", "--ca", "CA_FILE", "--from", "OLD_DATA_DIR"))
 	case len(members) == 0:
 		return append(steps, k.initAgain("OLD_PKI_DIR and OLD_DATA_DIR are the directories that were moved away", "--ca", "OLD_PKI_DIR", "--from", "OLD_DATA_DIR"))
 	}
@@ -221,7 +224,10 @@ func (k *Keeper) recoverKeys(err error) remedy.Plan {
 		path = damaged.path
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return remedy.Do(remedy.Permit(path))
+		return remedy.Do(remedy.Permit(k.o.Dir, err))
+	}
+	if !exists(filepath.Join(k.o.Dir, trust.RecordFile)) {
+		return remedy.If("you have a copy of the whole directory", remedy.PutBack(k.o.Dir)).OrIf("it is lost", k.setUpAgain(k.known.Load())...)
 	}
 	return remedy.Do(remedy.PutBack(path)).OrIf("that file is lost", k.setUpAgain(k.known.Load())...)
 }
@@ -245,7 +251,7 @@ func (k *Keeper) makeWritable(err error) remedy.Plan {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		step = remedy.FreeSpace(k.o.Dir)
 	case errors.Is(err, fs.ErrPermission):
-		step = remedy.Permit(k.o.Dir)
+		step = remedy.Permit(k.o.Dir, err)
 	case failed != nil && failed.Path != k.o.Dir && isDirectory(failed.Path):
 		step = remedy.MoveAway(failed.Path)
 	}
@@ -300,5 +306,10 @@ func (k *Keeper) repairExcerpts(err error) remedy.Plan {
 		return remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
 			Or(remedy.Do(remedy.MoveAway(damaged.file))).Losing("any revocations that only this file has")
 	}
-	return remedy.Do(remedy.RepairPlace(k.o.Backup.String()).Noting("the server needs the folder " + excerptFolder + " there, and retries automatically"))
+	place := k.o.Backup.String()
+	step := remedy.RepairPlace(place)
+	if errors.Is(err, fs.ErrPermission) && filepath.IsAbs(place) {
+		step = remedy.Permit(place, err)
+	}
+	return remedy.Do(step.Noting("the server needs the folder " + excerptFolder + " there, and retries automatically"))
 }

@@ -167,14 +167,12 @@ func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan 
 // unusable finds bad files. Package listen goes on with what it had, so only the next start would show them.
 func (c certificateFiles) unusable() []condition.Condition {
 	paths := slices.Concat(c.chains, c.authorities, c.others)
-	switch err := c.reload(); {
+	err := c.reload()
+	switch change, isOfChange := errors.AsType[*pemfile.ChangeError](err); {
 	case err == nil, outOfFiles(err): // url_unusable reports the latter
 		return nil
-	case errors.Is(err, listen.ErrRenewalRefused):
-		return []condition.Condition{{
-			Name: condition.CertificateUnusable, Text: err.Error(),
-			Plan: health.RepairTLS(err, paths...).OrIf("the change is intended", remedy.Restart()),
-		}}
+	case isOfChange && errors.Is(err, listen.ErrRenewalRefused):
+		return []condition.Condition{{Name: condition.CertificateUnusable, Text: err.Error(), Plan: health.RepairRenewal(change)}}
 	default:
 		return []condition.Condition{{
 			Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),

@@ -31,7 +31,7 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 	if err == nil {
 		err = checkNotes(c)
 	}
-	switch found := store.Obstacle(err); {
+	switch found := store.Obstacle(err, []string{d.DataDir, d.WALDir}); {
 	case found != nil:
 		return condition.KeptUnless(found...)
 	case err != nil:

@@ -27,6 +27,19 @@ type absentAddress struct{ ip string }
 
 func (e *absentAddress) Error() string { return e.ip + " is not an address of this machine" }
 
+// takenAddress is the error for a port at which another program listens.
+type takenAddress struct {
+	address string
+	// changed is set if the server runs at other ports, so that this one comes from a change of its settings.
+	changed bool
+}
+
+func (e *takenAddress) Error() string {
+	return "listen on " + e.address + ": " + syscall.EADDRINUSE.Error()
+}
+
+var errNotExecutable = errors.New("is not executable")
+
 // checkAddresses binds each IP address for a moment. It also tries the port, if that is new.
 func checkAddresses(running, next config.URLs) error {
 	for _, u := range next {
@@ -50,7 +63,7 @@ func checkAddresses(running, next config.URLs) error {
 		} else if errno, _ := errors.AsType[syscall.Errno](err); errno == syscall.EADDRNOTAVAIL {
 			return fmt.Errorf("listen on %s: %w", u.Host, &absentAddress{u.Hostname()})
 		} else if errno == syscall.EADDRINUSE {
-			return fmt.Errorf("listen on %s: %w", u.Host, errno)
+			return &takenAddress{u.Host, len(running) > 0}
 		}
 	}
 	return nil
@@ -92,10 +105,12 @@ func (p program) check() error {
 		return nil
 	}
 	switch now, info, err := readProgram(p.path); {
+	case errors.Is(err, os.ErrPermission):
+		return fmt.Errorf("%s %w: %w", p.path, errNotExecutable, os.ErrPermission)
 	case err != nil:
 		return fmt.Errorf("the server's binary: %w", err)
 	case errors.Is(unix.Access(p.path, unix.X_OK), unix.EACCES): // also on a mount with noexec
-		return fmt.Errorf("%s is not executable", p.path)
+		return fmt.Errorf("%s %w", p.path, errNotExecutable)
 	case bytes.HasPrefix(now.header[:], []byte("#!")):
 	case !bytes.Equal(now.header[:magicAndClass], p.header[:magicAndClass]), !bytes.Equal(now.header[machineAt:][:2], p.header[machineAt:][:2]):
 		return fmt.Errorf("%s is not a binary for this machine", p.path)

@@ -150,6 +150,9 @@ func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.C
 		return remedy.Renew("the peer certificate", with).On(to.Name).Noting(health.NoRestart)
 	}
 	correct := func(path string) remedy.Step { return remedy.Correct(path).Noting(health.NoRestart) }
+	trust := func(path string) remedy.Step {
+		return remedy.Correct(path).Noting("that certificate's CA is needed besides the present ones, on which other members and clients may depend. " + remedy.Capital(health.NoRestart))
+	}
 	c := condition.Condition{Name: condition.CertificateUnusable}
 	switch {
 	case errors.Is(err, listen.ErrRevoked):
@@ -160,14 +163,14 @@ func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.C
 		c.Plan = remedy.Do(theirs("one that has a name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname"))
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		c.Text = "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
-		c.Plan = remedy.Do(theirs("a valid one")).OrIf("that certificate is right", correct(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
+		c.Plan = remedy.Do(theirs("a valid one")).OrIf("that certificate is right", trust(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
 	case errors.Is(err, errWrongSource), strings.Contains(alertIn(err), "certificate"):
 		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), errWrongSource.Error())
 		if flaw := p.tls.client.Flaw(); flaw != nil {
 			c.Text = "the member " + to.Name + " refuses this member: " + flaw.Error()
 		}
 		c.Plan = remedy.Do(remedy.Renew(own, "a valid certificate").Noting(health.NoRestart)).
-			OrIf("that certificate is right", correct("the peer CAs or the revocation list").On(to.Name))
+			OrIf("that certificate is right", trust("the peer CAs or the revocation list").On(to.Name))
 	}
 	return c, c.Text != ""
 }

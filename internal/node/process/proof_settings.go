@@ -120,7 +120,18 @@ func (p *settingsProof) repair(err error, files []string) remedy.Plan {
 	if absent, ok := errors.AsType[*absentAddress](err); ok {
 		return remedy.If("no other machine uses "+absent.ip, remedy.Assign(absent.ip)).OrIf("the address is wrong", settings, remedy.Restart())
 	}
-	if errors.As(err, new(*config.FileError)) {
+	if taken, ok := errors.AsType[*takenAddress](err); ok {
+		stop := remedy.StopOther("the program that listens on " + taken.address).Noting("the output of ss -ltnp names it")
+		if !taken.changed {
+			return remedy.Do(stop)
+		}
+		return remedy.If("the new port is a mistake", settings).OrIf("the server is to use that port", stop)
+	}
+	if errors.Is(err, errNotExecutable) {
+		const note = "the usual mode is 755, with root as the owner. A mount with noexec has the same effect as a wrong mode"
+		return remedy.Do(remedy.PermitFile(remedy.ToExecute, p.program.path).Noting(note))
+	}
+	if errors.As(err, new(*config.FileError)) && !errors.Is(err, fs.ErrPermission) {
 		return remedy.Do(settings)
 	}
 	steps := health.RepairFiles(err, append(slices.Clone(files), p.program.path)...)

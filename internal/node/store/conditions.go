@@ -139,6 +139,9 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if found := s.checkPaths(ctx); found != nil {
 		return found
 	}
+	if found := s.checkLocks(ctx); found != nil {
+		return found
+	}
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
 			const note = "the kernel's log has the details. Until then the server may be unable to restart, and its memory may have the only copy of some data"
@@ -172,7 +175,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	case place == remedy.Database:
 		repair = remedy.RepairPlace(place)
 	case errors.Is(err, fs.ErrPermission):
-		repair = remedy.Permit(place)
+		return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(permit(err, s.opts.Dirs)...))
 	}
 	return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(repair.Noting("the server's log has the details")))
 }

@@ -51,6 +51,8 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 	switch {
 	case !ok:
 		return condition.Evidence{State: condition.NotShown, Text: "that depends on the database"}
+	case !s.HasLeader() && s.databaseRuns.Load():
+		return condition.Evidence{State: condition.NotKnown, Text: "the server cannot read the store's tables"}
 	case !s.HasLeader():
 		return condition.Evidence{State: condition.NotKnown, Text: "the server has no connection to its database"}
 	case effort == condition.Light:
@@ -71,7 +73,7 @@ func (s *Store) proveFiles(ctx context.Context, effort condition.Effort) conditi
 		verify = s.opts.Files.VerifyAll
 	}
 	err := verify(ctx)
-	if found := append(s.altered(err), Obstacle(err)...); err == nil || found != nil {
+	if found := append(s.altered(err), Obstacle(err, s.opts.Dirs)...); err == nil || found != nil {
 		return condition.KeptUnless(found...)
 	}
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
@@ -88,8 +90,8 @@ func (s *Store) checkPaths(ctx context.Context) []condition.Condition {
 	ctx, cancel := context.WithTimeout(ctx, pathsTimeout)
 	defer cancel()
 	err := s.opts.Files.VerifyPaths(ctx)
-	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "stat" && Obstacle(err) != nil { // each write looks at the path too
-		return planned(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), Obstacle(err)[0].Plan)
+	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "stat" && Obstacle(err, s.opts.Dirs) != nil { // each write looks at the path too
+		return planned(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), Obstacle(err, s.opts.Dirs)[0].Plan)
 	}
 	return s.altered(err)
 }
@@ -151,7 +153,8 @@ func absolute(path string) string {
 }
 
 // Obstacle returns the condition for a stray file, a missing permission or a read-only mount. It returns nil for any other error.
-func Obstacle(err error) []condition.Condition {
+// dirs are the server's own directories.
+func Obstacle(err error, dirs []string) []condition.Condition {
 	const fails = "the next start would fail: "
 	path := health.TheDataDirectory
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
@@ -161,10 +164,26 @@ func Obstacle(err error) []condition.Condition {
 	case isStray:
 		return planned(condition.RestartUnsafe, err.Error(), remedy.Do(remedy.MoveAway(absolute(stray.Path))))
 	case errors.Is(err, fs.ErrPermission):
-		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.Permit(path)))
+		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(permit(err, dirs)...))
 	case errors.Is(err, syscall.EROFS):
 		const note = "its file system is mounted read-only. If disk errors are the cause, the kernel's log shows them"
 		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.RepairPlace(path).Noting(note)))
 	}
 	return nil
+}
+
+// permit returns a step for each of the server's directories. Whatever has changed the owner of one has probably changed the others too.
+func permit(err error, dirs []string) (steps []remedy.Step) {
+	for _, dir := range dirs {
+		if dir != "" {
+			steps = append(steps, remedy.Permit(absolute(dir), err))
+		}
+	}
+	switch failed, isOfPath := errors.AsType[*fs.PathError](err); {
+	case len(steps) > 0:
+		return steps
+	case isOfPath: // a hosted store does not know its directory
+		return []remedy.Step{remedy.PermitFile(remedy.ToWrite, absolute(failed.Path))}
+	}
+	return []remedy.Step{remedy.PermitFile(remedy.ToWrite, health.TheDataDirectory)}
 }

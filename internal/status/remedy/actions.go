@@ -5,7 +5,7 @@ import "cmp"
 // Action is the kind of a step. It is sent and stored, so its value must not change.
 type Action string
 
-// Each action has a function of its name below, which says what its target and its value are.
+// Each action has a function of its name below or in permit.go, which says what its target and its value are.
 const (
 	ActionRun     Action = "run"
 	ActionStart   Action = "start"
@@ -69,7 +69,7 @@ var actions = map[Action]action{
 	ActionPutBack:  {true, "put {target} back{on}"},
 	ActionMoveAway: {true, "move {target} away{on}"},
 	ActionRenew:    {true, "replace {target}{on} with {value}"},
-	ActionPermit:   {true, "let the server's user read and write {target}{on}"},
+	ActionPermit:   {true, "let the server's user {value}{on}"},
 
 	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
 	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
@@ -140,9 +140,6 @@ func MoveAway(path string) Step { return Step{Action: ActionMoveAway, Target: pa
 func Renew(path, with string) Step {
 	return Step{Action: ActionRenew, Target: path, Value: cmp.Or(with, "a renewed certificate")}
 }
-
-// Permit returns a step that corrects the owner or the mode of a path.
-func Permit(path string) Step { return Step{Action: ActionPermit, Target: path} }
 
 // FreeSpace returns a step that makes room on the disk of a path.
 func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }

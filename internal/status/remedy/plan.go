@@ -5,7 +5,8 @@
 //	RM3  No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
 //	RM4  Only the remedy of an older release is text without steps: see [Quote].
 //
-// The package knows nothing of servers or conditions. A Plan is a value: no function changes its argument.
+// The package knows nothing of servers or conditions. Only the steps in permit.go look at the machine.
+// A Plan is a value: no function changes its argument.
 package remedy
 
 import (

@@ -48,6 +48,7 @@ type Options struct {
 	// RepairBackup returns the plan for a backup that fails or is late, with its destination. Optional.
 	RepairBackup func() remedy.Plan
 	// WhyNoLeader returns the cause of no_leader, which may be "", and the plan for this cluster. Optional.
+	// With a shared database the cause replaces the text, and a nil plan leaves the condition as it is.
 	WhyNoLeader func() (cause string, _ remedy.Plan)
 	// Setup completes the plans of conditions. Optional.
 	Setup func() health.Setup

@@ -49,9 +49,14 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	}
 	for _, c := range setup.Judge(o) {
 		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
-			var cause string
-			if cause, c.Plan = v.whyNoLeader(); cause != "" {
-				c.Text += ": " + cause
+			switch cause, plan := v.whyNoLeader(); {
+			case o.SharedDatabase && plan == nil:
+			case o.SharedDatabase:
+				c.Text, c.Plan = cause, plan
+			case cause != "":
+				c.Text, c.Plan = c.Text+": "+cause, plan
+			default:
+				c.Plan = plan
 			}
 		}
 		if (c.Name == condition.BackupFailing || c.Name == condition.BackupLate) && v.repairBackup != nil {

@@ -39,7 +39,7 @@ func (s *tableAndStore) repairFor(err error) remedy.Step {
 	case kinetable.IsLocked(err), errors.Is(err, kinetable.ErrChanged):
 		return remedy.StopOther("the other program that writes to " + s.File)
 	case kinetable.IsDenied(err):
-		return remedy.Permit(filepath.Dir(s.File))
+		return remedy.Permit(filepath.Dir(s.File), err)
 	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
 		return remedy.Wait("the server has written the file again")
 	}
