@@ -45,7 +45,8 @@ func TestOldMajorityUndoesNoRestore(t *testing.T) {
 	s.Start(0)
 	s.WantKeys("a", 0)
 	s.Start(1, 2)
-	s.AwaitCondition(condition.Superseded, 1, 0)
+	s.AwaitCondition(condition.Superseded, 1, 1, 2)
+	s.WantKeys("a", 0)
 }
 
 func TestNewestSnapshotOfARestoredStore(t *testing.T) {

@@ -16,7 +16,7 @@ func TestStatusAdvisesSettingsOfKine(t *testing.T) {
 	status := spawn(t, launch.Binary(t, "keelson"), "status", "--endpoints="+server.socket)
 	status.exits(0, "All is well")
 	text := strings.Join(strings.Fields(status.Output()), " ")
-	for _, want := range []string{"Serving: yes", "Start it with KEELSON_BACKUP_CONTINUOUS=5s and KEELSON_BACKUP_TO. See"} {
+	for _, want := range []string{"Serving: yes", "Set KEELSON_BACKUP_TO=DESTINATION", "KEELSON_BACKUP_CONTINUOUS=5s"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the status lacks %q: %s", want, text)
 		}
