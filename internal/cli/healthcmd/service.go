@@ -68,7 +68,10 @@ func (s *service) obstacles(ctx context.Context, running *local.Server) []condit
 		return nil
 	}
 	if _, _, err := s.Owner(); err != nil {
-		return unsafeRestart("the next start would fail: "+err.Error(), remedy.Do(remedy.Correct("the unit keelson.service, or its drop-in")))
+		return unsafeRestart("the next start would fail: "+err.Error(), remedy.Do(remedy.Correct(installed.TheUnit)))
+	}
+	if missing := s.Missing(ctx); missing != "" {
+		return unsafeRestart("systemd would refuse to start keelson.service: "+missing, remedy.Do(remedy.Correct(installed.TheUnit)))
 	}
 	file := s.SettingsFile()
 	if found := (process.NextStart{Options: s.options, File: file, Runs: running != nil}).Obstacles(ctx); len(found) > 0 && os.Geteuid() == 0 {
@@ -80,6 +83,10 @@ func (s *service) obstacles(ctx context.Context, running *local.Server) []condit
 	if was := running.Settings; was != nil && was.DataDir != "" && filepath.IsAbs(s.options.DataDir) && !sameFile(was.DataDir, s.options.DataDir) {
 		return unsafeRestart("the next start would use the data directory "+s.options.DataDir+", but the server's data is in "+was.DataDir,
 			remedy.If("the change is a mistake", remedy.Correct(file)).OrIf("it is planned, and all else is ready for it", remedy.Restart()))
+	}
+	if was := running.Settings; was != nil && was.DataDir != "" && isAbsent(was.DataDir) { // the service's sandbox keeps a mount that the machine has lost
+		return unsafeRestart("the next start would not find "+was.DataDir+", which only the running server still sees",
+			remedy.Do(remedy.Mount("the disk with the data", filepath.Dir(was.DataDir)).Noting("It may belong further up in that path")))
 	}
 	if s.Disabled {
 		return unsafeRestart("keelson.service is disabled, so it does not start when the machine boots", remedy.Do(remedy.Run("enable it", "systemctl", "enable", serviceName)))
@@ -111,8 +118,12 @@ func unsafeRestart(text string, plan remedy.Plan) []condition.Condition {
 // isNew reports whether the package is as it was installed. A start would then create a new store, which is wrong for a machine of a cluster.
 func (s *service) isNew() bool {
 	edited, err := s.Edited()
-	_, data := os.Stat(s.DataDir)
-	return err == nil && !edited && errors.Is(data, fs.ErrNotExist)
+	return err == nil && !edited && isAbsent(s.DataDir)
+}
+
+func isAbsent(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // setUp is what the status says of a new package.

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -16,7 +19,8 @@ const (
 	unitName = "keelson.service"
 	// showTimeout bounds a question to systemd.
 	showTimeout = time.Minute
-	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment"
+	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
+		"Requires,ReadWritePaths"
 )
 
 // ErrMasked says that systemd refuses to start the service.
@@ -144,4 +148,23 @@ func (p *Layout) Resume(ctx context.Context) error {
 func (p *Layout) Stop(ctx context.Context) error {
 	_, err := p.systemctl(ctx, "stop")
 	return err
+}
+
+// Missing returns a clause about a path or a unit that the service needs and that does not exist, or "".
+func (p *Layout) Missing(ctx context.Context) string {
+	u, err := p.show(ctx)
+	if err != nil {
+		return ""
+	}
+	for _, path := range splitQuoted(u.one("ReadWritePaths")) {
+		if _, err := os.Stat(path); filepath.IsAbs(path) && errors.Is(err, fs.ErrNotExist) { // a path with a prefix may be missing
+			return "its ReadWritePaths has " + path + ", which does not exist"
+		}
+	}
+	for _, name := range splitQuoted(u.one("Requires")) {
+		if out, _ := p.program.Systemctl(ctx, "show", "--property=LoadState", "--", name); strings.TrimSpace(out) == "LoadState=not-found" {
+			return "it requires " + name + ", which does not exist"
+		}
+	}
+	return ""
 }

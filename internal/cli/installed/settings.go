@@ -66,8 +66,17 @@ func (p *Layout) SettingsFile() string {
 	return p.fileOf(l)
 }
 
+// TheUnit stands for the files of the service's unit, in a sentence.
+const TheUnit = "the unit keelson.service (systemctl cat keelson shows its files)"
+
 func (p *Layout) fileOf(l Launch) string {
-	if slices.ContainsFunc(l.Args, func(arg string) bool { return strings.HasSuffix(arg, p.ConfigFile) }) {
+	namesFile := func(arg string) bool {
+		return strings.HasSuffix(arg, p.ConfigFile) || strings.TrimLeft(arg, "-") == "config-file"
+	}
+	switch {
+	case slices.ContainsFunc(l.Args, func(arg string) bool { return !namesFile(arg) }):
+		return TheUnit
+	case len(l.Args) > 0:
 		return p.ConfigFile
 	}
 	return cmp.Or(l.Getenv("ETCD_CONFIG_FILE"), p.EnvFile)

@@ -94,6 +94,9 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	write(t, file, "ETCD_DATA_DIR=/elsewhere\n")
 	a.status().want(t, 1, "would use the data directory /elsewhere", "correct "+file)
 	write(t, file, intact)
+	a.systemd.Unit["ReadWritePaths"] = "-/optional /missing"
+	a.status().want(t, 1, "has /missing, which does not exist")
+	delete(a.systemd.Unit, "ReadWritePaths")
 	a.systemd.Unit["UnitFileState"] = "disabled"
 	a.status().want(t, 1, "systemctl enable keelson")
 	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "masked", "masked"

@@ -67,7 +67,7 @@ func (j *judge) addOwnConditions(m *Machine) {
 	if m.Overview == nil && m.Self != nil {
 		own = m.Self.Conditions
 	}
-	if j.reported(m, condition.RestartUnsafe, condition.CertificateUnusable) == "" { // the server knows its own files better
+	if j.reported(m, condition.RestartUnsafe, condition.CertificateUnusable, condition.StorageFailing) == "" { // the server knows its own files better
 		own = slices.Concat(own, m.NextStart)
 	}
 	for _, c := range own {

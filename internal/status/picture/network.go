@@ -54,6 +54,9 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	from = slices.Compact(slices.Sorted(slices.Values(from)))
 	text := fmt.Sprintf("%s cannot reach %s at %s: %s", remedy.List(from), m.Name, failed.Address, failures[failed.Reach])
 	plan := remedy.Do(remedy.Open(failed.Address, remedy.List(from)).On(m.Name))
+	if len(from) == 1 {
+		plan[0].Steps[0].Note = "The firewall of " + from[0] + " may block them too"
+	}
 	host, _, _ := net.SplitHostPort(failed.Address)
 	if failed.Reach == NoName {
 		plan = remedy.Do(remedy.Resolve(host, "the address of "+m.Name))
