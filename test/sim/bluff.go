@@ -160,7 +160,8 @@ func (b *bluff) demandWrite(bound time.Duration, what string, nodes []*node) {
 func (b *bluff) demandAnswers(bound time.Duration, s status) {
 	for _, n := range b.nodes {
 		b.demand(bound, "a new connection to "+n.name, func() error {
-			if !s.hasVoter(n) || !slices.Contains(b.members(), n) {
+			silent := slices.ContainsFunc(s.Members, func(m statusMember) bool { return m.Name == n.name && m.Error != "" })
+			if silent || !s.hasVoter(n) || !slices.Contains(b.members(), n) {
 				return nil
 			}
 			conn := b.connect(n)

@@ -10,7 +10,7 @@ import (
 type Promise string
 
 const (
-	// Serves means that a majority commits now, and that a new connection to each advertised URL would succeed.
+	// Serves means that a majority commits now, and that a new connection to each advertised URL of a running server would succeed.
 	Serves Promise = "serves"
 	// Restart means that the files and certificates on the disk would start the server, and that its peers would accept them.
 	Restart Promise = "restart"
