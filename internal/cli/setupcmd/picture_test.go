@@ -90,7 +90,7 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	file := a.settings + "/keelson.env"
 	intact := read(t, file)
 	write(t, file, "ETCD_HEARTBEAT_INTERVAL=often\n")
-	a.status().want(t, 1, "Restart:  not safe", "Correct "+file)
+	a.status().want(t, 1, "Not well: restart_unsafe", "Correct "+file)
 	write(t, file, "ETCD_DATA_DIR=/elsewhere\n")
 	a.status().want(t, 1, "would use the data directory /elsewhere", "correct "+file)
 	write(t, file, intact)
