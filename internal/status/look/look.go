@@ -111,13 +111,10 @@ func (r *Result) take(d pki.Description, err error) {
 
 // Addresses returns the IP addresses of a machine, without those of the loopback interface. A simulated machine has none.
 func Addresses(m machine.Machine) (all []string) {
-	if m.Network != nil {
-		return nil
-	}
-	addresses, _ := net.InterfaceAddrs() // a sandbox may hide them
-	for _, a := range addresses {
-		if network, ok := a.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
-			all = append(all, network.IP.String())
+	own, _ := m.Addresses() // a sandbox may hide them
+	for _, prefix := range own {
+		if prefix.Addr().IsGlobalUnicast() {
+			all = append(all, prefix.Addr().String())
 		}
 	}
 	return all
