@@ -12,10 +12,14 @@ import (
 
 func TestPermitNamesTheObstacle(t *testing.T) {
 	const nobody = 65534
-	top := t.TempDir()
+	top, err := os.MkdirTemp("/tmp", "permit") // another user may be unable to enter TMPDIR
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(top) })
 	closed, link := filepath.Join(top, "closed"), filepath.Join(top, "link")
 	inner := filepath.Join(closed, "a", "b")
-	if err := errors.Join(os.Chmod(filepath.Dir(top), 0o755), os.Chmod(top, 0o755), os.MkdirAll(inner, 0o700), os.Symlink(inner, link), os.Chmod(closed, 0)); err != nil {
+	if err := errors.Join(os.Chmod(top, 0o755), os.MkdirAll(inner, 0o700), os.Symlink(inner, link), os.Chmod(closed, 0)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.Chmod(closed, 0o700) })
@@ -26,7 +30,7 @@ func TestPermitNamesTheObstacle(t *testing.T) {
 		defer syscall.Setfsuid(0)
 	}
 	if _, err := os.Stat(top); err != nil {
-		t.Skip(err)
+		t.Fatal(err)
 	}
 	const all = " and everything in it"
 	for _, c := range []struct {
