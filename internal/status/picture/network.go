@@ -78,6 +78,9 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 
 // judgeCopy finds a second server with a machine's key, as after the cloning of a virtual machine.
 func (j *judge) judgeCopy(m *Machine) {
+	if j.reported(m, condition.NoLeader) != "" { // it then calls the others itself, perhaps through a router that replaces its address
+		return
+	}
 	for _, s := range m.Seen {
 		host, _, _ := net.SplitHostPort(s.Peer.Address)
 		if s.Self == nil || !s.Connected || !slices.Contains(s.Self.Addresses, host) { // behind NAT a machine calls from a foreign address

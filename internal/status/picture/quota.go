@@ -11,10 +11,10 @@ import (
 func (j *judge) alignQuotas() {
 	raises := func(s remedy.Step) bool { return s.Action == remedy.ActionSet && s.Target == "quota-backend-bytes" }
 	var largest int64
+	var unlimited bool
 	for _, o := range j.Overviews {
-		largest = max(largest, o.QuotaBytes)
+		largest, unlimited = max(largest, o.QuotaBytes), unlimited || o.QuotaBytes == 0
 	}
-	smaller := j.names(func(m *Machine) bool { return m.Overview.GetQuotaBytes() < largest })
 	for i := range j.Findings {
 		e := &j.Findings[i]
 		steps := e.Plan.Steps()
@@ -22,11 +22,16 @@ func (j *judge) alignQuotas() {
 		if at < 0 {
 			continue
 		}
-		if proposed, _ := strconv.ParseInt(steps[at].Value, 10, 64); proposed > largest || len(smaller) == 0 {
+		proposed, _ := strconv.ParseInt(steps[at].Value, 10, 64)
+		smaller := j.names(func(m *Machine) bool {
+			quota := m.Overview.GetQuotaBytes() // 0 if there is none, or if it is unknown
+			return quota > 0 && quota < max(proposed, largest)
+		})
+		if proposed > largest && !unlimited || len(smaller) == 0 {
 			continue
 		}
 		e.SetPlan(e.Plan.Map(func(s remedy.Step) remedy.Step {
-			if raises(s) {
+			if raises(s) && proposed <= largest {
 				s.Value = strconv.FormatInt(largest, 10)
 				s.Note = "Another server has that quota already"
 			}

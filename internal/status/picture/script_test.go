@@ -48,8 +48,10 @@ var noon = time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC)
 // world stands in for the servers and for package survey.
 type world struct {
 	nodes                 []*node
-	shared                bool
+	shared, leaderless    bool
 	asker, evicted, alone string
+	// withKey is the machine whose key the command uses.
+	withKey *node
 }
 
 type node struct {
@@ -60,6 +62,7 @@ type node struct {
 	filesDeleted, noName         bool
 	cloned, smallQuota, wrongDNS bool
 	onPostgres, otherDatabase    bool
+	pooled, masqueraded, noQuota bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -77,6 +80,8 @@ func (w *world) apply(t *testing.T, words []string) {
 		switch n := w.nodes[i]; words[0] {
 		case "asked-on":
 			w.asker = name
+		case "key-of":
+			w.withKey = n
 		case "evict":
 			w.evicted = name
 		case "restore-on":
@@ -100,6 +105,14 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.filesDeleted = true
 		case "cloned":
 			n.cloned = true
+		case "masqueraded":
+			n.masqueraded = true
+		case "no-leader":
+			w.leaderless = true
+		case "pooled":
+			n.pooled = true
+		case "no-quota":
+			n.noQuota = true
 		case "small-quota":
 			n.smallQuota = true
 		case "wrong-dns":
@@ -148,6 +161,9 @@ func (n *node) self() *Self {
 	if n.onPostgres {
 		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
 	}
+	if n.pooled {
+		s.Database = "pooler:6432/db"
+	}
 	if n.moved {
 		s.Addresses = []string{"10.0.0.99"}
 	}
@@ -178,6 +194,9 @@ func (w *world) viewOf(observer *node) View {
 		if s.Connected = reached && n.serves() && !n.otherDatabase; !s.Connected && !n.spare {
 			s.AwaySince = noon.Add(-119*time.Minute - observer.behind)
 		}
+		if n.masqueraded && w.leaderless { // only then does a connected member call
+			s.CallsFrom = "10.0.0.254"
+		}
 		if n.cloned {
 			s.CallsFrom = "10.0.0.55"
 		}
@@ -196,7 +215,7 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 		}
 	}
 	for _, m := range w.listed() {
-		o.Servers = append(o.Servers, &usagepb.Server{MemberId: m.id, Name: m.name, Leader: m.id == 1})
+		o.Servers = append(o.Servers, &usagepb.Server{MemberId: m.id, Name: m.name, Leader: m.id == 1 && !w.leaderless})
 	}
 	var own []condition.Condition
 	plan := remedy.Do(remedy.Start().On(away...)).OrIf("it is lost", remedy.Run("evict it", "keelson", "member", "evict"))
@@ -207,6 +226,12 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 		o.QuotaBytes = 1e6
 		raise := remedy.Do(remedy.Set("quota-backend-bytes", "2000000").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers))
 		own = append(own, condition.Condition{Name: condition.NearlyFull, Text: "it is nearly full", Plan: raise})
+	}
+	if w.leaderless {
+		own = append(own, condition.Condition{Name: condition.NoLeader, Text: "it has no leader", Plan: remedy.Do(remedy.Wait("the election has ended"))})
+	}
+	if n.noQuota {
+		o.QuotaBytes = 0
 	}
 	if n.filesDeleted {
 		rebuild := remedy.If("the others are healthy", remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())
@@ -240,6 +265,12 @@ func (w *world) verdict() string {
 		}
 		if e.Asked = append(e.Asked, asked); n.name == w.asker {
 			e.Addresses, e.Now = n.self().Addresses, n.self().Now
+		}
+	}
+	if w.withKey != nil { // a command works with no machine, and misses none
+		e.Own = &View{Observer: w.withKey.name, Others: w.viewOf(w.withKey).Others}
+		for i := range e.Own.Others {
+			e.Own.Others[i].Connected, e.Own.Others[i].AwaySince = false, time.Time{}
 		}
 	}
 	p := Compose(e)
