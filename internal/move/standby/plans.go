@@ -98,7 +98,7 @@ func (s *Standby) unusablePlan(trouble error) remedy.Plan {
 		OrIf("the source's address or certificates have changed", correctFlags...))
 }
 
-// fullSourcePlan is for a source with the alarm NOSPACE. It compacts only what the standby has copied.
+// fullSourcePlan is for a source with the alarm NOSPACE. It compacts etcd only as far as the standby has copied it.
 func (s *Standby) fullSourcePlan(l *link, copied int64) remedy.Plan {
 	var steps []remedy.Step
 	if l != nil && l.about.Product == productKeelson {
@@ -110,7 +110,7 @@ func (s *Standby) fullSourcePlan(l *link, copied int64) remedy.Plan {
 		steps = append(steps, s.atSource("defragment the source", "etcdctl", "defrag", "--cluster"), s.disarmSource())
 	}
 	cutover := remedy.Call("let this store take over", "keelson", "cutover").Noting("This store does not inherit the alarm")
-	return remedy.Do(steps...).OrIf("all clients use this store already", cutover)
+	return remedy.Do(steps...).Losing("the old versions of keys in the source, but no current value").OrIf("all clients use this store already", cutover)
 }
 
 func (s *Standby) divergedPlan() remedy.Plan {
