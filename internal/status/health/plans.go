@@ -45,7 +45,7 @@ func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
 		discard = append(discard, remedy.MoveAway("the --wal-dir").On(name))
 	}
 	if s.Rejoins {
-		return append(discard, remedy.Start().On(name).Noting("it copies the data from the other members"))
+		return append(discard, remedy.StartEmpty().On(name).Noting("it copies the data from the other members"))
 	}
 	var helper string // a member that stays up
 	var all []string
@@ -70,7 +70,7 @@ func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
 		change("add "+name+" again", "add", name, "--peer-urls="+strings.Join(member.PeerURLs, ","), "--learner"),
 		remedy.Set("initial-cluster", strings.Join(all, ",")).On(name),
 		remedy.Set("initial-cluster-state", "existing").On(name),
-		remedy.Start().On(name),
+		remedy.StartEmpty().On(name),
 		change("let "+name+" vote", "promote", name).Noting("that command fails until " + name + " has caught up"),
 	})
 }

@@ -134,7 +134,7 @@ func (j *judge) guardQuorum() {
 	empties := func(w remedy.Way, m *Machine) bool {
 		stops := slices.ContainsFunc(w.Steps, func(s remedy.Step) bool { return s.Action == remedy.ActionStop })
 		return stops && w.Loses == "" && slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
-			return s.Action == remedy.ActionMoveAway && slices.Contains(s.Machines, m.Name)
+			return (s.Action == remedy.ActionMoveAway || s.Action == remedy.ActionStart && s.Value == remedy.Empty) && slices.Contains(s.Machines, m.Name)
 		})
 	}
 	votes := func(m *Machine) bool { return !j.Shared && (m.Role == Leader || m.Role == Voter) }

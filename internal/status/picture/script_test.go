@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
@@ -63,6 +65,7 @@ type node struct {
 	cloned, smallQuota, wrongDNS bool
 	onPostgres, otherDatabase    bool
 	pooled, masqueraded, noQuota bool
+	directoryDeleted             bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -101,6 +104,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.older = true
 		case "other-database":
 			n.otherDatabase = true
+		case "directory-deleted":
+			n.filesDeleted, n.directoryDeleted = true, true
 		case "files-deleted":
 			n.filesDeleted = true
 		case "cloned":
@@ -235,6 +240,9 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 	}
 	if n.filesDeleted {
 		rebuild := remedy.If("the others are healthy", remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())
+		if n.directoryDeleted {
+			rebuild[0].Steps = health.Setup{Self: n.id, Rejoins: true}.Rebuild(&pb.Member{ID: n.id, Name: n.name})
+		}
 		own = append(own, condition.Condition{
 			Name: condition.StorageFailing, Text: "its files are gone", Plan: rebuild.OrIf("they are not", remedy.PutBack("/data")).At(remedy.Site{Name: n.name}),
 		})

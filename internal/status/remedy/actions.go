@@ -111,6 +111,12 @@ func Call(purpose string, words ...string) Step {
 // Start returns a step that starts a server of this store.
 func Start() Step { return Step{Action: ActionStart} }
 
+// StartEmpty is like Start, for a member that has no data by then, and copies it from the others.
+func StartEmpty() Step { return Step{Action: ActionStart, Value: Empty} }
+
+// Empty is the value of the step of StartEmpty.
+const Empty = "empty"
+
 // Stop returns a step that stops a server of this store.
 func Stop() Step { return Step{Action: ActionStop} }
 
