@@ -195,7 +195,7 @@ func (t *retrier) again(ctx context.Context, err error) bool {
 		t.lane = next
 		return true
 	}
-	lasts := l.outage.record()
+	lasts := l.outage.record(err)
 	if l.outage.reminder.Due(err.Error()) {
 		l.logger.Warn("the database cannot be used, trying again", "error", err)
 	}
@@ -348,16 +348,28 @@ type outage struct {
 
 	mu    sync.Mutex
 	since time.Time
+	last  error
 }
 
 // record records a failure and returns the duration of the outage so far.
-func (o *outage) record() time.Duration {
+func (o *outage) record(err error) time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.last = err
 	if o.since.IsZero() {
 		o.since = time.Now()
 	}
 	return time.Since(o.since)
+}
+
+// lastError returns the latest failure, or nil if there is no outage.
+func (o *outage) lastError() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.since.IsZero() {
+		return nil
+	}
+	return o.last
 }
 
 // lasts reports whether there is an outage.

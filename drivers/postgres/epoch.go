@@ -91,7 +91,7 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 		return err
 	case row[0] == "on" && row[1] != "":
 		// Refuse the server. Never override default_transaction_read_only: operators set it to stop writes, or to keep a disk from filling.
-		return fmt.Errorf("%w: default_transaction_read_only is on, for the role, the database or the server", pgconn.ErrReadOnlyConnection)
+		return fmt.Errorf("%w: %w", pgconn.ErrReadOnlyConnection, whyReadOnly(ctx, c))
 	case row[0] == "on":
 		return pgconn.ErrReadOnlyConnection
 	}

@@ -77,6 +77,9 @@ func isPermanent(err error) bool {
 			return true
 		}
 	}
+	if errors.As(err, new(pgclient.Fault)) && !errors.Is(err, pgconn.ErrReadOnlyConnection) { // see Log.findObstacle
+		return true
+	}
 	var parse *pgconn.ParseConfigError
 	return errors.As(err, &parse)
 }

@@ -1,13 +1,16 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // Probe opens and closes one connection, as Open would with the files as they are now. It ignores Options.Database.
@@ -58,19 +61,69 @@ AND pid IN (SELECT pid FROM own WHERE granted AND mode IN ('ShareLock', 'ShareRo
 	UNION SELECT unnest(pg_blocking_pids(pid)) FROM own)
 ORDER BY cardinality(pg_blocking_pids(pid)), pid LIMIT 1`
 
-// LockHolder returns a session of another program that keeps writes from the tables: its process ID, and words that describe it.
-// The ID is "" if there is no such session. The error says why LockHolder could not look.
-func (l *Log) LockHolder(ctx context.Context) (pid, who string, _ error) {
+// obstacleSQL reads only the catalogs too. It returns the role, whether it may use the schema (NULL without one), the number of
+// tables, and the synchronous standbys if a commit has waited long for them.
+const obstacleSQL = `SELECT current_user, (SELECT has_schema_privilege(oid, 'USAGE')::text FROM pg_namespace WHERE nspname = {name}),
+(SELECT count(*)::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = {name} AND relname IN ('log', 'head')),
+(SELECT current_setting('synchronous_standby_names') FROM pg_stat_activity
+	WHERE wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '2 seconds' LIMIT 1)`
+
+// Obstacle looks for the reason why the log cannot be used. If the database responds, the error is the reason that it has shown, or nil.
+// Otherwise the error is that of the last attempt to reach it.
+func (l *Log) Obstacle(ctx context.Context) (responds bool, _ error) {
 	err := l.exchangeIn(ctx, laneProbe, func(_ context.Context, c *pgconn.PgConn) error {
-		row, err := queryRow(ctx, c, l.q(lockHolderSQL)) // a database that hangs must not outlast the caller's context
-		if errors.Is(err, errNoRow) {
-			return nil
-		} else if err == nil {
-			pid, who = row[0], fmt.Sprintf("role %q, application %q", row[1], row[2])
-		}
-		return err
+		return l.findObstacle(ctx, c) // a database that hangs must not outlast the caller's context
 	})
-	return pid, who, err
+	if _, found := errors.AsType[pgclient.Fault](err); err == nil || found && !errors.As(err, new(*pgconn.ConnectError)) {
+		return true, err
+	}
+	if ctx.Err() != nil {
+		err = cmp.Or(l.outage.lastError(), err)
+	}
+	return false, err
+}
+
+// findObstacle returns a pgclient.Fault, or the error of a query.
+func (l *Log) findObstacle(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, strings.ReplaceAll(obstacleSQL, "{name}", quoteLiteral(l.opts.Name)))
+	if err != nil {
+		return err
+	}
+	switch role, usable, tables, standbys := pgclient.Quote(row[0]), row[1], row[2], row[3]; {
+	case usable == "":
+		return pgclient.Fault{Kind: pgclient.NoTables, Text: "the database no longer has the schema " + l.quoted}
+	case tables != "2":
+		aside := "ALTER SCHEMA " + l.quoted + " RENAME TO " + pgclient.Quote("old_"+l.opts.Name)
+		return pgclient.Fault{Kind: pgclient.NoTables, Text: "the schema " + l.quoted + " has lost a table of the store", Statement: aside}
+	case usable != "true":
+		grant := "GRANT USAGE ON SCHEMA " + l.quoted + " TO " + role
+		return pgclient.Fault{Kind: pgclient.Forbidden, Text: "the role " + role + " may not use the schema " + l.quoted, Statement: grant}
+	case standbys != "":
+		return pgclient.Fault{Kind: pgclient.Unconfirmed, Text: "commits wait for a synchronous standby of Postgres (" + standbys + ") that does not confirm them"}
+	}
+	switch row, err = queryRow(ctx, c, l.q(lockHolderSQL)); {
+	case err == nil:
+		text := fmt.Sprintf("the database session %s (role %q, application %q) has locked a table of the store", row[0], row[1], row[2])
+		return pgclient.Fault{Kind: pgclient.Locked, Text: text, Statement: "SELECT pg_terminate_backend(" + row[0] + ")"}
+	case !errors.Is(err, errNoRow):
+		return err
+	}
+	return l.examineRights(ctx, c)
+}
+
+// whyReadOnly returns the fault of a primary whose sessions are read-only. Its remedy depends on where the setting was made.
+func whyReadOnly(ctx context.Context, c *pgconn.PgConn) pgclient.Fault {
+	f := pgclient.Fault{Kind: pgclient.ReadOnly, Text: "default_transaction_read_only is on, for the role, the database or the server"}
+	row, err := queryRow(ctx, c, "SELECT source, session_user, current_database() FROM pg_settings WHERE name = 'default_transaction_read_only'")
+	if err != nil {
+		return f
+	}
+	role, database := "ROLE "+pgclient.Quote(row[1]), "DATABASE "+pgclient.Quote(row[2])
+	if of := map[string]string{"user": role, "database": database, "database user": role + " IN " + database}[row[0]]; of != "" {
+		// The administrator's session may be read-only too.
+		f.Kind, f.Statement = pgclient.Forbidden, "BEGIN READ WRITE; ALTER "+of+" RESET default_transaction_read_only; COMMIT"
+	}
+	return f
 }
 
 const codeTooManyConnections = "53300"

@@ -214,7 +214,9 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 		return err
 	}
 	if row[0] != "true" {
-		return fmt.Errorf("%w: the role lacks privileges: GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %s TO %s", drivers.ErrReadOnly, l.quoted, pgclient.Quote(row[1]))
+		grant := "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA " + l.quoted + " TO " + pgclient.Quote(row[1])
+		lacks := pgclient.Fault{Kind: pgclient.Forbidden, Text: "the role lacks privileges", Statement: grant}
+		return fmt.Errorf("%w: %w: %s", drivers.ErrReadOnly, lacks, grant)
 	}
 	return nil
 }

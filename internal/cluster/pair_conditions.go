@@ -9,8 +9,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
@@ -74,7 +76,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		add(condition.NoFailover, text, remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
 			OrIf("the members do not have the same witness",
 				remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is a directory or bucket that both share"), remedy.Restart().On(both...)).
-			OrIf("a member cannot write to the witness", remedy.RepairPlace(fmt.Sprint(p.place)).On(both...)))
+			OrIf("a member cannot use the witness", remedy.Follow(condition.WitnessFailing)))
 	}
 	return all
 }
@@ -82,8 +84,16 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 func (p *pair) witnessFailing(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err),
-		Plan: remedy.Do(remedy.RepairPlace(fmt.Sprint(p.place)).Noting("Until then, if one member fails, the other may stop too")),
+		Plan: p.repairWitness(err).Noting("Until then, if one member fails, the other may stop too"),
 	}
+}
+
+func (p *pair) repairWitness(err error) remedy.Plan {
+	if errors.Is(err, witness.ErrUnfit) {
+		both := p.memberPeers(0).Names()
+		return remedy.Do(remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is another directory or bucket that both share"), remedy.Restart().On(both...))
+	}
+	return diagnose.Place(fmt.Sprint(p.place), err)
 }
 
 func (r *replica) oneDisk(plan remedy.Plan) condition.Condition {
@@ -155,7 +165,7 @@ func (p *pair) planForWaiting() (plan remedy.Plan) {
 	case errors.Is(f.claim, errOldData):
 		plan = plan.OrIf("the newest data of "+p.flags.Name+" still exists", remedy.Stop(), remedy.PutBack("that data"), remedy.Start())
 	case f.witness != nil:
-		plan = plan.OrIf("the witness can be repaired", remedy.RepairPlace(fmt.Sprint(p.place)))
+		plan = plan.OrIf("the witness can be repaired", remedy.Follow(condition.WitnessFailing))
 	}
 	return plan.OrIf("the data of "+name+" is gone for good", p.flags.Site().Recover(p.flags.Name, "--accept-loss")).
 		Losing("the writes that " + p.flags.Name + " lacks")

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
@@ -128,7 +129,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		troubles := s.conditions()
 		for name, e := range known.Stores {
 			if _, noted := troubles[name]; !noted && s.saved[name] != e {
-				troubles[name] = s.unsaved()
+				troubles[name] = s.unsaved(failure)
 			}
 		}
 		s.report(troubles)
@@ -150,7 +151,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		case errors.Is(err, catalogbackup.ErrNewer):
 			troubles[name] = newerCatalog(name, history, e)
 		case err != nil:
-			troubles[name] = s.unsaved()
+			troubles[name] = s.unsaved(err)
 			failure = err
 		default:
 			s.saved[name] = e
@@ -197,15 +198,15 @@ func (s *catalogSaver) conditions() map[string]condition.Condition {
 }
 
 // repairBackup is the plan for a failure at the backup's destination.
-func repairBackup(name string, facts ...string) remedy.Plan {
+func repairBackup(name string, err error, facts ...string) remedy.Plan {
 	facts = append([]string{"The host's log has the cause, and the host retries by itself"}, facts...)
-	return remedy.Do(remedy.RepairPlace(name).Noting(strings.Join(facts, ". ")))
+	return diagnose.Place(name, err).Noting(strings.Join(facts, ". "))
 }
 
-func (s *catalogSaver) unsaved() condition.Condition {
+func (s *catalogSaver) unsaved(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog",
-		Plan: repairBackup(s.name),
+		Plan: repairBackup(s.name, err),
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
@@ -133,6 +134,9 @@ func (h *Host) ownConditions() []condition.Condition {
 	}
 	if err := h.own.catalogErr.Load(); err != nil && *err != nil {
 		failing.Text = "the host cannot read its catalog: " + (*err).Error()
+		if cause, plan := diagnose.Database(*err, diagnose.Client{}); h.database != nil && cause != "" {
+			failing.Plan = plan.Noting("The host then resumes by itself")
+		}
 		found = append(found, failing)
 	} else if h.outOfDate() {
 		failing.Text = "the database does not respond, so no client can connect to the host"

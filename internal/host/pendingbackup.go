@@ -31,7 +31,7 @@ type pendingBackup struct {
 func (h *Host) backupBehind() condition.Condition {
 	return condition.Condition{
 		Name: condition.BackupBehind, Text: "the store was unloaded, and its continuous backup may lack its last writes",
-		Plan: repairBackup(h.settings.backup.name, "Until it succeeds, the store's data is the only copy of those writes"),
+		Plan: repairBackup(h.settings.backup.name, nil, "Until it succeeds, the store's data is the only copy of those writes"),
 	}
 }
 

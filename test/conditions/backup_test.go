@@ -1,7 +1,6 @@
 package conditions
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -83,9 +82,10 @@ var _ = bringsAbout(condition.NoBackup, func(t *testing.T) situation {
 
 // unblock is the hand for a destination that a file has replaced.
 func unblock(t *testing.T) operator.Hands {
-	return operator.Hands{remedy.ActionRepairPlace: func(step remedy.Step, _ string) {
-		assert.OK(t, errors.Join(os.Remove(step.Target), os.MkdirAll(step.Target, 0o700)))
-	}}
+	return operator.Hands{
+		remedy.ActionMoveAway: func(step remedy.Step, _ string) { assert.OK(t, os.Rename(step.Target, step.Target+".away")) },
+		remedy.ActionCreate:   func(step remedy.Step, _ string) { assert.OK(t, os.MkdirAll(step.Target, 0o700)) },
+	}
 }
 
 var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
@@ -187,18 +187,29 @@ func TestRemedyKeepsBuriedWrites(t *testing.T) {
 	}
 }
 
-// The end of a rival leaves its writes buried, as the plan says.
-var _ = bringsAbout(condition.BackupRival, func(t *testing.T) situation {
+func withRival(t *testing.T) (s, rival *server) {
 	place := t.TempDir()
-	s := serve(t, continuous(place)...).backedUp(place)
-	rival := s.clone()
+	s = serve(t, continuous(place)...).backedUp(place)
+	rival = s.clone()
 	s.start(continuous(place)...).ready().backedUp(place)
 	rival.start(continuous(place)...).ready().put("other", 1)
-	return situation{server: s, hands: operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) {
-		rival.stop()
-		s.ends(condition.BackupRival)
-		situation{server: s}.follow(condition.BuriedWrites)
-	}}}
+	return s, rival
+}
+
+// The end of a rival leaves its writes buried, as the plan says. Until then they cannot be accepted for good.
+var _ = bringsAbout(condition.BackupRival, func(t *testing.T) situation {
+	s, rival := withRival(t)
+	s.awaitPlan(condition.BuriedWrites, remedy.ActionFollow)
+	return situation{server: s, hands: operator.Hands{
+		remedy.ActionStopOther: func(remedy.Step, string) { rival.stop() },
+		remedy.ActionWait: func(remedy.Step, string) {
+			s.ends(condition.BackupRival)
+			situation{server: s}.follow(condition.BuriedWrites)
+		},
+	}}
+}, func(t *testing.T) situation {
+	_, rival := withRival(t)
+	return situation{server: rival, way: 1, keeps: "other", choices: map[string]string{"DESTINATION": t.TempDir()}}
 })
 
 var (

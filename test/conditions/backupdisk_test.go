@@ -70,7 +70,7 @@ var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
 	s.start(flags...).ready().awaitMetric(condition.BackupFailing, 1) // nobody has asked for the status
 	st := leader.awaitStatus(func(st status) bool { return st.has(condition.BackupFailing) })
 	assert.Equal(t, st.Promises[slices.Index(condition.Promises, condition.Restore)].State, condition.Broken)
-	return situation{server: s, hands: operator.Hands{remedy.ActionRepairPlace: func(step remedy.Step, machine string) {
+	return situation{server: s, hands: operator.Hands{remedy.ActionRemount: func(step remedy.Step, machine string) {
 		assert.Equal(t, machine, s.Name)
 		run("umount", step.Target)
 	}}}

@@ -1,6 +1,7 @@
 package conditions
 
 import (
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -30,6 +31,21 @@ var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
 	return situation{server: s, keeps: "saved", hands: operator.Hands{remedy.ActionExecute: func(step remedy.Step, _ string) {
 		_, err := db.Query(t.Context(), step.Target)
 		assert.OK(t, err)
+	}}}
+})
+
+var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
+	db := pg.Run(t, pg.Options{})
+	s := serve(t, "--datastore="+db.URL("postgres"))
+	s.put("saved", 1)
+	assert.OK(t, db.Set(t.Context(), "synchronous_standby_names", "lost"))
+	await.Until(t, "a write to fail", func() bool {
+		_, err := pb.NewKVClient(s.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
+		return err != nil
+	})
+	s.awaitText(condition.StorageFailing, "synchronous standby")
+	return situation{server: s, way: 1, keeps: "saved", hands: operator.Hands{remedy.ActionSetDatabase: func(step remedy.Step, _ string) {
+		assert.OK(t, db.Set(t.Context(), step.Target, strings.Trim(step.Value, "'")))
 	}}}
 })
 

@@ -70,7 +70,7 @@ var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 
 var _ = bringsAbout(condition.WitnessFailing, func(t *testing.T) situation {
 	p := wholePair(t)
-	return situation{server: p.first, hands: operator.Hands{remedy.ActionRepairPlace: p.loseShare(t)}}
+	return situation{server: p.first, way: 1, hands: operator.Hands{remedy.ActionPutBack: p.loseShare(t)}}
 })
 
 var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {
@@ -84,7 +84,7 @@ var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {
 		start(step, machine)
 		// The lost share is a condition of its own, which remains once the member serves again.
 		left := p.first.awaitStatus(func(st status) bool { return !st.has(condition.AwaitsPartner) && st.has(condition.WitnessFailing) })
-		repair(left.find(condition.WitnessFailing).Plan[0].Steps[0], machine)
+		repair(left.find(condition.WitnessFailing).Plan[1].Steps[0], machine)
 	}
 	return s
 })

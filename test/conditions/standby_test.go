@@ -85,11 +85,19 @@ func (s *server) awaitText(name condition.Name, text string) {
 	s.awaitStatus(func(st status) bool { return st.has(name) && strings.Contains(st.find(name).Text, text) })
 }
 
-var _ = bringsAbout(condition.SourceUnusable, sourceDown, sourceFlagMissing)
+var _ = bringsAbout(condition.SourceUnusable, sourceDown, sourceFlagMissing, sourceLacksTLS)
+
+func sourceLacksTLS(t *testing.T) situation {
+	s, source := following(t)
+	s.start("--standby-of=" + strings.Replace(source.URL(), "http:", "https:", 1))
+	s.awaitPlan(condition.SourceUnusable, remedy.ActionSet)
+	return situation{server: s, hands: moving(s, source)}
+}
 
 func sourceDown(t *testing.T) situation {
 	s, source := following(t)
 	source.Kill()
+	s.awaitText(condition.SourceUnusable, "no server listens")
 	return situation{server: s, hands: moving(s, source)}
 }
 

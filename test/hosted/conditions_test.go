@@ -196,6 +196,8 @@ func TestConditionsOfTheBackup(t *testing.T) {
 	repair := m.repairing(remedy.ActionRepairPlace, m.backups, sync.OnceValue(func() error {
 		return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups))
 	}))
+	once := repair.hands[remedy.ActionRepairPlace] // the plan of catalog_unsaved knows the cause
+	repair.hands[remedy.ActionMoveAway], repair.hands[remedy.ActionCreate] = once, once
 	m.whileStopped(func() error { // the host would retry only after a long pause
 		m.follow(behind, repair)
 		m.follow(unsaved, repair)

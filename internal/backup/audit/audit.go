@@ -31,6 +31,7 @@ type Remedies interface {
 	Snapshot(backup.Backup) remedy.Plan
 	Timeline(archive.StoreID, archive.TimelineID) remedy.Plan
 	OtherStore(own, other archive.StoreID) remedy.Plan
+	Rival(place string) remedy.Plan
 	Chosen(own archive.StoreID) remedy.Plan
 }
 

@@ -3,7 +3,6 @@ package audit
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,31 +10,18 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Repair returns the plan for a destination whose use has ended with err, which may be nil.
 func Repair(place string, err error) remedy.Plan {
-	const retries = "The server retries by itself"
-	if destination.IsURL(place) {
-		return remedy.Do(remedy.RepairPlace(place).Noting(retries))
-	}
-	dir := absolute(place)
-	step := remedy.RepairPlace(dir)
-	switch {
-	case errors.Is(err, backup.ErrNoRoom), errors.Is(err, syscall.ENOSPC):
-		step = remedy.FreeSpace(dir)
-	case errors.Is(err, fs.ErrPermission):
-		step = remedy.Permit(dir, err)
-	}
-	return remedy.Do(step.Noting(retries))
+	return diagnose.Place(place, err).Noting("The server retries by itself")
 }
 
 func absolute(dir string) string { return destination.Dir(dir).Absolute().String() }
@@ -75,7 +61,7 @@ func (r refuser) refusal(err error, store archive.StoreID) condition.Evidence {
 		return broken(condition.BuriedSnapshot, refused+"the continuous backup lacks writes of the snapshot "+e.Snapshot.Name(), r.Snapshot(e.Snapshot))
 	}
 	if errors.Is(err, archive.ErrContested) {
-		return broken(condition.BackupRival, refused+archive.ErrContested.Error(), ship.RivalPlan(r.place))
+		return broken(condition.BackupRival, refused+archive.ErrContested.Error(), r.Rival(r.place))
 	}
 	return failing("a restore would fail: "+Cause(err), Repair(r.place, err))
 }

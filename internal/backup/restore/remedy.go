@@ -153,6 +153,20 @@ func (r Remedies) OtherStore(own, other archive.StoreID) remedy.Plan {
 		OrIf("the other store still runs", append(r.Elsewhere(), retire("this store's old", own))...)
 }
 
+// Rival returns the plan for a place to which a clone of the store writes too. The clone shows the same plan.
+func (r Remedies) Rival(place string) remedy.Plan {
+	const staysOff = "It must not start again with that destination, not even at a boot"
+	plan := remedy.If("this store has the right data",
+		remedy.StopOther("the other server that writes to "+place).Noting(staysOff),
+		remedy.Wait("this condition has ended").Noting("That takes five listings of the backup, or five minutes with an interval of 5s. "+
+			"The writes that only the other server has then count as buried_writes"))
+	if r.Hosted == "" {
+		plan = plan.OrIf("this store is the copy, and is to keep running", r.Elsewhere()...)
+	}
+	return plan.OrIf("the other server has the right data", remedy.Redirect("this store's clients", "the other server"), r.onAll(remedy.Stop()).Noting(staysOff)).
+		Losing("the writes that only this store has")
+}
+
 // Chosen returns the plan for a server whose --backup-store names another store than its own.
 func (r Remedies) Chosen(own archive.StoreID) remedy.Plan {
 	anew := slices.Concat([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData(), []remedy.Step{r.onAll(remedy.Start())})
@@ -169,6 +183,11 @@ func (r Remedies) Elsewhere() []remedy.Step {
 // Change returns the steps that change a setting of all the store's servers.
 func (r Remedies) Change(setting, value string) []remedy.Step {
 	return []remedy.Step{r.onAll(remedy.Set(setting, value)), r.onAll(remedy.Restart())}
+}
+
+// IntoEmpty returns the step that restores the newest backup, for a stopped server whose data is gone.
+func (r Remedies) IntoEmpty() remedy.Step {
+	return remedy.Run("restore the backup", slices.Concat([]string{"keelson", "restore"}, r.source(), serverFlags(r.Flags))...)
 }
 
 // Newest returns the steps that replace the store by its newest backup.

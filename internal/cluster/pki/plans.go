@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
@@ -306,10 +307,5 @@ func (k *Keeper) repairExcerpts(err error) remedy.Plan {
 		return remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
 			Or(remedy.Do(remedy.MoveAway(damaged.file))).Losing("any revocations that only this file has")
 	}
-	place := k.o.Backup.String()
-	step := remedy.RepairPlace(place)
-	if errors.Is(err, fs.ErrPermission) && filepath.IsAbs(place) {
-		step = remedy.Permit(place, err)
-	}
-	return remedy.Do(step.Noting("the server needs the folder " + excerptFolder + " there, and retries automatically"))
+	return diagnose.Place(k.o.Backup.String(), err).Noting("the server needs the folder " + excerptFolder + " there, and retries automatically")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 )
 
 // Dir is a Backend in a directory, usually on a share.
@@ -289,16 +290,25 @@ type access struct {
 	group int
 }
 
+// missingError is the path of a directory that must exist.
+type missingError string
+
+func (e missingError) Error() string {
+	return "the directory " + string(e) + " is missing: see whether its share is mounted, and create it only there"
+}
+
+func (missingError) Unwrap() error { return diagnose.ErrNoDirectory }
+
 // accessOf examines a directory that must exist. Its error is never fs.ErrNotExist.
 func accessOf(dir string) (access, error) {
 	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return access{}, fmt.Errorf("the directory %s is missing: see whether its share is mounted, and create it only there", dir)
+		return access{}, missingError(dir)
 	case err != nil:
 		return access{}, err
 	case !info.IsDir():
-		return access{}, fmt.Errorf("%s is not a directory", dir)
+		return access{}, fmt.Errorf("%s is %w", dir, syscall.ENOTDIR)
 	}
 	return access{mode: info.Mode() &^ fs.ModeDir, group: int(info.Sys().(*syscall.Stat_t).Gid)}, nil
 }

@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -93,9 +96,64 @@ func (s *Standby) unusablePlan(trouble error) remedy.Plan {
 			OrIf("you can end that cause at the source", remedy.Correct("the source's settings")).
 			OrIf("you give up the move", remedy.Redirect("the clients", endpoints))
 	}
-	return orIfLost(remedy.If("the source is down", remedy.StartOther(theSource)).
-		OrIf("a firewall is in the way", remedy.Open(endpoints, "the standby")).
-		OrIf("the source's address or certificates have changed", correctFlags...))
+	if u, ok := errors.AsType[*unreachable](trouble); ok {
+		return s.reachPlan(u)
+	}
+	if errors.Is(trouble, errUnchecked) {
+		return remedy.Do(remedy.Wait("the standby has tried its source"))
+	}
+	return orIfLost(remedy.Do(remedy.StartOther("the members of the source that are down").Noting("The source takes connections, but may lack a quorum")))
+}
+
+// reachPlan is for a source to which no connection can be made. A source that has answered runs, so the standby must not take over.
+func (s *Standby) reachPlan(u *unreachable) remedy.Plan {
+	o := s.opts.Source
+	set := func(flag, value, note string) []remedy.Step {
+		return []remedy.Step{remedy.Set(flag, value).Noting(note), remedy.Restart()}
+	}
+	withScheme := func(scheme string) remedy.Plan {
+		urls := o.EndpointList()
+		for i, endpoint := range urls {
+			urls[i] = scheme + "://" + addressOf(endpoint)
+		}
+		return remedy.Do(set(sourceFlag, strings.Join(urls, ","), "")...)
+	}
+	address := addressOf(u.url)
+	host := (&url.URL{Host: address}).Hostname()
+	moved := set(sourceFlag, "URLS", "URLS are the client URLs of the source's members")
+	start := remedy.Do(remedy.StartOther(theSource))
+	switch u.cause {
+	case etcdclient.NoListener:
+		return orIfLost(start.OrIf("it runs at another address", moved...))
+	case etcdclient.UnknownHost:
+		return orIfLost(remedy.Do(remedy.Resolve(host, "the address of the source")).OrIf("that name is wrong", moved...))
+	case etcdclient.ProxyFails:
+		return orIfLost(remedy.Do(remedy.Correct("NO_PROXY in the server's environment").Noting("It must list "+host), remedy.Restart()))
+	case etcdclient.PortNeedsTLS:
+		return withScheme("https")
+	case etcdclient.PortLacksTLS:
+		return withScheme("http")
+	case etcdclient.ServerCertExpired:
+		return remedy.Do(remedy.Renew("the server certificate", "").On(theSource)).OrIf("this machine's clock is wrong", remedy.SetClock())
+	case etcdclient.ServerCertUntrusted:
+		return remedy.Do(set("standby-cacert", "FILE", "FILE has the CA of the source's server certificate")...)
+	case etcdclient.ServerCertMisnamed:
+		return remedy.Do(set(sourceFlag, "URLS", "URLS are the source's client URLs, with names that its certificate has")...)
+	case etcdclient.ClientCertMissing, etcdclient.ClientCertExpired, etcdclient.ClientCertUntrusted, etcdclient.ClientCertRevoked:
+		if o.CertFile != "" {
+			return remedy.Do(remedy.Renew(o.CertFile, "a valid client certificate of the source"), remedy.Restart())
+		}
+		return remedy.Do(slices.Insert(set("standby-key", "KEY", "CERT and KEY are the files of a client of the source"), 0, remedy.Set("standby-cert", "CERT"))...)
+	}
+	return orIfLost(start.OrIf("it is running", remedy.Open(address, "the standby").On(theSource)))
+}
+
+// addressOf returns an endpoint without its scheme.
+func addressOf(endpoint string) string {
+	if _, address, ok := strings.Cut(endpoint, "://"); ok {
+		return address
+	}
+	return endpoint
 }
 
 // fullSourcePlan is for a source with the alarm NOSPACE. It compacts etcd only as far as the standby has copied it.

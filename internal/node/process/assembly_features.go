@@ -30,7 +30,7 @@ func (a *assembly) configureFeatures() error {
 		return err
 	}
 	if continuous != nil {
-		continuous.Conditions, continuous.Buried = a.conditions, a.remedies.Timeline
+		continuous.Conditions, continuous.Buried, continuous.Rival = a.conditions, a.remedies.Timeline, a.remedies.Rival
 		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place, a.logger) }
 	}
 	a.features.healing = a.healingOptions(continuous)

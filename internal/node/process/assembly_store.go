@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
@@ -60,6 +61,11 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if err := a.configureFeatures(); err != nil {
 		return store.Options{}, err
 	}
+	client := clientOf(f)
+	if a.host.OwnsProcess && usesDatabase(f) && f.BackupDestination().IsSet() {
+		client.Restore = []remedy.Step{a.remedies.IntoEmpty()}
+	}
+	o.Diagnose = func(err error) (string, remedy.Plan) { return diagnose.Database(err, client) }
 	if f.Relaxed() {
 		o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
 	}

@@ -82,7 +82,7 @@ func (p *Process) prepare(ctx context.Context) error {
 		}
 	}
 	settings := newSettingsProof(p.given, p.host)
-	settings.others = p.otherNames
+	settings.others, settings.conditions = p.otherNames, p.conditions
 	if err := p.configure(""); err != nil {
 		return err
 	}

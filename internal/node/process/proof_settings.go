@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -21,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
@@ -35,6 +34,8 @@ type settingsProof struct {
 	program program
 	// others returns the names of the other members. Optional.
 	others func() []string
+	// conditions are those of the server. Optional.
+	conditions *condition.List
 }
 
 // newSettingsProof should be called before the start reads its files.
@@ -147,28 +148,11 @@ func (p *settingsProof) repair(err error, files []string) remedy.Plan {
 // reconnect returns the plan for a database that serves the open connections, but takes no new one.
 func (p *settingsProof) reconnect(next *config.Options, err error) remedy.Plan {
 	const note = "until then the server works only as long as its connections stay open, so a restart would fail"
-	const wrongPassword, notAdmitted = "28P01", "28000"
-	var state string
-	if refusal, ok := errors.AsType[interface {
-		error
-		SQLState() string
-	}](err); ok {
-		state = refusal.SQLState()
+	if p.conditions.Holds(condition.NoLeader) { // no connection is left
+		return remedy.Do(remedy.Follow(condition.NoLeader))
 	}
-	step := remedy.RepairPlace(remedy.Database)
-	switch lookup, unresolved := errors.AsType[*net.DNSError](err); {
-	case state == wrongPassword && next.DatastorePasswordFile != "":
-		step = remedy.Correct(restore.Absolute(next.DatastorePasswordFile))
-	case state == wrongPassword:
-		step = remedy.Correct("the database's password in the server's settings")
-	case state == notAdmitted:
-		step = remedy.Correct("the role or its line in pg_hba.conf").On(remedy.Database)
-	case unresolved:
-		step = remedy.Resolve(lookup.Name, "the database's address")
-	case errors.Is(err, syscall.ECONNREFUSED):
-		step = remedy.Open(databaseOf(next), next.Name).On(remedy.Database)
-	}
-	return remedy.Do(step.Noting(note))
+	_, plan := diagnose.Database(err, clientOf(next))
+	return plan.Noting(note)
 }
 
 // reachFlags matches the flags that decide who can reach a server, and whom it trusts.

@@ -2,12 +2,14 @@ package process
 
 import (
 	"os"
+	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/status/diagnose"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -21,8 +23,30 @@ func siteOf(o *config.Options, host Host) remedy.Site {
 	if host.OwnsProcess && o.Machine.Network == nil && runsAsService() {
 		site.Service = packagedService
 		site.Alike = o.PKIDir != ""
+		if u, err := user.Current(); err == nil && u.Uid != "0" {
+			site.User, site.Dirs = u.Username, ownDirs(o)
+		}
 	}
 	return site
+}
+
+// ownDirs returns the directories of the settings, the keys and the data.
+func ownDirs(o *config.Options) (dirs []string) {
+	all := []string{o.PKIDir, o.DataDir, o.WALDir}
+	if o.ConfigFile != "" {
+		all = slices.Insert(all, 0, filepath.Dir(o.ConfigFile))
+	}
+	for _, dir := range all {
+		if dir != "" && (dir != o.DataDir || hasFiles(o)) {
+			dirs = append(dirs, restore.Absolute(dir))
+		}
+	}
+	return dirs
+}
+
+// clientOf describes a server for the plans about its database.
+func clientOf(o *config.Options) diagnose.Client {
+	return diagnose.Client{PasswordFile: absoluteIfSet(o.DatastorePasswordFile)}
 }
 
 // installationOf recognizes the layouts of package installed.

@@ -139,7 +139,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if found := s.checkPaths(ctx); found != nil {
 		return found
 	}
-	if found := s.checkLocks(ctx); found != nil {
+	if found := s.checkDatabase(ctx); found != nil {
 		return found
 	}
 	if s.raft != nil {
@@ -166,15 +166,14 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		return planned(condition.StorageFailing, diskOf(place)+" hangs", awaitDisk(place).Or(health.Relax()))
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
+	case place == remedy.Database && s.opts.Diagnose != nil:
+		return s.databaseFails(err)
 	}
 	cause, repair := etcdv3.Explain(err), remedy.RepairDisk(place)
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && s.raft != nil {
 		cause += " (" + errno.Error() + ")"
 	}
-	switch {
-	case place == remedy.Database:
-		repair = remedy.RepairPlace(place)
-	case errors.Is(err, fs.ErrPermission):
+	if errors.Is(err, fs.ErrPermission) {
 		return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(permit(err, s.opts.Dirs)...))
 	}
 	return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(repair.Noting("the server's log has the details")))

@@ -1,45 +1,76 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/etcdv3"
 )
 
 // This file finds out why a store cannot use a database that others administer.
 
-// lockTimeout limits the search for the holder of a lock.
-const lockTimeout = 500 * time.Millisecond
+// obstacleTimeout limits the search for the cause.
+const obstacleTimeout = 500 * time.Millisecond
 
-// lockFinder is a log whose tables other programs can lock.
-type lockFinder interface {
-	LockHolder(context.Context) (pid, who string, _ error)
+// obstacleFinder is a log in such a database.
+type obstacleFinder interface {
+	Obstacle(context.Context) (responds bool, _ error)
 }
 
-// checkLocks asks the database only if the store has trouble. It also sets Store.databaseRuns.
-func (s *Store) checkLocks(ctx context.Context) []condition.Condition {
-	log, ok := s.log.(lockFinder)
-	if !ok || s.HasLeader() && s.failure() == nil {
-		s.databaseRuns.Store(false)
+// diagnosis is what the last check has found out about the database.
+type diagnosis struct {
+	responds bool
+	// cause is "" if it is unknown.
+	cause string
+	plan  remedy.Plan
+}
+
+func (s *Store) databaseRuns() bool {
+	d := s.diagnosis.Load()
+	return d != nil && d.responds
+}
+
+// checkDatabase asks the database only if the store has trouble. It leaves a lost connection to no_leader.
+func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
+	log, ok := s.log.(obstacleFinder)
+	if !ok || s.opts.Diagnose == nil || s.HasLeader() && s.failure() == nil {
+		s.diagnosis.Store(nil)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
+	ctx, cancel := context.WithTimeout(ctx, obstacleTimeout)
 	defer cancel()
-	pid, who, err := log.LockHolder(ctx)
-	if s.databaseRuns.Store(err == nil); pid == "" {
+	responds, err := log.Obstacle(ctx)
+	d := &diagnosis{responds: responds}
+	d.cause, d.plan = s.opts.Diagnose(err)
+	if s.diagnosis.Store(d); !responds || d.cause == "" {
 		return nil
 	}
-	end := remedy.Execute("SELECT pg_terminate_backend(" + pid + ")").Noting("that rolls back the session's transaction")
-	return planned(condition.StorageFailing, "the database session "+pid+" ("+who+") has locked a table of the store, so writes fail",
-		remedy.Do(end).OrIf("its work must finish, and the writes can wait", remedy.Wait("that session has ended its transaction")))
+	return planned(condition.StorageFailing, d.cause+", so writes fail", d.plan)
 }
 
-// whyNoDatabase implements usage.Options.WhyNoLeader. It returns no plan unless the database has responded to the last check.
+// databaseFails returns the condition for an operation that has failed with err, although checkDatabase has reported nothing.
+func (s *Store) databaseFails(err error) []condition.Condition {
+	cause, plan := s.opts.Diagnose(err)
+	switch d := s.diagnosis.Load(); {
+	case d != nil && !d.responds && !s.HasLeader():
+		cause, plan = d.cause, remedy.Do(remedy.Follow(condition.NoLeader))
+	case d != nil && d.cause != "":
+		cause, plan = d.cause, d.plan
+	}
+	return planned(condition.StorageFailing, "the database fails: "+cmp.Or(cause, etcdv3.Explain(err)), plan)
+}
+
+// whyNoDatabase implements usage.Options.WhyNoLeader. It returns no plan if the last check has found out nothing.
 func (s *Store) whyNoDatabase() (cause string, _ remedy.Plan) {
-	if !s.databaseRuns.Load() {
+	d := s.diagnosis.Load()
+	switch {
+	case d == nil, !d.responds && d.cause == "":
 		return "", nil
+	case !d.responds:
+		return "the server has no connection to its database, so writes fail: " + d.cause, d.plan
 	}
 	const unreadable = "the database runs, but the server cannot read the store's tables, so writes fail"
 	for _, name := range []condition.Name{condition.DamagedValue, condition.StorageFailing} {
@@ -47,5 +78,5 @@ func (s *Store) whyNoDatabase() (cause string, _ remedy.Plan) {
 			return unreadable, remedy.Do(remedy.Follow(name))
 		}
 	}
-	return unreadable, remedy.Do(remedy.RepairPlace(remedy.Database).Noting("the server's log has the details"))
+	return unreadable, d.plan
 }

@@ -52,6 +52,8 @@ type Options struct {
 	Dirs []string
 	// Installed is the flag that leads keelson restore to the server's settings. Default: --local.
 	Installed string
+	// Diagnose returns the cause that an error of the database shows, or "", and the plan. Optional.
+	Diagnose func(error) (cause string, _ remedy.Plan)
 	// Restore returns the steps that give a stopped single server the data of a snapshot file. Optional.
 	Restore func(snapshot string) []remedy.Step
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.

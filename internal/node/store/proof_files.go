@@ -51,7 +51,7 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 	switch {
 	case !ok:
 		return condition.Evidence{State: condition.NotShown, Text: "that depends on the database"}
-	case !s.HasLeader() && s.databaseRuns.Load():
+	case !s.HasLeader() && s.databaseRuns():
 		return condition.Evidence{State: condition.NotKnown, Text: "the server cannot read the store's tables"}
 	case !s.HasLeader():
 		return condition.Evidence{State: condition.NotKnown, Text: "the server has no connection to its database"}
@@ -167,7 +167,7 @@ func Obstacle(err error, dirs []string) []condition.Condition {
 		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(permit(err, dirs)...))
 	case errors.Is(err, syscall.EROFS):
 		const note = "its file system is mounted read-only. If disk errors are the cause, the kernel's log shows them"
-		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.RepairPlace(path).Noting(note)))
+		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.Remount(path).Noting(note)))
 	}
 	return nil
 }

@@ -167,7 +167,7 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
 	usageOptions := s.usageOptions()
-	if _, ok := s.log.(lockFinder); ok {
+	if _, ok := s.log.(obstacleFinder); ok {
 		usageOptions.WhyNoLeader = s.whyNoDatabase
 	}
 	if s.raft != nil {

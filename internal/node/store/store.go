@@ -53,8 +53,8 @@ type Store struct {
 	// One of these is the group. The other is nil.
 	raft   Replicated
 	equals Equals
-	// databaseRuns is set if the store has trouble with a shared database, which has responded to the last check.
-	databaseRuns atomic.Bool
+	// diagnosis is nil unless the store has trouble with a shared database.
+	diagnosis atomic.Pointer[diagnosis]
 
 	cluster, member atomic.Uint64                // the IDs, once they are known
 	disk            atomic.Pointer[usagepb.Disk] // see checkRoom

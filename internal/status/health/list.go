@@ -88,10 +88,7 @@ func besideLeader(p remedy.Plan, leader string) remedy.Plan {
 	if len(p) == 0 || p.Quoted() {
 		p = remedy.Do(remedy.Wait("the server has found the leader").Noting("The network between the members, or another condition, keeps it from that"))
 	}
-	p = p.Map(func(s remedy.Step) remedy.Step { return s }) // a copy that may be changed
-	last := &p[0].Steps[len(p[0].Steps)-1]
-	last.Note = strings.TrimPrefix(last.Note+". Do not recover: "+leader+" leads the cluster", ". ")
-	return p
+	return p.Noting("Do not recover: " + leader + " leads the cluster")
 }
 
 // Add returns the entries with a condition of one more server.

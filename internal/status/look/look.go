@@ -42,13 +42,15 @@ func Port(ctx context.Context, from machine.Machine, rawURL string) picture.Port
 	case err == nil:
 		conn.Close()
 		port.Reach = picture.Open
-	case isLookup && lookup.IsNotFound:
+	case isLookup && !lookup.IsTimeout && bounded.Err() == nil:
 		port.Reach = picture.NoName
 	case errors.Is(err, syscall.ECONNREFUSED):
 		port.Reach = picture.Refused
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		port.Reach = picture.NoRoute
-	case isLookup, took < dialTimeout, took > dialTimeout+time.Second: // the caller had too little time, or this process was starved
+	case took < dialTimeout, took > dialTimeout+time.Second: // the caller had too little time, or this process was starved
+	case isLookup:
+		port.Reach = picture.NoDNS
 	case isNet && failure.Timeout():
 		port.Reach = picture.Silent
 	}

@@ -2,7 +2,6 @@ package picture
 
 import (
 	"cmp"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -114,15 +113,11 @@ func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 	i := slices.IndexFunc(m.Seen, func(s Sighting) bool { return s.forMachines().fails() })
 	port := m.Seen[i].forMachines()
 	switch port.Reach {
-	case Refused: // the machine is there, and its server is not
+	case Refused, NoName: // the machine is there, and its server is not; or see blameDNS
 		return plan
 	case Foreign:
 		other := remedy.StopOther("the program that responds at " + port.Address + " in place of " + m.Name)
 		return remedy.If(m.Name+" is still at that address", other, plan[0].Steps[0]).Or(plan[1:])
-	case NoName:
-		host, _, _ := net.SplitHostPort(port.Address)
-		opens := func(w remedy.Way) bool { return w.Steps[0].Action == remedy.ActionOpen }
-		return plan[:1].OrIf(m.Name+" is running", remedy.Resolve(host, "its address")).Or(slices.DeleteFunc(slices.Clone(plan[1:]), opens))
 	}
 	first := plan[:1].Map(func(s remedy.Step) remedy.Step {
 		return s.Noting("Its address is " + port.Address + ", and " + failures[port.Reach] + ". So the machine may be off")

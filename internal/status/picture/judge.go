@@ -30,6 +30,8 @@ type judge struct {
 	Verdict
 	// causes has a finding for each machine whose trouble is explained.
 	causes map[string]condition.Name
+	// cutOff has the machines whose own connections fail, so that their sightings say nothing about the others.
+	cutOff []string
 }
 
 // Judge returns the verdict. It does not change the picture.
@@ -40,6 +42,9 @@ func (p *Picture) Judge() Verdict {
 		j.addOwnConditions(m)
 	}
 	for _, m := range p.Machines {
+		j.judgeOutgoing(m)
+	}
+	for _, m := range p.Machines {
 		j.judgeClock(m)
 		j.judgePorts(m)
 		j.judgeDatabase(m)
@@ -47,6 +52,7 @@ func (p *Picture) Judge() Verdict {
 	}
 	j.judgeAbsences()
 	j.correctPlans()
+	j.blameDNS()
 	j.guardQuorum()
 	j.alignQuotas()
 	j.dropEchoes()

@@ -44,7 +44,7 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	var failed Port
 	var from []string
 	for _, s := range m.Seen {
-		if port := of(s); port.fails() && s.by != m.Name {
+		if port := of(s); port.fails() && s.by != m.Name && !slices.Contains(j.cutOff, s.by) {
 			failed, from = port, append(from, s.by)
 		}
 	}

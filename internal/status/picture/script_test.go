@@ -66,6 +66,8 @@ type node struct {
 	onPostgres, otherDatabase    bool
 	pooled, masqueraded, noQuota bool
 	directoryDeleted             bool
+	cannotCall, hearsLeader      bool
+	noDNS, dnsHangs, pod         bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -96,6 +98,16 @@ func (w *world) apply(t *testing.T, words []string) {
 		case "no-name":
 			n.noName = true
 			n.off = true
+		case "drops-outgoing":
+			n.cannotCall = true
+		case "lacks-dns":
+			n.noDNS = true
+		case "dns-hangs":
+			n.dnsHangs = true
+		case "hears-leader":
+			n.hearsLeader = true
+		case "pod":
+			n.pod = true
 		case "hangs":
 			n.hangs = true
 		case "leaving":
@@ -141,13 +153,16 @@ func (w *world) apply(t *testing.T, words []string) {
 func (n *node) runs() bool   { return !n.stopped && !n.off && !n.hangs }
 func (n *node) serves() bool { return n.runs() && !n.spare && n.waitsFor == "" }
 
+// isolated reports whether the node reaches nobody. The others then have a leader or no DNS either, and do not call it.
+func (n *node) isolated() bool { return n.cannotCall || n.noDNS || n.dnsHangs }
+
 func (n *node) port(number string) Port {
 	p := Port{Address: n.ip + ":" + number, Reach: Open}
 	switch {
 	case n.wrongDNS:
 		return Port{Address: n.name + ".example:" + number, IP: "10.0.0.77", Reach: NoRoute}
 	case n.noName:
-		p.Reach = NoName
+		return Port{Address: n.name + ".example:" + number, Reach: NoName}
 	case n.off, n.moved, slices.Contains(n.closed, number):
 		p.Reach = Silent
 	case n.stopped, number == "2379" && !n.serves() && !n.hangs:
@@ -188,12 +203,21 @@ func (w *world) viewOf(observer *node) View {
 		if n == observer {
 			continue
 		}
-		s := Sighting{Name: n.name, Recorded: true, Leaving: n.leaving, ClientURL: "https://" + n.ip + ":2379", Client: n.port("2379")}
+		s := Sighting{Name: n.name, Recorded: !n.pod, Leaving: n.leaving, ClientURL: "https://" + n.ip + ":2379", Client: n.port("2379")}
 		if !w.shared {
 			s.Peer = n.port("2380")
 		}
+		switch name := n.name + ".example:2380"; {
+		case observer.cannotCall:
+			s.Peer.Reach, s.Client.Reach = Silent, Silent
+		case observer.noDNS:
+			s.Peer, s.Client = Port{Address: name, Reach: NoName}, Port{}
+		case observer.dnsHangs:
+			s.Peer, s.Client = Port{Address: name, Reach: NoDNS}, Port{}
+		}
+		calls := !n.cannotCall && !n.noDNS && !n.dnsHangs && !observer.isolated()
 		reached := s.forMachines().Reach == Open && n.runs()
-		if s.Runs = reached || n.runs() && !w.shared; reached { // a machine that nobody reaches has no leader, and calls the others
+		if s.Runs = reached || n.runs() && !w.shared && calls; reached { // a machine that nobody reaches has no leader, and calls the others
 			s.Self = n.self()
 		}
 		if s.Connected = reached && n.serves() && !n.otherDatabase; !s.Connected && !n.spare {
@@ -226,6 +250,10 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 	plan := remedy.Do(remedy.Start().On(away...)).OrIf("it is lost", remedy.Run("evict it", "keelson", "member", "evict"))
 	if len(away) > 0 {
 		own = append(own, condition.Condition{Name: condition.MemberAway, Text: "no connection", Plan: plan.At(remedy.Site{Name: n.name, Service: "keelson", Alike: true})})
+	}
+	if n.isolated() && !n.hearsLeader {
+		own = append(own, condition.Condition{Name: condition.NoLeader, Text: "it has no leader", Plan: plan[:1].
+			OrIf("they are running", remedy.Open("the peer port", "the other members").On(away...)).OrIf("they are lost", remedy.Run("recover", "keelson", "recover")).Losing("writes")})
 	}
 	if o.QuotaBytes = 2e9; n.smallQuota {
 		o.QuotaBytes = 1e6
@@ -266,7 +294,8 @@ func (w *world) verdict() string {
 	e := Evidence{Now: noon}
 	for _, n := range w.listed() {
 		asked := Asked{ID: n.id, Name: n.name}
-		if n.name == w.asker && n.serves() || n.port("2379").Reach == Open && n.serves() {
+		blind := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.name == w.asker && n.isolated() })
+		if n.name == w.asker && n.serves() || n.port("2379").Reach == Open && n.serves() && !blind {
 			e.Overviews = append(e.Overviews, w.overviewOf(n))
 		} else {
 			asked.Error = "no response"

@@ -84,6 +84,8 @@ const (
 	Silent  Reach = "silent"
 	NoRoute Reach = "no_route"
 	NoName  Reach = "no_name"
+	// NoDNS means that no name server has responded in time. A slow one looks the same, so that alone is no failure.
+	NoDNS Reach = "no_dns"
 	// Foreign means that a program without the machine's key has answered.
 	Foreign Reach = "foreign"
 )

@@ -20,14 +20,18 @@ const (
 	ActionMoveAway Action = "move_away"
 	ActionRenew    Action = "renew"
 	ActionPermit   Action = "permit"
+	ActionCreate   Action = "create"
+	ActionSetUser  Action = "set_user"
 
 	ActionFreeSpace   Action = "free_space"
 	ActionRepairDisk  Action = "repair_disk"
 	ActionFasterDisk  Action = "faster_disk"
 	ActionMount       Action = "mount"
+	ActionRemount     Action = "remount"
 	ActionRepairPlace Action = "repair_place"
 
 	ActionOpen       Action = "open"
+	ActionLetOut     Action = "let_out"
 	ActionAssign     Action = "assign"
 	ActionSetClock   Action = "set_clock"
 	ActionResolve    Action = "resolve"
@@ -70,17 +74,21 @@ var actions = map[Action]action{
 	ActionMoveAway: {true, "move {target} away{on}"},
 	ActionRenew:    {true, "replace {target}{on} with {value}"},
 	ActionPermit:   {true, "let the server's user {value}{on}"},
+	ActionCreate:   {true, "create {target}{on}"},
+	ActionSetUser:  {true, "give the server's user and its files{on} the user ID {value}"},
 
 	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
 	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
 	ActionFasterDisk:  {true, "move {target}{on} to a faster disk, or to one that nothing else uses"},
 	ActionMount:       {true, "mount {value} at {target}{on}"},
+	ActionRemount:     {true, "mount the file system of {target} again{on}, for reading and writing"},
 	ActionRepairPlace: {true, "make {target} writable again{on}"},
 
 	ActionOpen:       {true, "allow connections from {value} to {target}{on}"},
+	ActionLetOut:     {true, "allow outgoing connections to {target}{on}"},
 	ActionAssign:     {true, "assign the address {target} again{on}"},
 	ActionSetClock:   {true, "set the clock{on}"},
-	ActionResolve:    {false, "make DNS resolve {target} to {value}"},
+	ActionResolve:    {false, "make DNS{on} resolve {target} to {value}"},
 	ActionRaiseLimit: {true, "raise the server's limit of open files{on}"},
 
 	ActionStartOther:  {false, "start {target}"},
@@ -147,6 +155,12 @@ func Renew(path, with string) Step {
 	return Step{Action: ActionRenew, Target: path, Value: cmp.Or(with, "a renewed certificate")}
 }
 
+// Create returns a step that makes an empty directory or bucket.
+func Create(name string) Step { return Step{Action: ActionCreate, Target: name} }
+
+// SetUser returns a step that changes the ID of a stopped server's user. shared is a directory in which other machines have files too.
+func SetUser(id, shared string) Step { return Step{Action: ActionSetUser, Target: shared, Value: id} }
+
 // FreeSpace returns a step that makes room on the disk of a path.
 func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }
 
@@ -159,11 +173,17 @@ func FasterDisk(path string) Step { return Step{Action: ActionFasterDisk, Target
 // Mount returns a step that mounts something at a path, such as "the shared directory".
 func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
 
-// RepairPlace returns a step for the directory or bucket of a backup or a witness.
+// Remount returns a step for a path whose mount is read-only or stale.
+func Remount(path string) Step { return Step{Action: ActionRemount, Target: path} }
+
+// RepairPlace returns a step for a directory or bucket that fails for an unknown cause. Package diagnose has the plans for known ones.
 func RepairPlace(name string) Step { return Step{Action: ActionRepairPlace, Target: name} }
 
 // Open returns a step that lets connections reach an address. from names those that are kept out.
 func Open(address, from string) Step { return Step{Action: ActionOpen, Target: address, Value: from} }
+
+// LetOut returns a step for a machine whose own firewall keeps it from some addresses.
+func LetOut(addresses ...string) Step { return Step{Action: ActionLetOut, Target: List(addresses)} }
 
 // Assign returns a step that gives a machine its IP address back.
 func Assign(ip string) Step { return Step{Action: ActionAssign, Target: ip} }

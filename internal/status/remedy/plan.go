@@ -12,6 +12,7 @@ package remedy
 import (
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // Plan lists the ways to end a problem.
@@ -81,6 +82,14 @@ func (s Step) Noting(fact string) Step {
 	return s
 }
 
+// Noting returns the plan with one more fact at the end of its first way.
+func (p Plan) Noting(fact string) Plan {
+	p = p.Map(func(s Step) Step { return s }) // a copy that may be changed
+	last := &p[0].Steps[len(p[0].Steps)-1]
+	last.Note = strings.TrimPrefix(last.Note+". "+Capital(fact), ". ")
+	return p
+}
+
 // Steps returns the steps of all ways.
 func (p Plan) Steps() (all []Step) {
 	for _, way := range p {
@@ -140,6 +149,9 @@ type Site struct {
 	File string
 	// Service is the server's unit in systemd, or "".
 	Service string
+	// User is the user of the Service, and Dirs are the directories in which that user has files.
+	User string   `json:",omitempty"`
+	Dirs []string `json:",omitempty"`
 	// Alike is set if the other servers are run in the same way, as they are after keelson init and keelson join with the package.
 	Alike bool
 	// Spellings is set if the server is not run by keelson serve. It has the flag or variable that stands for each setting, such as
@@ -167,6 +179,11 @@ func (p Plan) At(site Site) Plan {
 			}
 		case ActionSet, ActionUnset:
 			s.File = site.File
+		case ActionSetUser:
+			if site.User != "" {
+				chown := slices.Concat(Words{"chown", "-R", "--from=" + site.User, s.Value}, site.Dirs, Words{s.Target})
+				s.Words = Words{"sh", "-c", chown.String() + " && " + Words{"usermod", "--uid", s.Value, site.User}.String()}
+			}
 		}
 		return s
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -211,7 +212,7 @@ func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.T
 		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Alone)
 	case top != t:
 		k.quiet = 0
-		k.reportRival(store, top)
+		k.reportRival(store, top, condition.BuriedWrites) // the rival runs, and would bury more
 		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Rival)
 	case !t.Contested:
 	case k.quiet < quietRounds:

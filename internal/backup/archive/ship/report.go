@@ -46,24 +46,18 @@ func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *a
 	return nil
 }
 
-// reportRival reports that another timeline was the newest one a short while ago.
-func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
+// reportRival reports that another timeline was the newest one a short while ago. causes lists what cannot be cured while that lasts.
+func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline, causes ...condition.Name) {
 	s.update(func(st *state) { st.rival = true })
-	s.opts.Conditions.Set(condition.Condition{
-		Name: condition.BackupRival,
-		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s",
-			store.ID, archive.Describe([]*archive.Timeline{other})),
-		Plan: RivalPlan(s.opts.Place.String()),
-	})
-}
-
-// RivalPlan returns the plan for backup_rival.
-func RivalPlan(place string) remedy.Plan {
-	stopOther := remedy.StopOther("the other server that writes to " + place).
-		Noting("The condition ends once five listings show no new uploads from it. The writes that only it has then count as buried_writes")
-	return remedy.If("this store has the right data", stopOther).
-		OrIf("the other server has the right data", remedy.Redirect("this store's clients", "the other server"), remedy.Stop().On(remedy.AllServers)).
-		Losing("the writes that only this store has")
+	c := condition.Condition{
+		Name: condition.BackupRival, Causes: causes,
+		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s. "+
+			"It may run on a copy of this machine or of its disk", store.ID, archive.Describe([]*archive.Timeline{other})),
+	}
+	if s.opts.Rival != nil {
+		c.Plan = s.opts.Rival(s.opts.Place.String())
+	}
+	s.opts.Conditions.Set(c)
 }
 
 // EncryptionPlan returns the plan for a server that has no recipient, although the backup is encrypted.

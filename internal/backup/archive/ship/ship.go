@@ -39,6 +39,8 @@ type Options struct {
 	// Conditions gets the states that need an operator. Buried returns the plan for a timeline with buried writes. Both are optional.
 	Conditions *condition.List
 	Buried     func(archive.StoreID, archive.TimelineID) remedy.Plan
+	// Rival returns the plan for a place to which a clone writes too. Optional.
+	Rival func(place string) remedy.Plan
 	// Chosen is the store that --restore-if-empty was given, or 0.
 	Chosen archive.StoreID
 	// NewStore is the ID for a store that has none yet. Optional: see uploader.identify.
