@@ -12,6 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/look"
+	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -102,45 +104,40 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 
 // takeOrder answers "keelson member recover", and refuses "keelson member accept".
 func (m *manager) takeOrder(ctx context.Context) {
-	obeyed := m.flags.Obey(m.logger, func(order datadir.Order, preview bool) (stake string, _ error) {
-		switch survey, own, err := m.mayRecover(ctx, order); {
-		case err != nil:
-			return "", err
-		case preview:
-			return m.outage(survey).Advice(), nil
-		default:
-			return "", m.announceRecovery(ctx, survey, own)
+	obeyed := m.flags.Obey(m.logger, func(order datadir.Order, preview bool) (string, error) {
+		survey, own, stake, err := m.mayRecover(ctx, order)
+		if err != nil || preview {
+			return stake, err
 		}
+		return "", m.announceRecovery(ctx, survey, own)
 	})
 	if obeyed != datadir.NoOrder {
 		m.member.end(&start.Transition{To: start.Recovering, Why: "the operator has ordered this member to recover the cluster"})
 	}
 }
 
-var errHasLeader = errors.New("the cluster has a leader, and needs no recovery")
-
-// mayRecover returns an error unless this member may recover. Otherwise it returns the survey that shows so, and its own state in it.
-func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (selfmanage.Survey, *peerspb.State, error) {
+// mayRecover returns an error unless this member may recover. Otherwise it returns the survey that shows so, its own state in it, and
+// what is at stake.
+func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (survey selfmanage.Survey, own *peerspb.State, stake string, err error) {
 	if order == datadir.Accept {
-		return nil, nil, errors.New("this member is not superseded, so there is no loss to accept")
+		return nil, nil, "", errors.New("this member is not superseded, so there is no loss to accept")
 	}
 	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == datadir.Recover {
 		m.backups.compareNow(ctx) // before the survey, which must be recent
 	}
-	survey, own, err := m.surveyAll(ctx)
-	switch leader, _, _, _ := m.log.Leader(); {
-	case err != nil:
-		return nil, nil, err
-	case leader != 0 || own.Leader != 0:
-		return nil, nil, errHasLeader
+	if own, err = m.state(ctx, nil); err != nil {
+		return nil, nil, "", err
 	}
-	switch outage := m.outage(survey); {
-	case outage.Newest != own.Member:
-		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice())
-	case outage.Lossy && order != datadir.RecoverWithLoss:
-		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice())
+	all := m.allServers()
+	p := look.Histories(ctx, m.surveyor().dialing.Machine, all, func() selfmanage.Survey {
+		survey = m.surveyor().ask(ctx, all, own)
+		return survey
+	})
+	if leader, _, _, _ := m.log.Leader(); leader != 0 { // it may have been elected during the survey
+		return nil, nil, "", picture.ErrHasLeader
 	}
-	return survey, own, nil
+	stake, err = p.Recovering(picture.Recovery{Own: own, Outage: m.outage(survey), AcceptLoss: order == datadir.RecoverWithLoss})
+	return survey, own, stake, err
 }
 
 // announceRecovery tells the others before this member falls silent. One of them would otherwise seem to have the newest data.

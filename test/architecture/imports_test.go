@@ -86,8 +86,8 @@ var allowed = map[string]string{
 	"internal/node/token":                 "sqllog sqllog/mvcc",
 	"internal/status/bugreport":           "internal/protocol/bugreportpb",
 	"internal/status/bundle":              "internal/status/bugreport internal/protocol/bugreportpb internal/status/top internal/protocol/usagepb",
-	"internal/status/look":                "internal/cluster/pki internal/cluster/trust internal/status/picture",
-	"internal/status/picture":             "internal/protocol/usagepb internal/status/health",
+	"internal/status/look":                "internal/cluster/pki internal/cluster/selfmanage internal/cluster/trust internal/status/picture",
+	"internal/status/picture":             "internal/cluster/selfmanage internal/protocol/peerspb internal/protocol/usagepb internal/status/health",
 	"internal/status/survey":              "internal/cluster/pki internal/protocol/usagepb internal/status/look internal/status/picture internal/status/top",
 	"internal/status/health":              "internal/protocol/usagepb sqllog/mvcc",
 	"internal/status/usage":               "internal/status/health internal/protocol/usagepb sqllog sqllog/mvcc",
@@ -121,7 +121,7 @@ var allowed = map[string]string{
 	"internal/move/standby": `drivers etcdfile internal/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/status/health
 		internal/node/store server/history/historypb sqllog sqllog/mvcc`,
 	"internal/cluster": `drivers drivers/raft drivers/sqlite internal/node/datastore internal/cluster/discovery internal/node/store internal/cluster/selfmanage internal/protocol/peerspb server/config
-		internal/node/start internal/cluster/oldcopy internal/cluster/equals/loss internal/damage/salvage internal/cluster/witness internal/lineage/raise
+		internal/node/start internal/cluster/oldcopy internal/cluster/equals/loss internal/damage/salvage internal/cluster/witness internal/lineage/raise internal/status/look internal/status/picture
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/cluster/equals": "drivers internal/cluster/equals/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `internal/status/health internal/status/look internal/status/picture backup internal/backup/archive internal/backup/archive/ship compact drivers drivers/memory etcdfile internal/node/datastore internal/cluster
@@ -192,9 +192,9 @@ var allowed = map[string]string{
 	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/backup/history internal/backup/source internal/etcdclient internal/node/quota
 		internal/protocol/quotapb internal/status/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
-	"internal/cli/membercmd": `internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
+	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
 		internal/protocol/sizepb internal/etcdclient`,
-	"internal/cli/pastcmd": `internal/status/survey backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
+	"internal/cli/pastcmd": `internal/status/picture backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
 		internal/cluster/selfmanage internal/backup/timemachine internal/backup/archive internal/backup/history
 		internal/backup/audit internal/damage/heal internal/status/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/host/catalogbackup

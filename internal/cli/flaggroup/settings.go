@@ -113,21 +113,6 @@ func InDataDir(f *command.Flags, dir string, do func(dir string) error) error {
 	return s.AsUser(func() error { return do(dir) })
 }
 
-// LocalPKIDir returns the --pki-dir of the server that has a data directory, or of the server of --local. It returns "" if that is unknown.
-func LocalPKIDir(f *command.Flags, dataDir string) string {
-	m, err := searchMachine(f.Program, local.Alternative{})
-	if err != nil {
-		return ""
-	}
-	for _, s := range m.Servers {
-		onlyOne := Local(f) && !f.Given("data-dir") && len(m.Servers) == 1
-		if s.Settings != nil && (onlyOne || dataDir != "" && s.Settings.DataDir == restore.Absolute(dataDir)) {
-			return s.Settings.PKIDir
-		}
-	}
-	return ""
-}
-
 // LocalDir returns the --dir with which keelson init or keelson join has set up the server of --local.
 func LocalDir(f *command.Flags) (string, error) {
 	s, err := findServer(f, local.Alternative{Flag: "dir", Value: dirOf})

@@ -10,7 +10,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/status/survey"
 )
 
 // MemberRecover is "keelson member recover".
@@ -139,9 +138,6 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	if o.acceptLoss {
 		order = datadir.RecoverWithLoss
 	}
-	if warning := survey.BeforeGoingOnAlone(ctx, flaggroup.LocalPKIDir(p.Flags, o.dataDir), p.Machine); warning != "" {
-		p.Note(warning)
-	}
 	if o.dryRun {
 		return o.preview(ctx, p, order, recoveryEffect)
 	}
@@ -157,6 +153,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	}
 	return p.Result(map[string]any{"changed": true},
 		"the member has accepted the request, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
+			"Make sure that the lost members are stopped. If only the network is cut, they may still take writes.\n"+
 			"Start the other servers empty, and they join. Follow that in its log, or with keelson member list.\n"+
 			"If this data is from before a resize, run keelson member resize again. After keelson init, replace or evict the lost machines instead")
 }

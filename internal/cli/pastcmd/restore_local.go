@@ -22,7 +22,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
-	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -253,13 +252,11 @@ func (r *replacement) obstacle(ctx context.Context) error {
 			"  1. Stop all servers, and move their data away.\n  2. Run here: %s\n"+
 			"  3. Repeat that on each member, with the flags that it prints. Then start all servers", condition.Command(flags...))
 	}
-	if err := in.checkOthersStopped(ctx, r.others); err != nil {
-		return err
-	}
-	if warning := survey.BeforeGoingOnAlone(ctx, o.PKIDir, o.Machine); warning != "" {
+	warning, err := in.mayRestore(ctx, r.others)
+	if warning != "" && err == nil {
 		in.p.Note(warning)
 	}
-	return nil
+	return err
 }
 
 // steps lists what will be done to the server. from is "" if nothing is restored.
@@ -329,7 +326,8 @@ func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result r
 			err = errors.New("interrupted: nothing was restored")
 		}
 	}()
-	if err := errors.Join(in.checkOthersStopped(ctx, r.others), in.makeDirs()); err != nil {
+	_, refusal := in.mayRestore(ctx, r.others) // the question may have taken long
+	if err := errors.Join(refusal, in.makeDirs()); err != nil {
 		return result, err
 	}
 	opts := in.opts

@@ -356,7 +356,7 @@ func TestRestoreLocalCluster(t *testing.T) {
 	c.client("put /b 1")
 	b.systemctl("start")
 	b.wantKeys("/a /b")
-	b.run("restore --local --yes --to 2", 1, "On c, run: systemctl stop keelson", "On a, c, run: keelson restore --local --rejoin")
+	b.run("restore --local --yes --to 2", 1, "stop the server on c:\n  systemctl stop keelson", "Log in to a and c and run:\n  keelson restore --local --rejoin")
 	b.systemctl("stop")
 	c.systemctl("stop")
 	c.run("restore --local --yes --rejoin", 1, "may have the last copy")

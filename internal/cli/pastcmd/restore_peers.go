@@ -1,11 +1,10 @@
 package pastcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/picture"
 )
 
 // This file has the part of "restore --local" for members that manage themselves.
@@ -66,84 +66,27 @@ func (in *installation) rejoinCommand() string {
 	return "keelson restore --dir DIR --rejoin"
 }
 
-// checkOthersStopped returns an error if another server runs with data. The restored member would then begin a second cluster.
-func (in *installation) checkOthersStopped(ctx context.Context, others selfmanage.Peers) error {
+// site describes this server for the plans of the picture.
+func (in *installation) site() selfmanage.Site {
+	s := selfmanage.Site{Name: in.opts.Name}
+	if s.Packaged = in.UnderSystemd; !s.Packaged {
+		s.Dir = in.StateDir
+	}
+	return s
+}
+
+// mayRestore gathers the picture of the other servers, and returns its warning or its refusal.
+func (in *installation) mayRestore(ctx context.Context, others selfmanage.Peers) (warning string, _ error) {
 	if len(others) == 0 {
-		return nil
+		return "", nil
 	}
-	var running selfmanage.Peers
-	var states []string
-	for _, a := range process.Survey(ctx, &in.opts, others) {
-		switch {
-		case a.State == nil && in.listens(ctx, a.URL): // a certificate may have expired
-			states = append(states, fmt.Sprintf("%s listens, but does not say whether it has data (%v)", a.Name, a.Err))
-		case a.State != nil && (a.State.Phase != peerspb.State_EMPTY || a.State.Joining):
-			states = append(states, a.String())
-		default:
-			continue
-		}
-		running = append(running, a.Peer)
-	}
-	if len(running) == 0 {
-		return ctx.Err()
-	}
-	stop := "stop the server"
-	if in.UnderSystemd {
-		stop = "run: systemctl stop keelson"
-	}
-	return fmt.Errorf("other members still run: %s.\n  1. On %s, %s\n  2. Run this command again.\n  3. On %s, run: %s\n"+
-		"If only this member has lost its data, restore nothing. Run here: %s",
-		strings.Join(states, "; "), namesOf(running), stop, namesOf(others), in.rejoinCommand(), in.command("--rejoin"))
+	warning, refusal := process.Histories(ctx, &in.opts, others).Restoring(in.site())
+	return warning, cmp.Or(refusal, ctx.Err()) // after an interruption all servers seem silent
 }
 
-// listens reports whether a peer URL accepts connections.
-func (in *installation) listens(ctx context.Context, peerURL string) bool {
-	u, err := url.Parse(peerURL)
-	if err != nil {
-		return false
-	}
-	network, address := "tcp", u.Host
-	if strings.HasPrefix(u.Scheme, "unix") {
-		network, address = "unix", u.Host+u.Path
-	}
-	conn, err := in.p.Machine.Net().Dial(ctx, &net.Dialer{Timeout: patience / 2}, network, address)
-	if err == nil {
-		_ = conn.Close() // nothing was sent
-	}
-	return err == nil
-}
-
-// findCluster returns the state of another member that has a leader. Without one, this server may have the last copy, or the newest.
-func (in *installation) findCluster(ctx context.Context, others selfmanage.Peers) (*peerspb.State, error) {
-	survey := process.Survey(ctx, &in.opts, others)
-	switch led, err := survey.Led(); {
-	case err != nil, led != nil && (in.opts.Witness != "" || hasMajority(survey, led)): // in a pair the witness stands in
-		return led, err
-	case led != nil:
-		return nil, fmt.Errorf("the others have no quorum without this server, so it may have the newest writes: %v. See: keelson status --local", survey)
-	case survey.HasMember():
-		return nil, fmt.Errorf("no other member has a leader, so there is no cluster to join: %v. "+
-			"If a restore has just finished, try again. Otherwise see: keelson status --local", survey)
-	}
-	return nil, fmt.Errorf("no other member runs with data, so this server may have the last copy: %v. Start the restored member first, or restore here: %s",
-		survey, in.command())
-}
-
-// hasMajority reports whether most voters of a cluster have answered. Members still name a leader for a while after the majority is lost.
-func hasMajority(survey selfmanage.Survey, of *peerspb.State) bool {
-	lead := 0
-	for _, m := range of.Members {
-		switch {
-		case m.Learner:
-		case slices.ContainsFunc(survey, func(a selfmanage.Answer) bool {
-			return a.State.GetCluster() == of.Cluster && a.State.GetMember() == m.Id
-		}):
-			lead++
-		default:
-			lead--
-		}
-	}
-	return lead > 0
+// mayRejoin gathers the picture of the servers, and returns the result of Picture.Rejoining.
+func (in *installation) mayRejoin(ctx context.Context, servers selfmanage.Peers) (led *peerspb.State, joined bool, _ error) {
+	return process.Histories(ctx, &in.opts, servers).Rejoining(picture.Rejoin{Site: in.site(), Witness: in.opts.Witness != ""})
 }
 
 type rejoinedJSON struct {
@@ -165,11 +108,11 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 	if len(others) == 0 {
 		return fmt.Errorf("--rejoin is for members that manage themselves, and the settings name no other peer. To restore this server, run: %s", in.command())
 	}
-	led, err := in.findCluster(ctx, others)
+	led, joined, err := in.mayRejoin(ctx, slices.Concat(own, others))
 	if err != nil {
 		return err
 	}
-	if self := process.Survey(ctx, &in.opts, own); self.HasMember() && self[0].State.Cluster == led.Cluster {
+	if joined {
 		return p.Result(rejoinedJSON{Serves: in.serves()}, fmt.Sprintf("This server is already a member of the same cluster as %s. Nothing was changed.\n"+
 			"To replace its data anyway, stop it first.", led.Name))
 	}
@@ -191,7 +134,7 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 		return err
 	}
 	old := restore.Aside{Label: in.label}
-	if _, err = in.findCluster(ctx, others); err == nil { // the question may have taken long
+	if _, _, err = in.mayRejoin(ctx, others); err == nil { // the question may have taken long
 		err = in.makeDirs()
 	}
 	if err == nil {

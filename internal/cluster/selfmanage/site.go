@@ -139,6 +139,14 @@ func (s Site) restore(purpose string, servers []string, flags ...string) remedy.
 	return step("--dir=DIR").Noting("DIR is the directory with that machine's keelson.yaml")
 }
 
+// RestoreCommand returns the step that restores the newest backup on this installed server.
+func (s Site) RestoreCommand() remedy.Step { return s.restore("restore the backup", []string{s.Name}) }
+
+// RejoinCommand returns the step that sets the data of installed servers aside, so that they copy that of the others.
+func (s Site) RejoinCommand(names ...string) remedy.Step {
+	return s.restore("rejoin the cluster", names, "--rejoin")
+}
+
 // Rejoin returns the steps that set the data of servers aside, and let them join a restored cluster.
 func (s Site) Rejoin(servers Survey) (steps []remedy.Step) {
 	names := servers.Names()

@@ -8,13 +8,19 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/look"
+	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
-// Survey asks servers for their state, with the peer certificates of o. It is for a command, and changes no file.
-// If the certificates are unusable, all servers are silent.
-func Survey(ctx context.Context, o *config.Options, peers selfmanage.Peers) selfmanage.Survey {
+// Histories returns the picture of servers with peers, which it asks with the peer certificates of o. It is for a command, and changes no file.
+func Histories(ctx context.Context, o *config.Options, peers selfmanage.Peers) *picture.Picture {
+	return look.Histories(ctx, o.Machine, peers, func() selfmanage.Survey { return askPeers(ctx, o, peers) })
+}
+
+// askPeers returns only silent servers if the certificates are unusable.
+func askPeers(ctx context.Context, o *config.Options, peers selfmanage.Peers) selfmanage.Survey {
 	dialing := peer.Dialing{Machine: o.Machine}
 	if selfSigns(o.PeerTLS) { // such members verify nothing, and loading would create their certificate
 		dialing.TLS = func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }

@@ -9,12 +9,14 @@ import (
 	"errors"
 	"net"
 	"net/url"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/picture"
 )
@@ -28,11 +30,15 @@ func Port(ctx context.Context, from machine.Machine, rawURL string) picture.Port
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
 		return picture.Port{}
 	}
-	port := picture.Port{Address: u.Host}
+	return dial(ctx, from, "tcp", u.Host)
+}
+
+func dial(ctx context.Context, from machine.Machine, network, address string) picture.Port {
+	port := picture.Port{Address: address}
 	bounded, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	began := time.Now()
-	conn, err := from.Net().Dial(bounded, new(net.Dialer), "tcp", u.Host)
+	conn, err := from.Net().Dial(bounded, new(net.Dialer), network, address)
 	lookup, isLookup := errors.AsType[*net.DNSError](err)
 	failure, isNet := errors.AsType[net.Error](err)
 	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Addr != nil {
@@ -44,7 +50,7 @@ func Port(ctx context.Context, from machine.Machine, rawURL string) picture.Port
 		port.Reach = picture.Open
 	case isLookup && !lookup.IsTimeout && bounded.Err() == nil:
 		port.Reach = picture.NoName
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT):
 		port.Reach = picture.Refused
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		port.Reach = picture.NoRoute
@@ -65,6 +71,26 @@ func At(ctx context.Context, from machine.Machine, m trust.Machine) picture.Sigh
 	s.Client = Port(ctx, from, m.ClientURL)
 	peer.Wait()
 	return s
+}
+
+// Histories returns the picture of servers with peers. ask returns their answers in the order of the list, and the ports are tried meanwhile.
+func Histories(ctx context.Context, from machine.Machine, all selfmanage.Peers, ask func() selfmanage.Survey) *picture.Picture {
+	histories := make([]picture.History, len(all))
+	var looking sync.WaitGroup
+	for i, p := range all {
+		looking.Go(func() {
+			if u, err := url.Parse(p.URL); err == nil && strings.HasPrefix(u.Scheme, "unix") {
+				histories[i].Port = dial(ctx, from, "unix", u.Host+u.Path)
+			} else {
+				histories[i].Port = Port(ctx, from, p.URL)
+			}
+		})
+	}
+	for i, a := range ask() {
+		histories[i].Answer = a
+	}
+	looking.Wait()
+	return picture.Compose(picture.Evidence{Now: from.Now(), Histories: histories})
 }
 
 // Asker has the key of a machine.

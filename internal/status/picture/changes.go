@@ -29,20 +29,6 @@ func Joining(member *View, addresses []string) (peer, client *health.Entry) {
 	return find(member.Others[0].Peer), find(member.Others[0].Client)
 }
 
-// GoingOnAlone returns what the operator should know before a restore or a recovery on one machine, in whole sentences, or "". A machine
-// that does not answer never blocks those.
-func (p *Picture) GoingOnAlone(name string) string {
-	unseen := p.names(func(m *Machine) bool {
-		stopped := m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Refused })
-		return m.Name != name && m.State() < Runs && !stopped
-	})
-	if len(unseen) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("Nothing responds at the address of %s. If only the network is cut, a server may still run there and take writes, "+
-		"and there would then be two clusters. Make sure that it is stopped or lost.", remedy.List(unseen))
-}
-
 // Evicting returns what the operator should know before a machine is evicted, in whole sentences, or "". It refuses nothing,
 // because the machine may be stolen.
 func (p *Picture) Evicting(name string) string {

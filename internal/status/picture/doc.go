@@ -10,5 +10,7 @@
 //	PU5  The store is well only if every machine serves or is a spare, and there is nothing but advice.
 //	PU6  The plans do not together take the data of so many voters that the others have no quorum, unless they name that loss.
 //
+// history.go has the rules for a restore, a rejoin and a recovery.
+//
 // The package does no I/O, and reads no clock.
 package picture

@@ -25,6 +25,8 @@ type Evidence struct {
 	Here *Here
 	// Addresses are those of the command's machine.
 	Addresses []string
+	// Histories are the answers at the peer ports, if the servers were asked there.
+	Histories []History
 }
 
 // Asked is a server that a command has tried to ask.
@@ -55,6 +57,8 @@ type Picture struct {
 	Overviews []*usagepb.OverviewResponse
 	// Shared is set if the servers share a database.
 	Shared bool
+	// Histories are in the order of the peers. A name occurs twice if a member's URL differs from that in --peers.
+	Histories []History
 }
 
 // Role is what a machine does in its cluster. Scripts read it in the JSON of keelson status.
@@ -104,7 +108,7 @@ type Machine struct {
 
 // Compose joins the evidence.
 func Compose(e Evidence) *Picture {
-	p := &Picture{Now: e.Now, Overviews: e.Overviews}
+	p := &Picture{Now: e.Now, Overviews: e.Overviews, Histories: e.Histories}
 	for _, a := range e.Asked {
 		p.Machines = append(p.Machines, &Machine{Asked: a})
 	}
@@ -128,6 +132,10 @@ func Compose(e Evidence) *Picture {
 	}
 	for _, v := range views {
 		p.addView(v)
+	}
+	for _, h := range e.Histories {
+		m := p.find(h.Name, "")
+		m.Seen = append(m.Seen, Sighting{Name: h.Name, Peer: h.Port, Runs: h.State != nil})
 	}
 	p.addHere(e)
 	for _, m := range p.Machines {

@@ -33,7 +33,13 @@ func TestScripts(t *testing.T) {
 			title, rest, _ := strings.Cut(situation, "\n")
 			given, want, _ := strings.Cut(rest, "----\n")
 			t.Run(title, func(t *testing.T) {
-				w := new(world)
+				var w interface {
+					apply(*testing.T, []string)
+					verdict() string
+				} = new(world)
+				if strings.HasPrefix(given, "peer ") {
+					w = new(peerWorld)
+				}
 				for line := range strings.Lines(given) {
 					w.apply(t, strings.Fields(line))
 				}
@@ -49,9 +55,9 @@ var noon = time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC)
 
 // world stands in for the servers and for package survey.
 type world struct {
-	nodes                 []*node
-	shared, leaderless    bool
-	asker, evicted, alone string
+	nodes              []*node
+	shared, leaderless bool
+	asker, evicted     string
 	// withKey is the machine whose key the command uses.
 	withKey *node
 }
@@ -89,8 +95,6 @@ func (w *world) apply(t *testing.T, words []string) {
 			w.withKey = n
 		case "evict":
 			w.evicted = name
-		case "restore-on":
-			w.alone = name
 		case "stopped":
 			n.stopped = true
 		case "off":
@@ -313,9 +317,6 @@ func (w *world) verdict() string {
 	p := Compose(e)
 	if w.evicted != "" {
 		return p.Evicting(w.evicted)
-	}
-	if w.alone != "" {
-		return p.GoingOnAlone(w.alone)
 	}
 	v := p.Judge()
 	var roles []string

@@ -66,17 +66,6 @@ func OfMachines(ctx context.Context, dir *pki.Dir) *picture.Picture {
 	return picture.Compose(*e)
 }
 
-// BeforeGoingOnAlone returns Picture.GoingOnAlone for the machine of a --pki-dir. It returns "" if there is no such directory.
-func BeforeGoingOnAlone(ctx context.Context, pkiDir string, on machine.Machine) string {
-	dir, err := pki.Open(pkiDir, on)
-	if pkiDir == "" || err != nil || len(dir.Peers()) < 2 {
-		return ""
-	}
-	e := Begin(on)
-	AsMachine(ctx, e, dir, 0)
-	return picture.Compose(*e).GoingOnAlone(dir.Self().Name)
-}
-
 // leaders returns 1 if a server knows a leader, and otherwise 0.
 func leaders(o *usagepb.OverviewResponse) int {
 	if slices.ContainsFunc(o.Servers, (*usagepb.Server).GetLeader) {
