@@ -96,7 +96,7 @@ func (c *Cluster) planWithout(lost selfmanage.Peers) remedy.Plan {
 // forceNewCluster returns the steps that make a member the only one. others are the members that run.
 func (c *Cluster) forceNewCluster(name string, others []string) (steps []remedy.Step) {
 	if len(others) > 0 {
-		steps = append(steps, remedy.Stop().On(others...), remedy.MoveAway(selfmanage.DataDirectory).On(others...))
+		steps = append(steps, remedy.Stop().On(others...), remedy.MoveAway(remedy.DataDirectory).On(others...))
 	}
 	const force, bump = "force-new-cluster", "force-new-cluster-bump-revision"
 	return append(steps,

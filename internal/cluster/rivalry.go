@@ -107,7 +107,7 @@ func (c *Cluster) refusesCaller(id uint64) bool {
 
 // keepOne returns the plan for a server that runs in a second cluster. more has the steps that follow its stop.
 func (c *Cluster) keepOne(name string, more ...remedy.Step) remedy.Plan {
-	steps := []remedy.Step{remedy.Stop().On(name), remedy.MoveAway(selfmanage.DataDirectory).On(name)}
+	steps := []remedy.Step{remedy.Stop().On(name), remedy.MoveAway(remedy.DataDirectory).On(name)}
 	return remedy.If("the cluster of "+c.flags.Name+" has your data", append(steps, more...)...).Losing("the writes that only the cluster of "+name+" has").
 		OrIf("the cluster of "+name+" has your data", remedy.Run("see the plan of that cluster", "keelson", "status", "--local").On(name).
 			Noting(`"If another member comes back" in docs/emergencies/no-leader.md says how to compare the two`))

@@ -10,7 +10,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -31,7 +30,7 @@ func (s *server) inCluster(way int) situation {
 		},
 		remedy.ActionMoveAway: func(step remedy.Step, machine string) {
 			path := step.Target
-			if path == selfmanage.DataDirectory {
+			if path == remedy.DataDirectory {
 				path = s.named(machine)[0].DataDir
 			}
 			assert.OK(s.t, os.Rename(path, filepath.Join(s.t.TempDir(), "away")))

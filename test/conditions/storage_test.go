@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -28,7 +27,7 @@ func (s *server) byHand() operator.Hands {
 	t, workDir := s.t, s.t.TempDir()
 	return operator.Hands{
 		remedy.ActionMoveAway: func(step remedy.Step, machine string) {
-			if step.Target == health.TheDataDirectory {
+			if step.Target == remedy.DataDirectory {
 				step.Target = s.named(machine)[0].DataDir
 			}
 			assert.OK(t, os.Rename(step.Target, filepath.Join(t.TempDir(), "away")))

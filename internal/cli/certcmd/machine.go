@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 const onAMachine = "Run the command as root on any machine of a cluster that was set up with keelson init, or give its --dir"
@@ -77,10 +77,7 @@ func (m *machine) open(p *command.Program) error {
 
 // command returns the line of another command on this machine.
 func (m *machine) command(words ...string) string {
-	if m.dir != "" {
-		words = append(words, "--dir", m.dir)
-	}
-	return condition.Command(append([]string{"keelson"}, words...)...)
+	return remedy.Keelson(m.dir, words...).String()
 }
 
 // unconfirmed returns a line for each machine that may not use the newest record.

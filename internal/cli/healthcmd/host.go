@@ -118,7 +118,7 @@ func (s *hostStatus) String() string {
 			where = " in the store " + c.Store
 		}
 		b.WriteString("\n" + sum.screen.condition(line, where))
-		for _, text := range c.PlanLines(wrap) {
+		for _, text := range c.Plan.Screen("", wrap) {
 			b.WriteString("  " + text + "\n")
 		}
 		b.WriteString(alsoIn(group[1:]))

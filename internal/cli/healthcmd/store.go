@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
-	"github.com/keelson-io/keelson/internal/status/top"
 )
 
 // storeStatus is what "keelson status" prints about a store. Scripts read its JSON. A number is left out if it is unknown.
@@ -109,7 +108,7 @@ func (s *storeStatus) addConditions(entries []health.Entry, flags []string) {
 		line := conditionLine{Entry: e}
 		line.Plan = e.Plan.Connected(flags)
 		if len(e.Command) > 0 {
-			line.Line = top.ShellLine(slices.Concat(e.Command, flags))
+			line.Line = remedy.Words(slices.Concat(e.Command, flags)).String()
 		}
 		s.Conditions = append(s.Conditions, line)
 	}

@@ -86,6 +86,14 @@ func (p *Layout) StartCommand() string {
 	return condition.Command("keelson", "--config-file", p.ConfigFile)
 }
 
+// Dir returns --dir, or "" for the package's places.
+func (p *Layout) Dir() string {
+	if p.UnderSystemd {
+		return ""
+	}
+	return p.StateDir
+}
+
 // Owner returns the user and the group that the server runs as. With --dir they are the directory's, or the caller's if it is missing.
 func (p *Layout) Owner() (uid, gid int, err error) {
 	if !p.UnderSystemd {

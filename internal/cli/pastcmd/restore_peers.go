@@ -68,11 +68,7 @@ func (in *installation) rejoinCommand() string {
 
 // site describes this server for the plans of the picture.
 func (in *installation) site() selfmanage.Site {
-	s := selfmanage.Site{Name: in.opts.Name}
-	if s.Packaged = in.UnderSystemd; !s.Packaged {
-		s.Dir = in.StateDir
-	}
-	return s
+	return selfmanage.Site{Name: in.opts.Name, Installation: selfmanage.Installation{Packaged: in.UnderSystemd, Dir: in.Dir()}}
 }
 
 // mayRestore gathers the picture of the other servers, and returns its warning or its refusal.

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -383,10 +383,7 @@ func (c *initCommand) ending() ending {
 		b.WriteString("The server has no backup, because --backup-to was not given.\n")
 	}
 	next := func(why string, words ...string) {
-		if !c.place.UnderSystemd {
-			words = append(words, "--dir", c.place.StateDir)
-		}
-		fmt.Fprintf(&b, "\n%s:\n  %s\n", why, condition.Command(append([]string{"keelson"}, words...)...))
+		fmt.Fprintf(&b, "\n%s:\n  %s\n", why, remedy.Keelson(c.place.Dir(), words...))
 	}
 	next("To make a certificate for a client", "cert", "issue", "NAME", "--out", "DIR")
 	switch {

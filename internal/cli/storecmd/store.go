@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Store is "keelson store".
@@ -251,7 +251,7 @@ func (c *storeDeleteCommand) Run(ctx context.Context, p *command.Program, args [
 		}
 		text := fmt.Sprintf("dropped the store %s and its data", r.Name)
 		if flags := resp.Previous.GetBackupFlags(); len(flags) > 0 {
-			text += ". Its backups stay: " + top.ShellLine(flags)
+			text += ". Its backups stay: " + remedy.Words(flags).String()
 		}
 		return text
 	})

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // The previews of delete and accept call only Show. An older host would ignore a new field of the real request, and carry it out.
@@ -71,7 +71,7 @@ func (c *storeDeleteCommand) effect(s *adminpb.StoreInfo) (text string) {
 		text += fmt.Sprintf("\nThe store has %s at revision %d, and %s to this host.", units.Count(u.Keys, "key"), u.Revision, units.Count(u.Connections, "connection"))
 	}
 	if len(s.BackupFlags) > 0 {
-		text += "\nIts backups would stay: " + top.ShellLine(s.BackupFlags)
+		text += "\nIts backups would stay: " + remedy.Words(s.BackupFlags).String()
 	}
 	return text
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // StoreRestore is "keelson store restore".
@@ -175,7 +175,7 @@ func (c *storeRestoreCommand) report(p *command.Program, name string, r *adminpb
 			display.RaisedLine(r.Revision),
 		}
 		if r.OldRevision > 0 {
-			lines = append(lines, fmt.Sprintf("The old data had revision %d and %s. It is kept for a day: %s", r.OldRevision, units.Count(r.OldKeys, "key"), top.ShellLine(r.OldFlags)))
+			lines = append(lines, fmt.Sprintf("The old data had revision %d and %s. It is kept for a day: %s", r.OldRevision, units.Count(r.OldKeys, "key"), remedy.Words(r.OldFlags).String()))
 		}
 		if r.Suspended {
 			lines = append(lines, fmt.Sprintf("The store is still suspended: run 'keelson store resume %s'.", name))

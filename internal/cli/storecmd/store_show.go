@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
 
@@ -154,7 +155,7 @@ func storeLines(s *adminpb.StoreInfo) string {
 		state += ". If that was interrupted, run it again or resume the store"
 	}
 	text := storeLine("name", printable.Name(s.Name)) + storeLine("state", state) + storeLine("created", storeTime(s.Created)) +
-		storeLine("id", printable.Name(s.Id)) + settingsLines(s) + "\n" + storeLine("data", top.ShellLine(s.DataFlags)) + storeLine("backup", top.ShellLine(s.BackupFlags))
+		storeLine("id", printable.Name(s.Id)) + settingsLines(s) + "\n" + storeLine("data", remedy.Words(s.DataFlags).String()) + storeLine("backup", remedy.Words(s.BackupFlags).String())
 	for _, r := range s.Retired {
 		label := "former data"
 		if r.Incomplete {

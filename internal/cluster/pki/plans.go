@@ -23,19 +23,15 @@ import (
 type Installation struct {
 	// ConfigFile and DataDir are absolute. ConfigFile is empty if the server takes flags.
 	ConfigFile, DataDir string
+	// Dir is the --dir of commands, or "".
+	Dir string
 	// Datastore is the URL of the database without its password, or "". DatastoreName is the schema. PasswordFile is optional.
 	Datastore, DatastoreName, PasswordFile string
 }
 
-const packagedSettings = "/etc/keelson"
-
 // command returns a step that runs a command which takes --dir.
 func (k *Keeper) command(purpose string, words ...string) remedy.Step {
-	words = append([]string{"keelson"}, words...)
-	if file := k.o.Installation.ConfigFile; file != "" && filepath.Dir(file) != packagedSettings {
-		words = append(words, "--dir", filepath.Dir(file))
-	}
-	return remedy.Run(purpose, words...)
+	return remedy.Run(purpose, remedy.Keelson(k.o.Installation.Dir, words...)...)
 }
 
 // others returns the machines of a list without this one.

@@ -80,7 +80,7 @@ func (s Survey) Outage(o Observer) Outage {
 		names := misplaced.Names()
 		return Outage{
 			Why:  fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v", misplaced),
-			Plan: remedy.Do(remedy.Stop().On(names...), remedy.Mount(OwnVolume, DataDirectory).On(names...), remedy.Start().On(names...)),
+			Plan: remedy.Do(remedy.Stop().On(names...), remedy.Mount(OwnVolume, remedy.DataDirectory).On(names...), remedy.Start().On(names...)),
 		}
 	}
 	q := lostQuorum{Observer: o, survey: s, newest: newest, silent: silent, voters: voters, mayReturn: len(running)+len(silent) > voters/2}

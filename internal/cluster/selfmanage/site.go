@@ -11,9 +11,6 @@ import (
 
 // This file has the steps that the plans of a cluster's conditions share.
 
-// DataDirectory is the target of a step for a data directory whose path only its own server knows.
-const DataDirectory = "the data directory"
-
 // Site describes the server that makes a plan. The other servers are taken to be set up in the same way.
 type Site struct {
 	// DataDir is absolute.
@@ -113,11 +110,7 @@ func (s Site) Accept(server string) remedy.Step {
 
 // Evict returns the step that removes a machine for good.
 func (s Site) Evict(machine string) remedy.Step {
-	words := []string{"keelson", "member", "evict", machine}
-	if s.Dir != "" {
-		words = append(words, "--dir="+s.Dir)
-	}
-	return remedy.Run("remove it", words...)
+	return remedy.Run("remove it", remedy.Keelson(s.Dir, "member", "evict", machine)...)
 }
 
 // Recover returns the step that makes a server the only member. The flags are those of "keelson member recover".
@@ -155,7 +148,7 @@ func (s Site) Rejoin(servers Survey) (steps []remedy.Step) {
 		return []remedy.Step{rejoin}
 	}
 	if !s.Installed() {
-		rejoin = remedy.MoveAway(DataDirectory).On(names...)
+		rejoin = remedy.MoveAway(remedy.DataDirectory).On(names...)
 	}
 	return append(stop(servers), rejoin, remedy.Start().On(names...))
 }
@@ -196,7 +189,7 @@ func (s Site) Restore(all Peers, source []string) remedy.Plan {
 // StartAnew returns the plan that empties all peers, takes some steps, and starts the peers again.
 func StartAnew(all Peers, meanwhile ...remedy.Step) remedy.Plan {
 	names := all.Names()
-	move := remedy.MoveAway(DataDirectory).On(names...)
+	move := remedy.MoveAway(remedy.DataDirectory).On(names...)
 	if all.InKubernetes() {
 		move = move.Noting("In Kubernetes that means deleting all of the release's volume claims, and then its pods")
 	}
@@ -226,7 +219,7 @@ func (s Site) Discard(own *peerspb.State, rivals Survey) (steps []remedy.Step) {
 		steps = append(steps, s.Accept(a.Name))
 	}
 	if serving := rivals.where(Answer.isMember).Names(); len(serving) > 0 {
-		steps = append(steps, remedy.Stop().On(serving...), remedy.MoveAway(DataDirectory).On(serving...), remedy.Start().On(serving...))
+		steps = append(steps, remedy.Stop().On(serving...), remedy.MoveAway(remedy.DataDirectory).On(serving...), remedy.Start().On(serving...))
 	}
 	return steps
 }
@@ -311,7 +304,7 @@ func (s Site) Choose(c Choice) (plan remedy.Plan) {
 	revive := s.Recover(c.Survey.newestKept(c.Own, s.Name), "--accept-loss")
 	steps = []remedy.Step{revive}
 	if names := members.Names(); len(names) > 0 {
-		steps = []remedy.Step{remedy.Stop().On(names...), remedy.MoveAway(DataDirectory).On(names...), revive, remedy.Start().On(names...)}
+		steps = []remedy.Step{remedy.Stop().On(names...), remedy.MoveAway(remedy.DataDirectory).On(names...), revive, remedy.Start().On(names...)}
 	}
 	return plan.OrIf("you keep the data of "+s.Name, steps...).Losing("the writes that only the other history has")
 }

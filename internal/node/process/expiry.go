@@ -154,11 +154,8 @@ func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan 
 			return remedy.Do(remedy.SetClock())
 		}
 		if cert.IsCA {
-			rotate := remedy.Run("begin a rotation of the CA", "keelson", "cert", "rotate-ca").Noting("that command says how to finish it")
-			if c.setUpDir != "" {
-				rotate.Words = append(rotate.Words, "--dir="+c.setUpDir)
-			}
-			plan = remedy.Do(rotate)
+			rotate := remedy.Run("begin a rotation of the CA", remedy.Keelson(c.setUpDir, "cert", "rotate-ca")...)
+			plan = remedy.Do(rotate.Noting("that command says how to finish it"))
 		}
 	}
 	return plan

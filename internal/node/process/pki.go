@@ -35,7 +35,7 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
 		Settings: a.sharedSettings, Describe: describe,
-		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir)},
+		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir), Dir: setUpDir(f)},
 	}
 	if f.Datastore != "" {
 		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")

@@ -57,6 +57,8 @@ func installationOf(site remedy.Site, pkiDir string) selfmanage.Installation {
 		return selfmanage.Installation{Dir: dir}
 	case site.Service != "", invited && strings.HasSuffix(dir, "/etc/keelson"):
 		return selfmanage.Installation{Packaged: true}
+	case invited: // the certificates were moved
+		return selfmanage.Installation{Dir: dir}
 	}
 	return selfmanage.Installation{}
 }

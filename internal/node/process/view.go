@@ -163,18 +163,9 @@ func (p *Process) checkOthers(context.Context) []condition.Condition {
 	}
 	plan := remedy.Do(remedy.Start().On(missing...))
 	for _, name := range missing {
-		plan = plan.OrIf(name+" is gone for good", remedy.Run("remove it from the cluster", p.machineCommand("member", "evict", name)...))
+		plan = plan.OrIf(name+" is gone for good", remedy.Run("remove it from the cluster", remedy.Keelson(setUpDir(&p.given), "member", "evict", name)...))
 	}
 	return []condition.Condition{{Name: condition.MemberAway, Text: "the database has no connection from " + remedy.List(missing), Plan: plan}}
-}
-
-// machineCommand returns a command that uses this machine's settings and keys.
-func (p *Process) machineCommand(words ...string) []string {
-	words = append([]string{"keelson"}, words...)
-	if site := p.conditions.Site(); site.Service == "" && site.File != "" {
-		words = append(words, "--dir="+filepath.Dir(site.File))
-	}
-	return words
 }
 
 // absences knows since when each other server has been missing. It is safe for concurrent use.

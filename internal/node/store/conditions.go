@@ -128,7 +128,7 @@ func awaitDisk(place string) remedy.Plan {
 // StalledStart returns the condition of a server that repeats its first write. No check runs before that write is done.
 func StalledStart() condition.Condition {
 	const text = "the first write to the disk has timed out, so the server cannot start yet"
-	return condition.Condition{Name: condition.StorageFailing, Text: text, Plan: awaitDisk(health.TheDataDirectory)}
+	return condition.Condition{Name: condition.StorageFailing, Text: text, Plan: awaitDisk(remedy.DataDirectory)}
 }
 
 func (s *Store) checkStorage(ctx context.Context) []condition.Condition {

@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
@@ -156,7 +155,7 @@ func absolute(path string) string {
 // dirs are the server's own directories.
 func Obstacle(err error, dirs []string) []condition.Condition {
 	const fails = "the next start would fail: "
-	path := health.TheDataDirectory
+	path := remedy.DataDirectory
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
 		path = absolute(failed.Path)
 	}
@@ -185,5 +184,5 @@ func permit(err error, dirs []string) (steps []remedy.Step) {
 	case isOfPath: // a hosted store does not know its directory
 		return []remedy.Step{remedy.PermitFile(remedy.ToWrite, absolute(failed.Path))}
 	}
-	return []remedy.Step{remedy.PermitFile(remedy.ToWrite, health.TheDataDirectory)}
+	return []remedy.Step{remedy.PermitFile(remedy.ToWrite, remedy.DataDirectory)}
 }

@@ -320,7 +320,7 @@ func (j *judge) syncs() {
 		j.report(condition.SlowDisk, "a commit takes "+slow, remedy.Do(remedy.FasterDisk(remedy.Database).Noting("a slow network to the database has the same effect")))
 		return
 	}
-	dir := TheDataDirectory
+	dir := remedy.DataDirectory
 	if dirs := j.setup.Dirs; len(dirs) > 0 {
 		dir = dirs[len(dirs)-1] // it has the Raft log
 	}

@@ -28,14 +28,11 @@ type Setup struct {
 	Installed string
 }
 
-// TheDataDirectory stands for a path that the reporting server does not know.
-const TheDataDirectory = "the data directory"
-
 // Rebuild returns the steps that give a member of a cluster a fresh copy of the others' data. The member must not be the only one.
 func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
 	name, dirs := ServerName(member.Name, member.ID), s.Dirs
 	if member.ID != s.Self {
-		dirs = []string{TheDataDirectory}
+		dirs = []string{remedy.DataDirectory}
 	}
 	discard := []remedy.Step{remedy.Stop().On(name)}
 	for _, dir := range dirs {

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file says what a run has left undone, and why.
@@ -42,7 +42,7 @@ func (r *run) note(format string, args ...any) {
 
 // line returns a command of keelson that reaches the same store.
 func (r *run) line(command string, args ...string) string {
-	return top.ShellLine(slices.Concat([]string{"keelson", command}, r.opts.Servers.Flags, args))
+	return remedy.Words(slices.Concat([]string{"keelson", command}, r.opts.Servers.Flags, args)).String()
 }
 
 func (r *run) fail(step string, err error) {

@@ -206,6 +206,9 @@ func StopOther(what string) Step { return Step{Action: ActionStopOther, Target: 
 // Database is the target of a step for the store's database, which is on no server's machine.
 const Database = "the database"
 
+// DataDirectory is the target of a step for a data directory whose path only its own server knows.
+const DataDirectory = "the data directory"
+
 // SetDatabase returns a step that changes a parameter of Postgres.
 func SetDatabase(parameter, value string) Step {
 	return Step{Action: ActionSetDatabase, Target: parameter, Value: value}

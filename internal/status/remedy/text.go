@@ -20,6 +20,15 @@ type Paragraph struct {
 	Opens bool
 }
 
+// Prose returns the sentences with their last punctuation mark, on one line that is safe to print.
+func (p Paragraph) Prose() string {
+	text := printable.Escape(strings.ReplaceAll(p.Sentences, "\n", " "))
+	if p.Command != "" {
+		return text + ":"
+	}
+	return text + "."
+}
+
 // Paragraphs renders the plan for a reader on the machine here, which therefore is not named. here may be "".
 func (p Plan) Paragraphs(here string) []Paragraph { return p.render(here, -1) }
 
@@ -155,11 +164,7 @@ func join(all []Paragraph) string {
 // into lines, and may be nil.
 func (p Plan) Screen(here string, wrap func(string) []string) (lines []string) {
 	for _, paragraph := range p.Paragraphs(here) {
-		prose := paragraph.Sentences + "."
-		if paragraph.Command != "" {
-			prose = paragraph.Sentences + ":"
-		}
-		if wrap == nil {
+		if prose := paragraph.Prose(); wrap == nil {
 			lines = append(lines, prose)
 		} else {
 			lines = append(lines, wrap(prose)...)
@@ -191,15 +196,27 @@ func List(names []string) string {
 // Words are those of a command. A word need not be UTF-8, because it may be a key.
 type Words []string
 
-var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+// Keelson returns the words of a command for a server that keelson init or keelson join has set up. dir is their --dir, or "".
+func Keelson(dir string, words ...string) Words {
+	words = append([]string{"keelson"}, words...)
+	if dir != "" {
+		words = append(words, "--dir="+dir)
+	}
+	return words
+}
 
-// String joins the words into a printable command for a shell. Only bash and zsh take a word that is not text.
+var bareWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`) // zsh expands a word that begins with =
+
+// String joins the words into one printable line for a shell. Only bash and zsh take a word that is not printable. String returns ""
+// if a word has a NUL, which no argument can hold.
 func (w Words) String() string {
 	words := slices.Clone(w)
 	for i, word := range words {
 		switch {
+		case strings.Contains(word, "\x00"):
+			return ""
 		case bareWord.MatchString(word):
-		case printable.IsText(word):
+		case utf8.ValidString(word) && !strings.ContainsFunc(word, func(r rune) bool { return !unicode.IsPrint(r) }):
 			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		default:
 			words[i] = escaped(word)

@@ -50,8 +50,10 @@ func (e *evidence) findingOf(c health.Entry) Finding {
 		c.Text += " (reported by " + remedy.List(c.Servers) + ")"
 	}
 	plan := withoutTop(c.Plan).Connected(e.flags)
-	f.Command = ShellLine(mainCommand(plan))
-	f.passages = passagesOf(plan, here)
+	f.Command = remedy.Words(mainCommand(plan)).String()
+	for _, p := range plan.Paragraphs(here) {
+		f.passages = append(f.passages, passage{p.Prose(), p.Command})
+	}
 	if plan.Quoted() && f.Command == "" {
 		if inside := reason.LastCommand.FindStringSubmatch(plan[0].Steps[0].Target); inside != nil && Name(inside[2]).plain() {
 			f.Command = inside[2]

@@ -8,6 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // The thresholds of the findings that are no conditions.
@@ -56,7 +57,9 @@ func (e *evidence) add(kind, command, format string, args ...any) {
 	e.found = append(e.found, f)
 }
 
-func (e *evidence) command(words ...string) string { return ShellLine(slices.Concat(words, e.flags)) }
+func (e *evidence) command(words ...string) string {
+	return remedy.Words(slices.Concat(words, e.flags)).String()
+}
 
 // writer returns the subject of a sentence about writes.
 func writer(managers []Name, note string) string {

@@ -121,7 +121,7 @@ func TestFindingWithPlan(t *testing.T) {
 	for _, l := range (layout{width: 200}).finding(f) {
 		screen += l.text + "\n"
 	}
-	wantAll(t, screen, "! Text. If you want", "\n  keelson restore $'--data-dir=/a\\040b'\n", "\n  keelson backup accept\n  This loses them.\n")
+	wantAll(t, screen, "! Text. If you want", "\n  keelson restore '--data-dir=/a b'\n", "\n  keelson backup accept\n  This loses them.\n")
 	if wantAll(t, f.Text, "keelson restore", "This loses them."); f.Command != "keelson backup accept" {
 		t.Errorf("the command is %q", f.Command)
 	}
@@ -149,7 +149,7 @@ var oddNames = []string{"a b", "it's", "$(id)`id`!!", "*", "~", "=x", `a\n`, "\x
 // TestCommandSurvivesTheShell also breaks the line, as a narrow terminal does.
 func TestCommandSurvivesTheShell(t *testing.T) {
 	var script []string
-	for _, line := range (layout{width: 70}).command(ShellLine(append([]string{"printf", "%s|"}, oddNames...))) {
+	for _, line := range (layout{width: 70}).command(remedy.Words(append([]string{"printf", "%s|"}, oddNames...)).String()) {
 		if !Name(line.text).plain() {
 			t.Errorf("%q is not safe to print", line.text)
 		}
@@ -159,7 +159,7 @@ func TestCommandSurvivesTheShell(t *testing.T) {
 	if want := strings.Join(oddNames, "|") + "|"; err != nil || string(got) != want || len(script) < 2 {
 		t.Errorf("%q: got %q and error %v, want %q", script, got, err, want)
 	}
-	if got := ShellLine([]string{"a\x00b"}); got != "" {
+	if got := remedy.Words([]string{"a\x00b"}).String(); got != "" {
 		t.Errorf("got %q for a word with NUL, want no command", got)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -126,7 +127,7 @@ func (l layout) wrap(text string, role role) (lines []line) {
 // command breaks a command into lines that can be pasted together. It never shortens one, because that could change its meaning.
 func (l layout) command(text string) []line {
 	lines := []line{{" ", roleCommand}}
-	words := strings.Split(text, " ")
+	words := shellWord.FindAllString(text, -1)
 	for i, word := range words {
 		last, room := &lines[len(lines)-1], l.width
 		if i < len(words)-1 {
@@ -234,3 +235,6 @@ func shorten(text string, width int) string {
 	}
 	return first
 }
+
+// shellWord matches a word of remedy.Words.String. A line must not be broken inside its quotes.
+var shellWord = regexp.MustCompile(`(?:\\'|'[^']*'|[^ ])+`)

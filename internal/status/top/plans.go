@@ -11,20 +11,6 @@ import (
 // passage is some prose, and the command to which it leads. Both are safe to print.
 type passage struct{ text, command string }
 
-// passagesOf renders a plan. Unlike Plan.Screen, it quotes the commands with ShellLine, because they may have any key.
-func passagesOf(plan remedy.Plan, here string) (all []passage) {
-	commands := slices.DeleteFunc(plan.Steps(), func(s remedy.Step) bool { return len(s.Words) == 0 })
-	for _, p := range plan.Paragraphs(here) {
-		next := passage{text: oneLine(p.Sentences) + "."}
-		if p.Command != "" {
-			next = passage{oneLine(p.Sentences) + ":", ShellLine(commands[0].Words)}
-			commands = commands[1:]
-		}
-		all = append(all, next)
-	}
-	return all
-}
-
 func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
 
 // mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.

@@ -3,6 +3,7 @@ package top
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // maxAtQuota limits the findings about full prefixes.
@@ -106,7 +108,15 @@ func (e *evidence) quotaCommand(prefix Name, s suggestion) string {
 		}
 	}
 	if prefix[0] == '-' {
-		return ShellLine(slices.Concat([]string{"keelson", "quota", "set"}, limits, e.flags, []string{"--", string(prefix)}))
+		return remedy.Words(slices.Concat([]string{"keelson", "quota", "set"}, limits, e.flags, []string{"--", string(prefix)})).String()
 	}
 	return e.command(append([]string{"keelson", "quota", "set", string(prefix)}, limits...)...)
+}
+
+// roundSize returns a size as a flag takes it, rounded up to two digits and to at least 1kB.
+func roundSize(n float64) string {
+	step := math.Pow(10, max(3, math.Floor(math.Log10(max(n, 1)))-1))
+	n = max(1, math.Ceil(n/step)) * step
+	unit := min(int(math.Log10(n)+1e-9)/3, 4)
+	return fmt.Sprintf("%g%s", n/math.Pow(1000, float64(unit)), []string{"B", "kB", "MB", "GB", "TB"}[unit])
 }

@@ -54,7 +54,7 @@ func NewHostCondition(store string, m *adminpb.StoreCondition, flags []string) H
 	}
 	c.Plan = remedy.Decode(m.Plan, c.Remedy, m.Command).Connected(flags)
 	if len(m.Command) > 0 {
-		c.Command = ShellLine(slices.Concat(m.Command, flags))
+		c.Command = remedy.Words(slices.Concat(m.Command, flags)).String()
 	}
 	if !c.Plan.Quoted() && c.Plan != nil { // the text has the other commands, which need the flags too
 		c.Remedy, _ = c.Plan.Released("")
@@ -68,22 +68,7 @@ func (c HostCondition) Lines() []string {
 	if !c.Since.IsZero() && c.Severity != condition.Advice {
 		state += " since " + c.Since.Format(time.RFC3339)
 	}
-	return append([]string{oneLine(fmt.Sprintf("%s: %s. (%s)", c.Name, c.Text, state))}, c.PlanLines(nil)...)
-}
-
-// PlanLines is like Plan.Screen, but its lines are safe to print.
-func (c HostCondition) PlanLines(wrap func(string) []string) (lines []string) {
-	for _, p := range passagesOf(c.Plan, "") {
-		if wrap == nil {
-			lines = append(lines, p.text)
-		} else {
-			lines = append(lines, wrap(p.text)...)
-		}
-		if p.command != "" {
-			lines = append(lines, "  "+p.command)
-		}
-	}
-	return lines
+	return append([]string{oneLine(fmt.Sprintf("%s: %s. (%s)", c.Name, c.Text, state))}, c.Plan.Screen("", nil)...)
 }
 
 // String returns the lines, with the name of the store.
