@@ -23,8 +23,9 @@ func (w *peerWorld) apply(t *testing.T, words []string) {
 	}
 	h := History{Answer: selfmanage.Answer{Peer: selfmanage.Peer{Name: words[1], URL: "https://" + words[1] + ":2380"}}, Port: Port{Reach: Open}}
 	s := &peerspb.State{Phase: peerspb.State_MEMBER, Name: h.Name, Cluster: 0xc1, Member: uint64(h.Name[0]), LastIndex: 5, Revision: 5}
+	s.PeerUrls = []string{h.URL}
 	for _, name := range []string{"a", "b", "c"} {
-		s.Members = append(s.Members, &peerspb.Member{Id: uint64(name[0]), Name: name})
+		s.Members = append(s.Members, &peerspb.Member{Id: uint64(name[0]), Name: name, PeerUrls: []string{"https://" + name + ":2380"}})
 	}
 	h.State = s
 	silent := func(reach Reach) { h.State, h.Err, h.Port.Reach = nil, errors.New("no response"), reach }
@@ -35,6 +36,8 @@ func (w *peerWorld) apply(t *testing.T, words []string) {
 			s.Leader = s.Member
 		case "newer":
 			s.LastIndex, s.Revision = 9, 9
+		case "of-five":
+			s.Members = append(s.Members, &peerspb.Member{Id: 'd', Name: "d"}, &peerspb.Member{Id: 'e', Name: "e"})
 		case "restored":
 			s.Cluster, s.Members = 0xc2, []*peerspb.Member{{Id: s.Member, Name: s.Name}}
 		case "empty", "joining":
