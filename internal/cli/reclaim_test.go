@@ -45,6 +45,7 @@ func TestReclaimLiveKeys(t *testing.T) {
 	for _, args := range []string{"reclaim --dry-run", "reclaim"} {
 		wantOutput(t, environ, args, 1, "writes still fail", "keelson del --dry-run --prefix /app/cache/\n")
 	}
+	wantOutput(t, environ, "reclaim -w json", 1, `"command":"keelson del --dry-run --prefix /app/cache/"`, `"action":"set","target":"quota-backend-bytes"`)
 	mustRun(t, environ, "del --prefix /app/cache/")
 	wantOutput(t, environ, "reclaim", 0, "Disarmed", "--history-retention keeps")
 	mustRun(t, environ, "put a 1")

@@ -118,7 +118,12 @@ func (p provider) planFor(c condition.Condition) remedy.Plan {
 	case hasOnlyCopy(c):
 		return p.saveOnlyCopy()
 	}
-	plan := slices.Clone(c.Plan)
+	return p.ways(c.Plan)
+}
+
+// ways translates each way of a plan.
+func (p provider) ways(plan remedy.Plan) remedy.Plan {
+	plan = slices.Clone(plan)
 	for i, way := range plan {
 		plan[i].Steps = p.steps(way.Steps)
 	}
@@ -156,6 +161,8 @@ func (p provider) steps(way []remedy.Step) (all []remedy.Step) {
 			s.Words = admin.Command("heal", p.Name, s.Words[3:]...)
 		case s.Connects && !runs(s, "store"):
 			s = askCustomer(s)
+		case s.Action == remedy.ActionDeleteKeys:
+			s = remedy.Tell(theCustomer + " to delete keys under " + s.Target)
 		case s.Action == remedy.ActionStop: // the other stores must go on serving
 			s = remedy.Run("suspend the store", admin.Command("suspend", p.Name, p.host.adminFlag)...)
 		case s.Action == remedy.ActionStart:

@@ -9,8 +9,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/host/admin"
+	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/reclaim"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Reclaim implements keelson.v1.Stores.
@@ -23,7 +25,8 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 	if !r.DryRun {
 		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
 	}
-	raise := "raise the quota with keelson store set " + r.Name + " --quota SIZE"
+	provider := s.host.providerOf(&catalog.Store{Name: r.Name})
+	raise := []remedy.Step{provider.call("raise its quota", "set", "--quota=SIZE")}
 	var result *reclaim.Result
 	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raise})
@@ -37,10 +40,7 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 	}
 	for i := range result.Problems {
 		p := &result.Problems[i]
-		p.Command = "" // it would need a certificate of the store
-		if p.Prefix != "" {
-			p.Remedy = "Ask the store's customer to delete keys, or " + raise
-		}
+		p.SetPlan(provider.ways(p.Plan))
 	}
 	encoded, err := json.Marshal(result)
 	return &adminpb.StoreReclaimResponse{Result: encoded}, err

@@ -63,5 +63,10 @@ func (c *storeReclaimCommand) Run(ctx context.Context, p *command.Program, args 
 	if err != nil {
 		return err
 	}
+	for i, problem := range result.Problems {
+		if problem.Plan != nil { // an older host has only text
+			result.Problems[i].SetPlan(problem.Plan.Connected(c.HostFlags()))
+		}
+	}
 	return p.Verdict(result, result.Done)
 }

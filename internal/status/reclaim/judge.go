@@ -17,12 +17,11 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file says what a run has left undone, and why.
-
-const again = "Then reclaim again"
 
 // maxDepth limits the search for the prefix that fills a store.
 const maxDepth = 4
@@ -30,29 +29,40 @@ const maxDepth = 4
 // notable is the size of old versions that is worth a note.
 const notable = 100_000
 
-func (r *run) add(p Problem) {
-	if !slices.Contains(r.result.Problems, p) {
+func (r *run) add(p Problem, plan remedy.Plan) {
+	if !slices.ContainsFunc(r.result.Problems, func(other Problem) bool { return other.Text == p.Text }) {
+		p.SetPlan(plan.Map(r.connected))
 		r.result.Problems = append(r.result.Problems, p)
 	}
 }
+
+// connected returns the step with a command that reaches the same store. The flags precede the arguments, which may follow "--".
+func (r *run) connected(s remedy.Step) remedy.Step {
+	if s.Connects {
+		s.Words = slices.Concat(s.Words[:2], r.opts.Servers.Flags, s.Words[2:])
+	}
+	return s
+}
+
+// byDeleting returns the way that gives up keys. find shows what is under the prefix.
+func byDeleting(find remedy.Step, prefix string) remedy.Plan {
+	return health.Reclaim("you can do without some keys", find, remedy.DeleteKeys(prefix)).Losing("those keys, and the old versions of all keys")
+}
+
+var showSizes = remedy.Call("find the largest prefixes", "keelson", "size")
 
 func (r *run) note(format string, args ...any) {
 	r.result.Notes = append(r.result.Notes, fmt.Sprintf(format, args...))
 }
 
-// line returns a command of keelson that reaches the same store.
-func (r *run) line(command string, args ...string) string {
-	return remedy.Words(slices.Concat([]string{"keelson", command}, r.opts.Servers.Flags, args)).String()
-}
-
 func (r *run) fail(step string, err error) {
-	p := Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error()), Remedy: "Fix the cause. " + again, Command: r.line("status")}
 	// No step counts for the quota, so etcd's error means the disk.
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) || reason.DiskFull(err) {
-		p.Text = "Could not " + step + ": the disk is full"
-		p.Remedy = "This step needs free disk space: delete other files on that disk, or enlarge it. " + again
+		r.add(Problem{Text: "Could not " + step + ": the disk is full"}, health.Reclaim("", remedy.FreeSpace("the database that is full")))
+		return
 	}
-	r.add(p)
+	r.add(Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error())},
+		health.Reclaim("", remedy.Call("find the cause", "keelson", "status"), remedy.Correct("that cause")))
 }
 
 // plan is the dry run. No server can tell the size of the old versions up to a revision, so it gives only a bound.
@@ -88,67 +98,86 @@ func (r *run) judge(ctx context.Context) {
 	})
 	for _, m := range fullestFirst {
 		if m.diskFull() && !failed {
-			r.add(Problem{
-				Condition: condition.DiskFull, Text: fmt.Sprintf("The disk of %s is still full. The live keys take %s", m.name, size(m.LiveBytes)),
-				Remedy: "Delete keys that you do not need, or other files on that disk, or enlarge it. " + again, Command: r.line("size"),
-			})
+			free := remedy.FreeSpace(remedy.DataDirectory).On(m.name)
+			if m.SharedDatabase {
+				free = remedy.FreeSpace(remedy.Database)
+			}
+			r.add(Problem{Condition: condition.DiskFull, Text: fmt.Sprintf("The disk of %s is still full. The live keys take %s", m.name, size(m.LiveBytes))},
+				health.Reclaim("", free).Or(byDeleting(showSizes, "those prefixes")))
 		}
 		m.Alarms = r.now.leader().Alarms // a follower may not have applied the disarming yet
 		for _, c := range m.conditions(condition.NoSpace, condition.NearlyFull, condition.OldBytes, condition.NoCompaction, condition.FreeSpace) {
 			p := Problem{Condition: c.Name, Text: "Afterwards " + c.Text}
 			switch {
 			case slices.ContainsFunc(r.result.Problems, func(p Problem) bool { return p.Condition == c.Name }):
-				continue
 			case failed:
-				p.Remedy = "Fix the failure above. " + again
+				r.add(p, health.Reclaim("", remedy.Follow("the failure above")))
 			case r.opts.UpTo > 0:
-				p.Remedy = "Reclaim again without --up-to"
+				r.add(p, health.Reclaim("you can do without the newer history too"))
 			case c.Name == condition.NoSpace && !r.result.Disarmed, c.Name == condition.NearlyFull:
-				p = r.full(ctx, m, c.Name)
+				r.add(r.full(ctx, m, c.Name))
 			case c.Name == condition.FreeSpace && m.SharedDatabase:
-				p.Remedy = "Postgres reuses that space. It returns the space to the disk only if it is at least 16 MB, and no older transaction is open"
+				r.add(p, remedy.Do(remedy.Wait("Postgres has reused that space").
+					Noting("It returns the space to the disk only if it is at least 16 MB, and no older transaction is open")))
 			default:
-				p.Remedy = "Find the writer that fills the store so fast, and slow it down. " + again
-				p.Command = r.line("top", "--once")
+				r.add(p, health.Reclaim("", remedy.Call("find the client that writes the most", "keelson", "top", "--once"), remedy.Throttle("that client")))
 			}
-			r.add(p)
 		}
 	}
 }
 
 // full says what fills a database in which nothing more can be freed.
-func (r *run) full(ctx context.Context, m member, name condition.Name) Problem {
-	raise := cmp.Or(r.opts.RaiseQuota, "restart the servers with a larger --quota-backend-bytes")
-	p := Problem{
-		Condition: name, Text: fmt.Sprintf("The store takes %s of its quota of %s", size(m.SizeBytes), size(m.QuotaBytes)),
-		Remedy: "Delete keys that you do not need, or " + raise + ". " + again, Command: r.line("size"),
-	}
+func (r *run) full(ctx context.Context, m member, name condition.Name) (Problem, remedy.Plan) {
+	p := Problem{Condition: name, Text: fmt.Sprintf("The store takes %s of its quota of %s", size(m.SizeBytes), size(m.QuotaBytes))}
 	if name == condition.NoSpace {
 		p.Text += ", so writes still fail"
 	}
+	raise := health.Reclaim("the store may grow", r.raiseQuota(m)...)
 	if m.SharedDatabase && m.LiveBytes < m.SizeBytes/2 {
-		p.Remedy = "End old transactions of other programs in Postgres, which keep deleted rows. If there are none, delete keys, or " + raise + ". " + again
-		return p
+		end := health.Reclaim("other programs have old transactions in Postgres", remedy.StopOther("those transactions").Noting("They keep deleted rows"))
+		return p, end.Or(raise).Or(byDeleting(showSizes, "those prefixes"))
 	}
 	row := r.largest(ctx)
 	if row == nil {
-		return p
+		return p, raise.Or(byDeleting(showSizes, "those prefixes"))
 	}
 	prefix := string(row.Group.GetPrefix())
 	p.Prefix = printable.Name(prefix)
 	p.Text += fmt.Sprintf(". The live keys take %s, and %s has %s in %s", size(m.LiveBytes), p.Prefix, size(row.Amount.GetBytes()), units.Count(row.Amount.GetKeys(), "key"))
-	args := []string{"--dry-run"}
+	words := []string{"keelson", "del", "--dry-run"}
 	if row.Group.GetKind() != usagepb.KeyGroup_KIND_KEY {
-		args = append(args, "--prefix")
+		words = append(words, "--prefix")
 	}
 	if strings.HasPrefix(prefix, "-") {
-		args = append(args, "--")
+		words = append(words, "--")
 	}
-	if line := r.line("del", append(args, prefix)...); line != "" {
-		p.Remedy += ". Without --dry-run, this command deletes all of those keys"
-		p.Command = line
+	find := remedy.Call("look at the largest group", append(words, prefix)...).Noting("Without --dry-run, that command deletes all of those keys")
+	if find.Words.String() == "" {
+		find = showSizes
 	}
-	return p
+	return p, raise.Or(byDeleting(find, p.Prefix))
+}
+
+// raiseQuota prefers the steps in the server's own plan, which name its file of settings and its service.
+func (r *run) raiseQuota(m member) []remedy.Step {
+	if r.opts.RaiseQuota != nil {
+		return r.opts.RaiseQuota
+	}
+	var largest int64
+	for _, other := range r.now.databases {
+		largest = max(largest, other.QuotaBytes, other.SizeBytes)
+	}
+	set := remedy.Set("quota-backend-bytes", "").On(remedy.AllServers)
+	steps := []remedy.Step{set, remedy.Restart().On(remedy.AllServers)}
+	for _, e := range health.Join(m.OverviewResponse) {
+		all := e.Plan.Steps()
+		i := slices.IndexFunc(all, func(s remedy.Step) bool { return s.Action == set.Action && s.Target == set.Target })
+		if i >= 0 && i+1 < len(all) && all[i+1].Action == remedy.ActionRestart {
+			steps = all[i : i+2]
+		}
+	}
+	steps[0].Value = fmt.Sprint(2 * largest) // another member may have a larger quota, which must not be lowered
+	return steps
 }
 
 // largest returns the group with the most live bytes, or nil. It narrows the group while one part has most of it.
@@ -185,10 +214,13 @@ func (r *run) describe() {
 		r.result.Databases = append(r.result.Databases, d)
 	}
 	for _, s := range r.now.absent {
-		r.add(Problem{Text: fmt.Sprintf("Member %s is left out: %s", s.Name, s.Error), Remedy: "Start it, or add its address to --endpoints. " + again})
+		r.add(Problem{Text: fmt.Sprintf("Member %s is left out: %s", s.Name, s.Error)},
+			health.Reclaim("it is stopped", remedy.Start().On(string(s.Name))).
+				Or(health.Reclaim("it runs", remedy.Correct("this command's --endpoints").Noting("They need that member's address"))))
 	}
 	if len(r.now.alarms(pb.AlarmType_CORRUPT)) > 0 {
-		r.add(Problem{Condition: condition.Corrupt, Text: "The alarm CORRUPT stays, and its member is left out", Remedy: "Replace that member", Command: r.line("status")})
+		r.add(Problem{Condition: condition.Corrupt, Text: "The alarm CORRUPT stays, and its member is left out"},
+			remedy.Do(remedy.Call("see how to replace that member", "keelson", "status")))
 	}
 	for _, m := range r.now.learners {
 		r.note("The learner %s cannot be defragmented. It shrinks its file by itself.", printable.Name(m.name))

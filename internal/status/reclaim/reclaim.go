@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
@@ -34,8 +35,8 @@ type Options struct {
 	UpTo int64
 	// Timeout limits each step, such as the defragmentation of one member.
 	Timeout time.Duration
-	// RaiseQuota says how to get a larger quota, as a part of a sentence. The default names the server's flag.
-	RaiseQuota string
+	// RaiseQuota has the steps that raise the quota. The default is what the server advises.
+	RaiseQuota []remedy.Step
 	// Progress is called before each long step. Optional.
 	Progress func(step string)
 }

@@ -2,6 +2,7 @@ package reclaim
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // Result says what a run has done, or what a dry run would do. Scripts read its JSON.
@@ -49,9 +51,21 @@ type Problem struct {
 	Text      string         `json:"text"`
 	// Prefix is set if live keys fill the store. It is quoted if it is not printable.
 	Prefix string `json:"prefix,omitempty"`
+	// Remedy and Command follow from the plan: see SetPlan.
 	Remedy string `json:"remedy"`
 	// Command is a line for a shell. It changes nothing.
-	Command string `json:"command,omitempty"`
+	Command string      `json:"command,omitempty"`
+	Plan    remedy.Plan `json:"plan"`
+}
+
+// SetPlan sets the plan, and the released fields.
+func (p *Problem) SetPlan(plan remedy.Plan) {
+	p.Plan, p.Remedy, p.Command = plan, plan.String(), ""
+	for _, s := range slices.Backward(plan.Steps()) {
+		if s.Connects && len(s.Words) > 1 && (slices.Contains([]string{"status", "size", "top"}, s.Words[1]) || slices.Contains(s.Words, "--dry-run")) {
+			p.Command = s.Words.String()
+		}
+	}
 }
 
 func size(bytes int64) string { return humanize.Bytes(uint64(max(bytes, 0))) }
@@ -78,9 +92,9 @@ func (r *Result) String() string {
 	}
 	lines = append(lines, r.Notes...)
 	for _, p := range r.Problems {
-		lines = append(lines, "", strings.ReplaceAll("NOT DONE: "+p.Text+". "+p.Remedy+".", ". ", ".\n  "))
-		if p.Command != "" {
-			lines = append(lines, "    "+p.Command)
+		lines = append(lines, "", strings.ReplaceAll("NOT DONE: "+p.Text+".", ". ", ".\n  "))
+		for _, line := range remedy.Decode(p.Plan.Encode(), p.Remedy, nil).Screen("", nil) { // the result may come from a host of another release
+			lines = append(lines, "  "+line)
 		}
 	}
 	return printable.Escape(strings.Join(lines, "\n"))
