@@ -48,10 +48,16 @@ func newServer(t *testing.T) *server {
 func serve(t *testing.T, flags ...string) *server { return newServer(t).start(flags...).ready() }
 
 // cluster starts members, and waits until they serve.
-func cluster(t *testing.T, count int) (all []*server) {
+func cluster(t *testing.T, count int) []*server {
+	return clusterOf(t, slices.Repeat([]string{keelson}, count)...)
+}
+
+// clusterOf is like cluster, with a binary for each member.
+func clusterOf(t *testing.T, binaries ...string) (all []*server) {
 	var peers []string
-	for i := range count {
+	for i, binary := range binaries {
 		s := newServer(t)
+		s.Binary = binary
 		s.Name = fmt.Sprint("n", i)
 		all = append(all, s)
 		peers = append(peers, s.Name+"="+s.PeerURL)
