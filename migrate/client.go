@@ -24,6 +24,8 @@ type Client struct {
 	User string
 	// A duration of 0 sets no limit, and sends no pings. CommandTimeout bounds the wait for each answer.
 	DialTimeout, CommandTimeout, KeepaliveTime, KeepaliveTimeout time.Duration
+	// Dialer takes the place of the other fields. Only keelson migrate --local sets it.
+	Dialer *etcdclient.Dialer
 }
 
 const kineAdvice = "give its database instead: kine+sqlite:PATH, kine+postgres://… or kine+mysql://…"
@@ -43,6 +45,9 @@ func (c Client) options() etcdclient.Options {
 func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn, error) {
 	if !strings.Contains(endpoint, "://") {
 		return nil, noPlace("%q is not a URL", endpoint)
+	}
+	if c.Dialer != nil {
+		return c.Dialer.Reach(ctx, endpoint)
 	}
 	o := c.options()
 	_, secure, _ := o.Target(endpoint) // Open reports an error

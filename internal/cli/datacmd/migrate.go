@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -20,7 +21,8 @@ type migrateCommand struct {
 	// fromPassword and toPassword are the paths of password files.
 	fromPassword, toPassword string
 	client                   flaggroup.Client
-	source                   flaggroup.Source // for a backup
+	local                    *etcdclient.Dialer // for --local
+	source                   flaggroup.Source   // for a backup
 	at                       source.Moment
 	opts                     migrate.Options
 	check                    bool
@@ -38,6 +40,7 @@ var Migrate = &command.Command{
 	},
 	Usage: []string{
 		"--from SOURCE --to TARGET [flags]",
+		"--local --to TARGET [flags]",
 		"--check --from SOURCE --to STORE [flags]",
 	},
 	Details: `The source is never changed. If some of its data cannot be copied to the target, the command says so before it writes
@@ -62,6 +65,8 @@ SOURCE and TARGET are one of:
   PATH                    as a source: a file, a data directory or a backup directory
   s3://BUCKET/PREFIX      as a source: a backup or a snapshot in a bucket
 
+With --local, the source is the server that runs on this machine. Its certificates and password are not used for the target.
+
 From a continuous backup, the command copies the keys as of one point in time, without their history.
 
 A password on the command line is visible in the process list. Put it into a file and use --from-password-file or
@@ -79,7 +84,6 @@ wrong usage.`,
 func (c *migrateCommand) Define(f *command.Flags) {
 	o := &c.opts
 	o.Member = config.Default()
-	o.QuietTime = flaggroup.QuietTime
 	f.Own("--from SOURCE", "the store to copy", &c.from)
 	f.Own("--to TARGET", "where to put the copy", &c.to)
 	f.Own("--check", "compare an earlier migration's source with the store that was made from it. Write nothing", &c.check)
@@ -87,12 +91,7 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.DryRun("print what would be done", &o.DryRun)
 	f.Own("--history", "for a running server as the target: replay the source's whole history in order, instead of writing only the current keys", &o.History)
 	f.Own("--merge", "add to a running server that has keys already. Keys of the same name are overwritten", &o.Merge)
-	f.Own("--renumber", "for kine: assign new revisions to changes that have the same revision, and to all later changes", &o.Renumber)
-	f.Own("--wal-dir DIR", "the --wal-dir of the source's server, if the source is a data directory", &o.WALDir)
-	f.Own("--ignore-wal", "if the source's server did not shut down cleanly, copy only its database, and ignore the write-ahead log", &o.IgnoreWAL)
-	f.Own("--lost-quorum", "copy from a running server even if it lags behind its cluster or has no leader", &o.LostQuorum)
-	f.Own("--quiet-time DURATION", "how long to check that a running source receives no writes, before the target is written; "+o.QuietTime.String()+" if not given", &o.QuietTime)
-	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
+	flaggroup.DefineMigration(f, o, &c.fromPassword)
 	f.Own("--to-cacert FILE", "as --cacert, for the target only. If you give --to-cacert, --to-cert, --to-key or --to-user, none of the source's "+
 		"credentials are used for the target", &o.TargetClient.CACert)
 	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
@@ -104,7 +103,6 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--initial-advertise-peer-urls URL[,…]", "the member's peer URLs in the new cluster", &o.Member.AdvertisePeerURLs)
 	flaggroup.DefinePeers(f, &o.Member)
 	f.Own("--datastore-password-file FILE", "a file with the password of postgres://…", &o.Member.DatastorePasswordFile)
-	f.Own("--from-password-file FILE", "a file with the password for the source's database, or for its etcd user", &c.fromPassword)
 	f.Own("--to-password-file FILE", "a file with the password for the target's database, or for its etcd user", &c.toPassword)
 	c.defineHosted(f)
 	f.Output("the plan, what is lost, and the result of the verification")
@@ -116,12 +114,27 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	c.source.DefineBucket(f)
 	c.client.Bulk = true
 	c.client.DefineForURLs(f)
+	flaggroup.DefineLocal(f)
 }
 
 // complete checks the flags, and fills in c.opts.
-func (c *migrateCommand) complete(f *command.Flags) error {
-	if c.from == "" || c.to == "" {
+func (c *migrateCommand) complete(f *command.Flags) (err error) {
+	switch name := f.FirstGiven("from", "from-password-file"); {
+	case c.from == "" && !flaggroup.Local(f), c.to == "":
 		return command.UsageError("--from and --to are required")
+	case !flaggroup.Local(f):
+	case name != "":
+		return command.UsageError("--local names the source, so it excludes --%s", name)
+	default:
+		source := c.client // the copy borrows the server's password, which the target must not get
+		source.Instead.Flag = "from"
+		if c.local, err = source.Dialer(); err != nil {
+			return err
+		}
+		c.from = c.local.Endpoints
+		if f.Given("user") { // the password was read
+			c.client.Options = source.Options
+		}
 	}
 	if c.client.CommandTimeout < 0 {
 		return command.UsageError("--command-timeout must not be negative")
@@ -172,12 +185,12 @@ func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
 	o, client := &c.opts, &c.client
 	forSource := o.From.Kind == migrate.Endpoint && c.fromPassword == ""
 	forTarget := o.From.Kind != migrate.Endpoint && o.To.Kind == migrate.Endpoint && c.toPassword == "" && f.Given("user")
-	if forSource || forTarget || f.Given("password-file") {
+	if c.local == nil && (forSource || forTarget || f.Given("password-file")) {
 		if err := client.ReadPassword(); err != nil {
 			return err
 		}
 	}
-	o.Client = migrate.Client{CACert: client.CAFile, Cert: client.CertFile, Key: client.KeyFile, User: client.User}
+	o.Client = client.ForMigration()
 	password := "" // for the target's user
 	if o.TargetClient == (migrate.Client{}) {
 		o.TargetClient, password = o.Client, client.Password
@@ -188,10 +201,11 @@ func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
 			c.toPassword = c.fromPassword
 		}
 	}
-	for _, side := range []*migrate.Client{&o.Client, &o.TargetClient} {
-		side.InsecureSkipTLSVerify = client.SkipVerify
-		side.DialTimeout, side.CommandTimeout = client.DialTimeout, client.CommandTimeout
-		side.KeepaliveTime, side.KeepaliveTimeout = client.KeepaliveTime, client.KeepaliveTimeout
+	target := client.ForMigration()
+	target.CACert, target.Cert, target.Key, target.User = o.TargetClient.CACert, o.TargetClient.Cert, o.TargetClient.Key, o.TargetClient.User
+	o.TargetClient = target
+	if c.local != nil {
+		o.Client = migrate.Client{Dialer: c.local}
 	}
 	for _, side := range []struct {
 		place              *migrate.Place

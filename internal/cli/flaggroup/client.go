@@ -29,6 +29,8 @@ type Client struct {
 	UsualTimeout string
 	// FindsLocal makes the command act as with --local, if no endpoint is given and the default one does not serve it.
 	FindsLocal bool
+	// Instead is the flag to give if --local finds no server. The zero value is --endpoints.
+	Instead local.Alternative
 
 	flags        *command.Flags
 	passwordFile string
@@ -37,10 +39,10 @@ type Client struct {
 }
 
 var (
-	// NetworkFlags are the flags that say where a server is, and how to trust it. LoginFlags name a user.
+	// NetworkFlags are the flags that say where a server is, and how to trust it. LoginFlags name a user, and TimingFlags set limits.
 	NetworkFlags = []string{"endpoints", "cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport"}
 	LoginFlags   = []string{"user", "password", "password-file"}
-	timingFlags  = []string{"dial-timeout", "command-timeout", "keepalive-time", "keepalive-timeout"}
+	TimingFlags  = []string{"dial-timeout", "command-timeout", "keepalive-time", "keepalive-timeout"}
 )
 
 // Define defines all the flags.
@@ -91,7 +93,7 @@ func (c *Client) defineAccess(f *command.Flags) {
 
 // GivenFlag returns the name of one of the flags that is on the command line, or "". --local does not count.
 func (c *Client) GivenFlag() string {
-	return c.flags.FirstGiven(slices.Concat(NetworkFlags, LoginFlags, timingFlags)...)
+	return c.flags.FirstGiven(slices.Concat(NetworkFlags, LoginFlags, TimingFlags)...)
 }
 
 // Connect connects to the first server that answers, logs in if a user is set, and returns the server's status.

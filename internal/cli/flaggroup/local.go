@@ -120,7 +120,7 @@ func (c *Client) onlyServer() (*local.Server, error) {
 	if other := c.flags.FirstGiven("endpoints", "admin-socket"); other != "" {
 		return nil, command.UsageError("--local and --%s exclude each other", other)
 	}
-	return findServer(c.flags, local.Alternative{})
+	return findServer(c.flags, c.Instead)
 }
 
 // insteadOfDefault returns nil if the command should go on with the default endpoint: that serves it, or nothing better is known.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -70,6 +69,3 @@ func continuesMoment(all []string, word string) bool {
 	}
 	return false
 }
-
-// QuietTime is the default of --quiet-time. Kubernetes' controllers renew their leases every 2 seconds.
-const QuietTime = 3 * time.Second

@@ -138,6 +138,9 @@ func TestCertificates(t *testing.T) {
 		m.await(line+" --local", 0)
 	}
 	m.once("get a --local --rev 99", 1, "healthcheck-client.crt")
+	m.once("migrate --local --to snapshot:copy.db --quiet-time 1ms", 0, "1 key")
+	m.once("migrate --local --check --to snapshot:copy.db", 0)
+	m.once("migrate --local --from file --to snapshot:other.db", 2, "excludes --from")
 	m.await("status --local --cacert ca.crt", 1, "is not valid for 127.0.0.1")
 	m.reaches(m.client(address), "--local")
 }
@@ -182,6 +185,8 @@ func TestRootPassword(t *testing.T) {
 	m.serve("http://"+address, "--initial-root-password-file password")
 	m.await("status --local", 0)
 	m.once("get a --local --rev 99", 1, "Logging in as root")
+	m.once("migrate --local --to snapshot:copy.db --quiet-time 1ms", 0)
+	m.once("migrate --local --to http://"+address+" --merge --dry-run", 1, "--to-user") // the target does not get the borrowed password
 	m.await("get a --local --user root:wrong", 1, "authentication failed")
 	m.reaches(m.client(address), "--local")
 	m.reaches(m.client(address, "--user=root:secret"), "--user=root")

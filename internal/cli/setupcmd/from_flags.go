@@ -15,11 +15,7 @@ import (
 
 var (
 	restoreFlags = []string{"to", "backup-store", "timeline", "skip-hash-check"}
-	migrateFlags = []string{
-		"yes", "from-password-file", "lost-quorum", "wal-dir", "ignore-wal", "renumber", "quiet-time", "tmp-dir",
-		"cacert", "cert", "key", "insecure-skip-tls-verify", "user", "password", "password-file",
-		"dial-timeout", "command-timeout", "keepalive-time", "keepalive-timeout",
-	}
+	migrateFlags = slices.Concat([]string{"yes"}, flaggroup.MigrationFlags, flaggroup.NetworkFlags, flaggroup.LoginFlags, flaggroup.TimingFlags)
 )
 
 // dataSource is --from with its flags.
@@ -44,8 +40,6 @@ type dataSource struct {
 func (d *dataSource) define(f *command.Flags) {
 	f.Own("--from SOURCE", "start with the data from a backup, a snapshot, a data directory, a running etcd or kine", &d.from)
 	f.Own("--yes", "continue even if some of the source's data cannot be copied, or if a store in Postgres gets a new CA", &d.yes)
-	o := &d.migration
-	o.QuietTime = flaggroup.QuietTime
 	f.Under("Flags for --from", func() {
 		f.Own("--to MOMENT", "for a backup: a revision or a time, as for keelson restore; the newest if not given", func(text string) error {
 			d.to = text
@@ -54,13 +48,7 @@ func (d *dataSource) define(f *command.Flags) {
 		f.Own("--backup-store ID", "for a backup: which store to restore, if the backup contains several", &d.store)
 		f.Own("--timeline ID", "for a backup: which timeline (unbroken history) to restore. keelson backup list shows them", &d.timeline)
 		f.Own("--skip-hash-check", "for a snapshot: do not check its sha256. Needed for files without one, such as member/snap/db", &d.skipHash)
-		f.Own("--from-password-file FILE", "a file with the password for the source's database, or for its etcd user", &d.passwordFile)
-		f.Own("--lost-quorum", "for a running server: copy even if it lags or has no leader", &o.LostQuorum)
-		f.Own("--wal-dir DIR", "for a data directory: the --wal-dir that its server used", &o.WALDir)
-		f.Own("--ignore-wal", "for a data directory whose server did not shut down cleanly: copy only its database, and ignore the write-ahead log", &o.IgnoreWAL)
-		f.Own("--renumber", "for kine: assign new revisions to changes that have the same revision", &o.Renumber)
-		f.Own("--quiet-time DURATION", "how long to check that a running source receives no writes", &o.QuietTime)
-		f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
+		flaggroup.DefineMigration(f, &d.migration, &d.passwordFile)
 		d.client.Bulk = true
 		d.client.DefineForURLs(f)
 	})
@@ -125,10 +113,7 @@ func (d *dataSource) completeLogin() (err error) {
 			return command.AsUsage(err)
 		}
 	}
-	o.Client = migrate.Client{
-		CACert: c.CAFile, Cert: c.CertFile, Key: c.KeyFile, InsecureSkipTLSVerify: c.SkipVerify,
-		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
-	}
+	o.Client = c.ForMigration()
 	if o.Client.User, err = flaggroup.WithPassword(c.User, d.passwordFile, c.Password); err != nil {
 		return command.UsageError("--user and --from-password-file: %v", err)
 	}
