@@ -60,7 +60,7 @@ func (d *Dir) PutObject(ctx context.Context, name string, data []byte) error {
 			err = fmt.Errorf("%w: %w", ErrNoRoom, err)
 		}
 		if errors.Is(err, ErrNoRoom) {
-			err = fmt.Errorf("%w. Free some space, or shorten --backup-keep-for", err)
+			err = fmt.Errorf("%w. Free some space, or shorten the setting backup-keep-for", err)
 		}
 		return nil, err
 	})

@@ -335,7 +335,7 @@ func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, er
 			if a.of == mvcc.ScheduledBackup {
 				name = condition.SnapshotsUnencrypted
 			}
-			text := "the " + a.noun + " is encrypted, and would stop if this server took over, because it has no --backup-recipient"
+			text := "the " + a.noun + " is encrypted, and would stop if this server took over, because it has no key to encrypt for"
 			return broken(name, text, ship.EncryptionPlan()), nil
 		case err != nil && !errors.Is(err, errApart):
 			return a.unfit(err), nil

@@ -316,7 +316,7 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 	case own == 0 || chosen == own:
 		return nil
 	case chosen != 0:
-		return broken(condition.SeveralStores, fmt.Sprintf("--backup-store names %s, so --restore-if-empty would not restore this store", chosen),
+		return broken(condition.SeveralStores, fmt.Sprintf("the settings name the store %s, so a start without data would not restore this store", chosen),
 			c.Remedies.Chosen(own)).Against
 	}
 	return otherStores(catalog, own, c.Remedies).Against

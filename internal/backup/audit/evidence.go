@@ -99,7 +99,7 @@ func (s Settings) checkSettings() condition.Evidence {
 		}
 	}
 	if err := s.CheckKey(); err != nil {
-		return failing(Cause(err), remedy.Do(remedy.Correct(s.KeyFile).Noting("The file must have the secret key of a --backup-recipient")))
+		return failing(Cause(err), remedy.Do(remedy.Correct(s.KeyFile).Noting("The file must have the secret key of one of the backup's recipients")))
 	}
 	return condition.Evidence{}
 }

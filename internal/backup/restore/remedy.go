@@ -176,7 +176,7 @@ func (r Remedies) Chosen(own archive.StoreID) remedy.Plan {
 // Elsewhere returns the steps that give the store another destination.
 func (r Remedies) Elsewhere() []remedy.Step {
 	steps := r.Change("backup-to", "DESTINATION")
-	steps[0].Note = "DESTINATION is a bucket, or a directory on another disk, that no other store uses. It replaces any --backup-dir or --backup-s3-bucket"
+	steps[0].Note = "DESTINATION is a bucket, or a directory on another disk, that no other store uses. It replaces any other setting of a directory or a bucket"
 	return steps
 }
 

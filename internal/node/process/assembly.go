@@ -80,7 +80,6 @@ func newAssembly(opts config.Options, host Host) *assembly {
 	a.conditions.Locate(site)
 	a.installation = installationOf(site, opts.PKIDir)
 	a.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
-	a.conditions.Reword(host.Reword)
 	if host.ShareConditions != nil {
 		host.ShareConditions(a.conditions)
 	}

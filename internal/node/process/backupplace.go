@@ -52,7 +52,7 @@ func unlessForbidden(err error, logger *slog.Logger) error {
 		logger.Warn("the other kind of backup in this destination may not be listed, so this one is not encrypted even if that one is", "error", err)
 		return nil
 	}
-	return fmt.Errorf("without --backup-recipient or --backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
+	return fmt.Errorf("without the setting backup-recipient or backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
 }
 
 func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog.Logger) (bool, error) {

@@ -29,8 +29,6 @@ type Host struct {
 	Database datastore.Tuning
 	// Spellings is remedy.Site.Spellings. Optional.
 	Spellings map[string]string
-	// Reword adapts the prose in conditions to the command that runs the server: see condition.List.Reword. Optional.
-	Reword func(string) string
 	// ShareConditions gets the list of conditions before each start, so that the caller can read it while the server waits. Optional.
 	ShareConditions func(*condition.List)
 	// OpenS3 takes the place of the registered client of s3://. Optional.

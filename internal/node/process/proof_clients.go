@@ -126,7 +126,7 @@ func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 	all := []condition.Evidence{condition.KeptUnless()}
 	hasPort := func(u url.URL) bool { return u.Port() == p.advertiseURLs[0].Port() }
 	if !p.advertiseBound && p.advertisesDefault() && !slices.ContainsFunc(p.listenURLs, hasPort) {
-		all = append(all, condition.Evidence{State: condition.NotShown, Text: "--advertise-client-urls has its default, but the server listens elsewhere"})
+		all = append(all, condition.Evidence{State: condition.NotShown, Text: "the advertised client URL has its default, but the server listens elsewhere"})
 	}
 	// Only a prompt server shows that a silent URL leads somewhere else.
 	patient := round.within == longKnockTimeout && !slices.ContainsFunc(errs[:own], late)

@@ -149,7 +149,7 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 	}
 	if f.Unencrypted {
 		b.conditions.Set(condition.Condition{
-			Name: condition.SnapshotsUnencrypted, Text: backup.ErrUnencrypted.Error() + ", so this server makes none",
+			Name: condition.SnapshotsUnencrypted, Text: "the backups in this destination are encrypted, but this server has no key to encrypt for, so it makes none",
 			Plan: ship.EncryptionPlan(),
 		})
 	} else {

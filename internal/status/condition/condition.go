@@ -86,7 +86,6 @@ type List struct {
 	site    remedy.Site
 	storage string
 	places  []string
-	reword  func(string) string // may be nil
 
 	mu      sync.Mutex
 	held    map[Name]*held
@@ -134,7 +133,7 @@ func (l *List) set(part *Part, c Condition) {
 	if l == nil {
 		return
 	}
-	c = l.reworded(l.located(c))
+	c = l.located(c)
 	l.mu.Lock()
 	h := l.held[c.Name]
 	if h == nil {

@@ -156,7 +156,7 @@ func (l *List) Ask(ctx context.Context, q Question) Answer {
 	asking.Wait()
 	answer := Answer{}
 	for i, p := range provers {
-		answer[p.promise] = Weigh(answer[p.promise], l.rewordedEvidence(found[i]))
+		answer[p.promise] = Weigh(answer[p.promise], found[i])
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -129,7 +129,7 @@ func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse
 		steps := []remedy.Step{set, remedy.Restart()}
 		if !makesBackups(o) {
 			steps = slices.Insert(steps, 0, remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is that of "+responder(other)+
-				", whose other backup settings apply too, such as --backup-recipient and --backup-keep-for"))
+				", whose other backup settings apply too, such as the recipients and how long backups are kept"))
 		}
 		return []condition.Condition{{
 			Name: condition.BackupNotShared, Text: "the server runs without --" + set.Target + ", so that backup stops whenever this server is in charge",

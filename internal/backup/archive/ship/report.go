@@ -104,7 +104,7 @@ func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog,
 	}
 	c := condition.Condition{
 		Name: condition.BackupUnencrypted,
-		Text: what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
+		Text: what + " encrypted, but this server has no key to encrypt for, so it uploads nothing",
 		Plan: EncryptionPlan(),
 	}
 	s.opts.Conditions.Set(c)

@@ -9,8 +9,8 @@ import (
 )
 
 // The server's advice names the flags of "keelson serve", and the kine command refuses most of those. The steps of a plan are spelled by
-// settingFor. Prose is reworded: the texts and notes of conditions, the log, and the error of a start. Programs that use package endpoint
-// keep the flags: they have Config.Flags.
+// settingFor, and the texts of conditions name no flags. Only the log and the error of a start are reworded. Programs that use package
+// endpoint keep the flags: they have Config.Flags.
 
 // kineFlagFor maps flags of the server to the flags of kine that set the same thing.
 var kineFlagFor = map[string]string{

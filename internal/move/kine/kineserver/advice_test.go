@@ -32,7 +32,7 @@ func TestReword(t *testing.T) {
 		"run keelson repair with this --data-dir, or start once with --force-new-cluster":   "run keelson repair with this --data-dir, or start once with KEELSON_FORCE_NEW_CLUSTER",
 	} {
 		assert.Equal(t, reword(advice), want)
-		assert.Equal(t, reword(want), want) // a condition is reworded again in the log
+		assert.Equal(t, reword(want), want) // the log has plans, which are spelled already
 	}
 }
 

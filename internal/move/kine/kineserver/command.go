@@ -85,7 +85,6 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 		probe.Close()
 	}
 	p.Host.Spellings = settingFor()
-	p.Host.Reword = reword
 	s, err := Start(ctx, c.Config, p)
 	if err != nil {
 		if ctx.Err() == nil {
