@@ -3,9 +3,11 @@ package picture
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -104,6 +106,8 @@ type Machine struct {
 	Stopped *Here
 	// NextStart is that of Here.
 	NextStart []nameplate.Condition
+
+	missed bool // a member of 0.5 has no connection to the machine
 }
 
 // Compose joins the evidence.
@@ -137,6 +141,7 @@ func Compose(e Evidence) *Picture {
 		m := p.find(h.Name, "")
 		m.Seen = append(m.Seen, Sighting{Name: h.Name, Peer: h.Port, Runs: h.State != nil})
 	}
+	p.addOlderReports()
 	p.addHere(e)
 	for _, m := range p.Machines {
 		m.Role = cmp.Or(m.Role, m.roleOutsideMembers(p))
@@ -211,6 +216,21 @@ func (p *Picture) addView(v *View) {
 	}
 }
 
+// addOlderReports takes the place of the views that 0.5 lacks. That release names the missing members only in the text of a condition.
+func (p *Picture) addOlderReports() {
+	for _, o := range p.Overviews {
+		for _, c := range o.Conditions {
+			names, ok := strings.CutPrefix(c.Text, "the server has no connection to ")
+			if !ok || len(o.View) > 0 || len(c.Plan) > 0 || c.Name != string(condition.MemberAway) {
+				continue
+			}
+			for _, m := range p.Machines {
+				m.missed = m.missed || slices.Contains(strings.Split(names, ", "), m.Name)
+			}
+		}
+	}
+}
+
 func (p *Picture) addHere(e Evidence) {
 	for _, m := range p.Machines {
 		// One address in common proves nothing: many machines have the same one on a bridge for containers.
@@ -252,7 +272,7 @@ func (m *Machine) State() State {
 		return Runs
 	case m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Open }):
 		return Hangs
-	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }):
+	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }), m.missed && m.Error != "":
 		return Down
 	}
 	return Unknown
