@@ -457,7 +457,7 @@ func TestRestoreLocalWithPKI(t *testing.T) {
 	a.must(err)
 	b.systemctl("start")
 	b.client("put /b 1")
-	b.run("restore --local --yes --to 2", 1, "a is a member of cluster", "On a, run: systemctl stop keelson")
+	b.run("restore --local --yes --to 2", 1, "a is a member of cluster", "stop the server on a:\n  systemctl stop keelson")
 	b.systemctl("stop")
 	a.systemctl("stop")
 	b.run("restore --local --yes --to 2", 0, "the cluster has 1 of its 2 members")
