@@ -171,7 +171,7 @@ var allowed = map[string]string{
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/backup/source server/config internal/backup/destination/s3`,
 	"internal/cli/certcmd": "internal/cli/flaggroup internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
 	"internal/cli/command": "internal/cli/display server/config",
-	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover
+	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover internal/etcdclient
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/datastore
 		internal/cluster/equals/loss internal/damage/repair internal/backup/source internal/cluster/pki internal/node/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,

@@ -34,6 +34,14 @@ func OlderRemedyOnHost(remedy, store string) string {
 	return strings.NewReplacer("keelson backup heal", "keelson store heal "+store, "keelson reclaim", "keelson store reclaim "+store).Replace(remedy)
 }
 
+// OlderMissingMembers returns the names in the text of member_away, which is the only place where 0.5 has them.
+func OlderMissingMembers(text string) []string {
+	if names, ok := strings.CutPrefix(text, "the server has no connection to "); ok {
+		return strings.Split(names, ", ")
+	}
+	return nil
+}
+
 // FromServer reports whether a server has sent an error, and not the connection. The prefix is the only sign that etcd gives.
 func FromServer(err error) bool {
 	return err != nil && (strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:"))

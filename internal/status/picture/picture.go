@@ -3,9 +3,9 @@ package picture
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
@@ -216,16 +216,15 @@ func (p *Picture) addView(v *View) {
 	}
 }
 
-// addOlderReports takes the place of the views that 0.5 lacks. That release names the missing members only in the text of a condition.
+// addOlderReports takes the place of the views that 0.5 lacks.
 func (p *Picture) addOlderReports() {
 	for _, o := range p.Overviews {
 		for _, c := range o.Conditions {
-			names, ok := strings.CutPrefix(c.Text, "the server has no connection to ")
-			if !ok || len(o.View) > 0 || len(c.Plan) > 0 || c.Name != string(condition.MemberAway) {
+			if len(o.View) > 0 || len(c.Plan) > 0 || c.Name != string(condition.MemberAway) {
 				continue
 			}
 			for _, m := range p.Machines {
-				m.missed = m.missed || slices.Contains(strings.Split(names, ", "), m.Name)
+				m.missed = m.missed || slices.Contains(reason.OlderMissingMembers(c.Text), m.Name)
 			}
 		}
 	}
