@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -98,12 +97,9 @@ func (c *Cluster) forceNewCluster(name string, others []string) (steps []remedy.
 	if len(others) > 0 {
 		steps = append(steps, remedy.Stop().On(others...), remedy.MoveAway(remedy.DataDirectory).On(others...))
 	}
-	const force, bump = "force-new-cluster", "force-new-cluster-bump-revision"
-	return append(steps,
-		remedy.Set(force, "true").On(name), remedy.Set(bump, fmt.Sprint(int64(headroom.Revisions))).On(name), remedy.Restart().On(name),
-		remedy.Wait(name+" serves"),
-		remedy.Unset(force).On(name), remedy.Unset(bump).On(name).
-			Noting(`The other members must stay off. "Force a new cluster" in docs/emergencies/no-leader.md says how to add them again`))
+	steps = append(steps, selfmanage.Force(name, remedy.Restart())...)
+	steps[len(steps)-1].Note = `The other members must stay off. "Force a new cluster" in docs/emergencies/no-leader.md says how to add them again`
+	return steps
 }
 
 func removeMember(id uint64) remedy.Step {

@@ -155,8 +155,6 @@ func (p provider) steps(way []remedy.Step) (all []remedy.Step) {
 		switch {
 		case runs(s, "reclaim"):
 			s.Words = admin.Command("reclaim", p.Name, s.Words[2:]...)
-		case runs(s, "restore"):
-			s = p.call(s.Target, "restore", "--from=BACKUP")
 		case runs(s, "backup", "heal"):
 			s.Words = admin.Command("heal", p.Name, s.Words[3:]...)
 		case s.Connects && !runs(s, "store"):

@@ -3,8 +3,10 @@ package restore
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -12,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // AcceptCommand returns the line for a shell that accepts a loss in the place of these options.
@@ -94,8 +97,10 @@ type Remedies struct {
 	HostFlags []string
 	// Installed is set if keelson restore --local finds the server, and can stop and start it.
 	Installed bool
-	// Members returns the names of the store's present members. Optional.
-	Members func() []string
+	// Dir is the --dir of keelson init or keelson join, or "".
+	Dir string
+	// Members returns the store's present members. Optional.
+	Members func() []*mvcc.Member
 }
 
 const (
@@ -193,6 +198,19 @@ func (r Remedies) IntoEmpty() remedy.Step {
 // Newest returns the steps that replace the store by its newest backup.
 func (r Remedies) Newest() []remedy.Step { return r.restoreSteps(r.source()) }
 
+// From returns the steps that replace the store by a snapshot or a backup that the operator has.
+func (r Remedies) From(source string) []remedy.Step {
+	return r.restoreSteps([]string{"--from=" + source})
+}
+
+// Earlier returns the steps that replace the store by an earlier state, which the operator chooses.
+func (r Remedies) Earlier() []remedy.Step {
+	if !r.Flags.BackupDestination().IsSet() {
+		return r.From("BACKUP")
+	}
+	return r.restoreSteps(r.source("--to=MOMENT"))
+}
+
 // source returns the flags for a choice within the place. A host knows the place of its store.
 func (r Remedies) source(choice ...string) []string {
 	if r.Hosted != "" {
@@ -212,13 +230,39 @@ func (r Remedies) others() (names []string) {
 			names = append(names, p.Name)
 		}
 	} else {
-		names, _ = o.Others() // with discovery there is no list
+		names, _ = r.asNow().Others() // with discovery there is no list
 	}
 	if r.Members != nil {
-		names = append(names, r.Members()...)
+		for _, m := range r.Members() {
+			names = append(names, m.Name)
+		}
 	}
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == o.Name || name == "" })
+}
+
+// asNow returns the flags with the present members in --initial-cluster. Members may have come and gone since that flag was written.
+func (r Remedies) asNow() *config.Options {
+	if r.Members == nil {
+		return r.Flags
+	}
+	now := *r.Flags
+	var list []string
+	for _, url := range now.AdvertisePeerURLs.Strings() {
+		list = append(list, now.Name+"="+url)
+	}
+	members := r.Members()
+	for _, m := range members {
+		for _, url := range m.PeerURLs {
+			if m.Name != "" && m.Name != now.Name {
+				list = append(list, m.Name+"="+url)
+			}
+		}
+	}
+	if len(members) > 0 {
+		now.InitialCluster = strings.Join(list, ",")
+	}
+	return &now
 }
 
 func (r Remedies) onAll(s remedy.Step) remedy.Step {
@@ -243,20 +287,27 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 			stop, remedy.MoveAway(othersData).On(remedy.AllServers),
 			restore("--data-dir=DIR").Noting("The restore also takes the server's --name and its --peers or --initial-cluster"), start,
 		}
+	case r.Dir != "" && r.Flags.Datastore == "":
+		all := selfmanage.Peers{{Name: r.Flags.Name}}
+		for _, name := range others {
+			all = append(all, selfmanage.Peer{Name: name})
+		}
+		return selfmanage.Site{Name: r.Flags.Name, Installation: selfmanage.Installation{Dir: r.Dir}}.Restore(all, source).Steps()
 	case r.Installed && r.Flags.Datastore == "" && len(others) == 0:
 		return []remedy.Step{restore("--local")}
 	case r.Installed && r.Flags.Datastore == "":
 		rejoin := remedy.Run("join the restored server", "keelson", "restore", "--local", "--rejoin")
 		return []remedy.Step{remedy.Stop().On(others...), restore("--local"), rejoin.On(others...)}
 	}
-	steps := slices.Concat([]remedy.Step{stop}, r.moveData(), []remedy.Step{restore(serverFlags(r.Flags)...)})
-	if o := r.Flags; o.Datastore == "" && o.Peers == "" { // the other founders would otherwise found an empty cluster
+	o := r.asNow()
+	steps := slices.Concat([]remedy.Step{stop}, r.moveData(), []remedy.Step{restore(serverFlags(o)...)})
+	if o.Datastore == "" && o.Peers == "" { // the other founders would otherwise found an empty cluster
 		founders, _ := o.Founders()
 		names, _ := o.Others()
 		for _, name := range names {
 			steps = append(steps, restore("--data-dir=DIR", "--name="+name, "--initial-cluster="+o.InitialCluster,
 				"--initial-cluster-token="+o.InitialClusterToken, "--initial-advertise-peer-urls="+founders[name].String(), "--new-revision=REVISION").
-				On(name).Noting("DIR is that server's data directory, and REVISION is what the first restore has printed"))
+				On(name).Noting("DIR is that server's data directory, and REVISION is what the first restore has printed. That machine needs the same source"))
 		}
 	}
 	return append(steps, start)
@@ -271,9 +322,11 @@ func (r Remedies) moveData() []remedy.Step {
 	if o.Datastore != "" {
 		return []remedy.Step{remedy.Execute(fmt.Sprintf("ALTER SCHEMA %q RENAME TO %q", o.DatastoreName, "old_"+o.DatastoreName))}
 	}
-	steps := []remedy.Step{remedy.MoveAway(Absolute(o.DataDir))}
-	if o.WALDir != "" {
-		steps = append(steps, remedy.MoveAway(Absolute(o.WALDir)))
+	var steps []remedy.Step
+	for _, dir := range []string{o.DataDir, o.WALDir} {
+		if _, err := os.Lstat(dir); err == nil {
+			steps = append(steps, remedy.MoveAway(Absolute(dir)))
+		}
 	}
 	if others := r.others(); len(others) > 0 {
 		steps = append(steps, remedy.MoveAway(othersData).On(others...))

@@ -1,10 +1,12 @@
 package selfmanage
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -116,6 +118,12 @@ func (s Site) Evict(machine string) remedy.Step {
 // Recover returns the step that makes a server the only member. The flags are those of "keelson member recover".
 func (s Site) Recover(server string, flags ...string) remedy.Step {
 	return s.order("continue with the data of "+server, server, append([]string{"recover"}, flags...)...)
+}
+
+// Force returns the steps that make a server the only member by its flags, and raise the revision. start is the step Start or Restart.
+func Force(server string, start remedy.Step) []remedy.Step {
+	bump := remedy.Set("force-new-cluster-bump-revision", fmt.Sprint(int64(headroom.Revisions)))
+	return remedy.Once(server, start, remedy.Set("force-new-cluster", "true"), bump)
 }
 
 // restore returns the step for "keelson restore" on installed servers.

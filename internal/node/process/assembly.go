@@ -83,7 +83,7 @@ func newAssembly(opts config.Options, host Host) *assembly {
 	if host.ShareConditions != nil {
 		host.ShareConditions(a.conditions)
 	}
-	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: site.Alike, Members: a.memberNames}
+	a.remedies = restore.Remedies{Flags: &a.opts, Server: true, Installed: site.Alike, Dir: a.installation.Dir, Members: a.members}
 	return a
 }
 

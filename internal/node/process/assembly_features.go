@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // features has the settings of what an assembly attaches to its store. A role may change them before openStore.
@@ -51,14 +52,12 @@ func (a *assembly) configureFeatures() error {
 	return nil
 }
 
-// memberNames returns the names of the members that the open store records.
-func (a *assembly) memberNames() (names []string) {
+// members returns the members that the open store records.
+func (a *assembly) members() []*mvcc.Member {
 	if s := a.opened.Load(); s != nil {
-		for _, m := range s.Data.Index().Members() {
-			names = append(names, m.Name)
-		}
+		return s.Data.Index().Members()
 	}
-	return names
+	return nil
 }
 
 // check adds a check to the evidence.

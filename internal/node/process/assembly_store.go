@@ -52,7 +52,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 			Counted: a.counted, Registry: a.metrics, Guest: !a.host.OwnsProcess, Version: a.host.Version,
 			SlowRequest: f.WarningUnaryRequestDuration, SlowApply: f.WarningApplyDuration, NamePrefixes: f.MetricsNamePrefixes,
 		},
-		Installed:        installedFlag(f),
+		Restorer:         &a.remedies,
 		ProgressInterval: f.WatchProgressNotifyInterval,
 		SnapshotDir:      snapshotDirsOf(f, a.logger).choose,
 		Tracer:           a.tracer,
@@ -93,9 +93,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 
 // watchFiles adds the evidence that the data directory would start the server.
 func (a *assembly) watchFiles(o *store.Options) {
-	dir := directoryProof{datastore.Dirs(&a.opts), o.Installed}
+	dir := directoryProof{datastore.Dirs(&a.opts), &a.remedies}
 	o.Files = a.logFiles
-	o.Restore = func(snapshot string) []remedy.Step { return restoreSteps(&a.opts, snapshot) }
 	a.check(dir.checkLoss)
 	a.prove(condition.Restart, "the data directory", dir.prove)
 }

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,8 +21,7 @@ import (
 // directoryProof looks at what lies beside the database and the Raft log, as a start does. The store examines those two.
 type directoryProof struct {
 	datadir.Dirs
-	// installed is the result of installedFlag.
-	installed string
+	remedies *restore.Remedies
 }
 
 func (d directoryProof) prove(context.Context, condition.Effort) condition.Evidence {
@@ -90,10 +88,14 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 		return nil
 	}
 	accept := remedy.Run("accept the loss", "keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir))
+	var plan remedy.Plan
+	if d.remedies.Flags.BackupContinuous != 0 { // only that plan knows the timeline, without which a restore refuses
+		plan = remedy.If("the status also reports "+string(condition.BuriedWrites), remedy.Follow(condition.BuriedWrites))
+	}
 	return []condition.Condition{{
 		Name: condition.WritesLost, Reason: reason.RaftLogCut,
 		Text: "at startup, acknowledged writes were missing from the end of the Raft log, and the store has continued without them",
-		Plan: remedy.If("a backup has those writes", remedy.Run("restore it", "keelson", "restore", cmp.Or(d.installed, "--local"), "--from=BACKUP")).
+		Plan: plan.OrIf("a snapshot has those writes", d.remedies.From("SNAPSHOT")...).
 			Losing("the writes since that start").
 			OrIf("you can do without them", accept.Noting("a disk that has lost writes may do so again")).Losing("those writes"),
 	}}

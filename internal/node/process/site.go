@@ -73,35 +73,6 @@ func setUpDir(o *config.Options) string {
 	return installationOf(remedy.Site{File: absoluteIfSet(o.ConfigFile)}, o.PKIDir).Dir
 }
 
-// installedFlag returns the flag that leads keelson restore to the server's settings.
-func installedFlag(o *config.Options) string {
-	if dir := setUpDir(o); dir != "" {
-		return "--dir=" + dir
-	}
-	return "--local"
-}
-
-// restoreSteps implements store.Options.Restore.
-func restoreSteps(o *config.Options, snapshot string) (steps []remedy.Step) {
-	const purpose = "restore that snapshot"
-	words := []string{"keelson", "restore", "--from=" + snapshot}
-	if o.PKIDir != "" && o.ConfigFile != "" { // the command moves the old data away
-		return []remedy.Step{remedy.Run(purpose, append(words, installedFlag(o))...)}
-	}
-	for _, dir := range []string{o.DataDir, o.WALDir} {
-		if _, err := os.Stat(dir); err == nil {
-			steps = append(steps, remedy.MoveAway(restore.Absolute(dir)))
-		}
-	}
-	words = slices.Concat(words, restore.DataFlags(o), []string{"--name=" + o.Name})
-	if o.Peers != "" {
-		words = append(words, "--peers="+o.Peers, "--alone")
-	} else if urls := o.AdvertisePeerURLs; len(urls) > 0 {
-		words = append(words, "--initial-advertise-peer-urls="+urls[0].String(), "--initial-cluster="+o.Name+"="+urls[0].String())
-	}
-	return append(steps, remedy.Run(purpose, words...))
-}
-
 // correctSettings returns the step for a mistake that the condition's text describes.
 func correctSettings(o *config.Options) remedy.Step {
 	if o.ConfigFile == "" {

@@ -40,6 +40,11 @@ func (f *Facts) planForDamaged(survey selfmanage.Survey) (plan remedy.Plan) {
 	}
 	plan = plan.OrIf("you need this server's data", remedy.Run("see what can be saved", repair...),
 		remedy.Run("repair it", slices.Concat(repair, []string{"--apply"})...), remedy.Restart()).Losing("what the first command lists as lost")
+	if led == nil { // keelson repair refuses to give a member a new Raft log
+		steps := append([]remedy.Step{remedy.Stop(), remedy.MoveAway(f.Dir.RaftDir())}, selfmanage.Force(f.Name, remedy.Start())...)
+		plan = plan.OrIf("keelson repair refuses because of the Raft log, and no other server has data", steps...).
+			Losing("the writes that only its Raft log has")
+	}
 	discard := []remedy.Step{f.Site.Accept(f.Name)}
 	if led == nil {
 		discard = slices.Insert(discard, 0, remedy.Wait("the other members have a leader"))

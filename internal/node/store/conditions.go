@@ -74,7 +74,7 @@ func planned(name condition.Name, text string, plan remedy.Plan) []condition.Con
 func (s *Store) setup() health.Setup {
 	return health.Setup{
 		Dirs: s.opts.Dirs, Self: s.MemberID(), Members: s.Group.Members(),
-		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Installed: cmp.Or(s.opts.Installed, "--local"),
+		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Restorer: s.opts.Restorer,
 	}
 }
 

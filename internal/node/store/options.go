@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -50,12 +51,10 @@ type Options struct {
 	Ready chan struct{}
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
-	// Installed is the flag that leads keelson restore to the server's settings. Default: --local.
-	Installed string
 	// Diagnose returns the cause that an error of the database shows, or "", and the plan. Optional.
 	Diagnose func(error) (cause string, _ remedy.Plan)
-	// Restore returns the steps that give a stopped single server the data of a snapshot file. Optional.
-	Restore func(snapshot string) []remedy.Step
+	// Restorer says how this kind of server is restored. It is optional without Files.
+	Restorer health.Restorer
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.
 	Database string
 	// PendingLineage is what a restore of several members has left beside the log. Optional.

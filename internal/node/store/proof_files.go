@@ -106,30 +106,35 @@ func (s *Store) altered(err error) []condition.Condition {
 	putBack := remedy.If("the original still exists, as after a move or an unmount", remedy.PutBack(topmostMissing(altered.Path)))
 	setup := s.setup()
 	self := slices.IndexFunc(setup.Members, func(m *pb.Member) bool { return m.ID == setup.Self })
-	setup.Dirs = slices.DeleteFunc(slices.Clone(setup.Dirs), isMissing)
+	setup.Dirs, setup.Halted = slices.DeleteFunc(slices.Clone(setup.Dirs), isMissing), true
+	var name string
+	if self >= 0 {
+		name = setup.Members[self].Name
+	}
+	restore := s.opts.Restorer.From(snapshot)
+	if !stops(restore[0], name) {
+		restore = slices.Insert(restore, 0, remedy.Stop()) // keelson restore --local would first ask this server for a snapshot
+	}
 	if len(setup.Members) > 1 && self >= 0 {
+		rescue := remedy.Run("save this member's data before its server stops", append(save, "--local")...)
 		return planned(condition.StorageFailing, err.Error(), putBack.OrIf("the other members are healthy", setup.Rebuild(setup.Members[self])...).
-			OrIf("no other member is healthy",
-				remedy.Run("save this member's data before its server stops", append(save, "--local")...),
-				remedy.Stop().On(remedy.AllServers),
-				remedy.Run("restore the snapshot", "keelson", "restore", setup.Installed, "--from="+snapshot).Noting("that command says how the other members rejoin"),
-			).Losing("any writes that this member has not received"))
+			OrIf("no other member is healthy", slices.Insert(restore, 0, rescue)...).Losing("any writes that this member has not received"))
 	}
-	steps := []remedy.Step{
-		remedy.Call("save the data while the server still runs", save...).
-			Noting("if that fails, a stop may lose the data, and docs/emergencies/damaged.md says what is left"),
-		remedy.Stop(),
-	}
-	if self >= 0 && setup.Members[self].Name != "" { // the restore needs the file there
-		steps[0] = steps[0].On(setup.Members[self].Name)
-	}
-	if s.opts.Restore != nil {
-		steps = append(steps, s.opts.Restore(snapshot)...)
+	rescue := remedy.Call("save the data while the server still runs", save...).
+		Noting("if that fails, a stop may lose the data, and docs/emergencies/damaged.md says what is left")
+	if name != "" { // the restore needs the file there
+		rescue = rescue.On(name)
 	}
 	return []condition.Condition{{
 		Name: condition.StorageFailing, Reason: reason.OnlyCopy, Text: err.Error() + ", and only the running server may still have its data",
-		Plan: remedy.Do(append(steps, remedy.Start())...).Or(putBack),
+		Plan: remedy.Do(slices.Insert(restore, 0, rescue)...).Or(putBack),
 	}}
+}
+
+// stops reports whether a step stops this server, which has the given name.
+func stops(step remedy.Step, name string) bool {
+	here := len(step.Machines) == 0 || slices.Contains(step.Machines, name) || slices.Contains(step.Machines, remedy.AllServers)
+	return step.Action == remedy.ActionStop && here
 }
 
 func isMissing(path string) bool {

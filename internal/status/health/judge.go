@@ -191,15 +191,24 @@ func (j *judge) replaceCorrupt() remedy.Plan {
 		return remedy.Quote("Replace the member whose data differs from the others, and keep its data directory. "+remedy.Capital(onlyCopy), nil)
 	}
 	corrupt := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return !j.isCorrupt(m.ID) })
+	if len(corrupt) == 0 && !j.isCorrupt(0) && !j.SharedDatabase { // the alarm is that of a removed member. 0 stands for all members
+		return remedy.Do(j.disarm())
+	}
 	if len(corrupt) == 0 || 2*len(corrupt) > len(members) || j.SharedDatabase {
-		restore := remedy.Run("restore the backup to a moment before the damage", "keelson", "restore", j.setup.Installed, "--to=MOMENT")
-		return remedy.Do(restore).Losing("the writes after that moment").OrIf("the alarm was raised by hand, and the data is intact", j.disarm())
+		var plan remedy.Plan
+		if r := j.setup.Restorer; r != nil {
+			plan = remedy.If("you have a backup from before the damage", r.Earlier()...).Losing("the writes after the moment that you restore")
+		}
+		return plan.OrIf("the alarm was raised by hand, and the data is intact", j.disarm())
 	}
 	var steps []remedy.Step
 	for _, m := range corrupt {
 		steps = append(steps, j.setup.Rebuild(m)...)
 	}
 	steps[slices.IndexFunc(steps, func(s remedy.Step) bool { return s.Action == remedy.ActionMoveAway })].Note = onlyCopy
+	if !j.setup.Rejoins { // the alarm outlasts the removal of its member
+		steps = append(steps, j.disarm())
+	}
 	return remedy.Do(steps...)
 }
 

@@ -24,8 +24,16 @@ type Setup struct {
 	Members []*pb.Member
 	// Rejoins is set if a member that starts without data joins the cluster again by itself.
 	Rejoins bool
-	// Installed is the flag that leads keelson restore to the server's settings.
-	Installed string
+	// Halted is set if the server takes no further part in Raft.
+	Halted bool
+	// Restorer is optional.
+	Restorer Restorer
+}
+
+// Restorer returns the steps that replace the store, for one kind of server. restore.Remedies implements it.
+type Restorer interface {
+	From(source string) []remedy.Step
+	Earlier() []remedy.Step
 }
 
 // Rebuild returns the steps that give a member of a cluster a fresh copy of the others' data. The member must not be the only one.
@@ -58,9 +66,12 @@ func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
 		return remedy.Run(purpose, slices.Concat([]string{"keelson", "member"}, words, []string{"--local"})...).On(helper)
 	}
 	remove := change("remove "+name, "remove", fmt.Sprintf("%x", member.ID), "--id")
-	if len(s.Members) > 2 {
+	switch {
+	case len(s.Members) > 2 || member.IsLearner:
 		discard = append(discard, remove)
-	} else { // the removal needs this member's vote
+	case s.Halted: // a removal would need this member's vote. The other voter has every acknowledged write
+		discard = append(discard, remedy.Once(helper, remedy.Restart(), remedy.Set("force-new-cluster", "true"))...)
+	default: // the removal needs this member's vote
 		discard = slices.Insert(discard, 0, remove)
 	}
 	return slices.Concat(discard, []remedy.Step{

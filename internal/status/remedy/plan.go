@@ -91,6 +91,15 @@ func (p Plan) Noting(fact string) Plan {
 	return p
 }
 
+// Once returns the steps that start a server once with more settings. start is the step Start or Restart, and each setting is a Set.
+func Once(server string, start Step, settings ...Step) (steps []Step) {
+	var undo []Step
+	for _, s := range settings {
+		steps, undo = append(steps, s.On(server)), append(undo, Unset(s.Target).On(server))
+	}
+	return slices.Concat(steps, []Step{start.On(server), Wait(server + " serves")}, undo)
+}
+
 // Steps returns the steps of all ways.
 func (p Plan) Steps() (all []Step) {
 	for _, way := range p {
