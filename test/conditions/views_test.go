@@ -14,6 +14,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/test/kit/launch"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // status is the JSON of "keelson status", as a script knows it.
@@ -94,6 +96,9 @@ func (s *server) awaitStatus(want func(status) bool, flags ...string) status {
 	counts := slices.ContainsFunc(st.Conditions, func(e entry) bool { return e.Severity != condition.Advice })
 	if st.Well && (code != 0 || counts) || !st.Well && code != 1 {
 		s.t.Errorf("the exit code is %d for %s", code, text)
+	}
+	for _, e := range st.Conditions {
+		operator.Parses(s.t, launch.Binary(s.t, keelson), e.Plan)
 	}
 	st.text = text
 	return st

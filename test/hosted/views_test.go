@@ -84,6 +84,9 @@ func (m *mishap) view(command string) ([]shownCondition, error) {
 	if v.Well != nil && (*v.Well != well || well != (failed == nil)) {
 		m.t.Fatalf("the verdict or the exit code (%v) does not fit:\n%s", failed, out)
 	}
+	for _, c := range v.Conditions {
+		operator.Parses(m.t, m.binary, c.Plan)
+	}
 	return v.Conditions, nil
 }
 

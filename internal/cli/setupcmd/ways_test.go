@@ -1,0 +1,101 @@
+package setupcmd_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/operator"
+)
+
+// machines are those of one cluster, each set up with --dir.
+type machines []*machine
+
+// newPair returns two well members with a greeting.
+func newPair(t *testing.T) machines {
+	a, b := inDir(t, "a"), inDir(t, "b")
+	a.init("--witness", t.TempDir()).want(t, 0)
+	a.serve()
+	a.client("put", "greeting", "hello")
+	b.join(a.invite()).want(t, 0)
+	b.serve()
+	b.wantGreeting()
+	a.client("status")
+	return machines{a, b}
+}
+
+// take waits until the first machine's status has a way whose "if" has the words, and follows it.
+func (all machines) take(name condition.Name, words string) {
+	t := all[0].t
+	t.Helper()
+	var way remedy.Way
+	await.Success(t, "the way for the case that "+words, func(context.Context) error {
+		var status struct {
+			Conditions []struct {
+				Name condition.Name
+				Plan remedy.Plan
+			}
+		}
+		out := all[0].call("status", "--json").stdout
+		_ = json.Unmarshal([]byte(out), &status) // the error below has the text
+		for _, c := range status.Conditions {
+			if i := slices.IndexFunc(c.Plan, func(w remedy.Way) bool { return strings.Contains(w.If, words) }); c.Name == name && i >= 0 {
+				way = c.Plan[i]
+				return nil
+			}
+		}
+		return errors.New(out)
+	})
+	named := func(name string) *machine {
+		return all[slices.IndexFunc(all, func(m *machine) bool { return m.name == name || name == "" })]
+	}
+	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
+	operator.Follow(t, name, way, operator.Hands{
+		remedy.ActionStop:  func(_ remedy.Step, on string) { named(on).stop() },
+		remedy.ActionStart: func(_ remedy.Step, on string) { named(on).serve() },
+		remedy.ActionRun: func(step remedy.Step, on string) {
+			m := named(on)
+			args := strings.Fields(strings.NewReplacer("=DIR", "="+m.settings, "snapshot.db", snapshot).Replace(step.Words[1:].String()))
+			if args[len(args)-1] == "--local" { // all servers of the test share one process
+				m.client(args[:len(args)-1]...)
+			} else {
+				m.insist(func() output { return m.run(append(args, "--yes")...) })
+			}
+		},
+	})
+}
+
+func TestNoMemberIsHealthyAfterInit(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	all := newPair(t)
+	assert.OK(t, os.Remove(datadir.Database.In(all[0].state+"/data")))
+	all.take(condition.StorageFailing, "no other member is healthy")
+	all[1].wantGreeting()
+	all[0].client("status")
+}
+
+func TestLostMachineIsEvicted(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	all := newPair(t)
+	all[1].stop()
+	all.take(condition.MemberAway, "b is lost for good")
+	all[0].wantGreeting()
+	all[0].client("put", "greeting", "again")
+	await.Until(t, "the end of member_away", func() bool {
+		out := all[0].call("status", "--json").stdout
+		return strings.Contains(out, `"members"`) && !strings.Contains(out, string(condition.MemberAway))
+	})
+}
