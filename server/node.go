@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -41,6 +42,8 @@ type Host struct {
 	MinRevisions int64
 	// Postgres configures the connections to Postgres. The server overwrites the fields URL, Name, PasswordFile and Logger.
 	Postgres postgres.Options
+	// NextStart tests the systemd service that runs the server. Only the keelson binary sets it.
+	NextStart condition.Proof
 }
 
 // Node is one server: a store on a log, and the API in front of the store.
@@ -59,6 +62,7 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 	p, err := process.Open(ctx, opts, process.Host{
 		Logger: host.Logger, OwnsProcess: host.OwnsProcess, OpenS3: host.s3Opener(opts), AdvertiseBound: host.AdvertiseBound,
 		SocketMode: host.SocketMode, StopTimeout: host.StopTimeout, Version: host.Version, MinRevisions: host.MinRevisions, Database: host.Postgres,
+		NextStart: host.NextStart,
 	})
 	if err != nil {
 		return nil, err

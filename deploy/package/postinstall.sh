@@ -16,7 +16,7 @@ fi
 if installed_by_hand; then
 	echo "keelson: $own_unit or its drop-in stays in use. To change to the package's unit, see /usr/share/doc/keelson/docs/set-up/install.md"
 elif [ -n "$first" ] && [ ! -e $settings ] && [ ! -L $settings ]; then
-	install -D -m 600 /usr/share/keelson/keelson.env $settings
+	install -D -m 640 -g keelson /usr/share/keelson/keelson.env $settings
 fi
 if [ -e /usr/local/bin/keelson ] && ! [ /usr/local/bin/keelson -ef /usr/bin/keelson ]; then
 	echo "keelson: /usr/local/bin/keelson comes before the package's /usr/bin/keelson in the usual PATH"

@@ -43,6 +43,7 @@ func Main() {
 	p.Proc = "/proc"
 	p.Root = "/"
 	p.Systemctl = installed.Systemctl
+	p.Journalctl = installed.Journalctl
 	if c, _ := lookup(args); !isServer(c, args) { // a server does this when it has a log
 		memlimit.Follow(slog.New(slog.DiscardHandler))
 	}

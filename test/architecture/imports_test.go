@@ -179,13 +179,14 @@ var allowed = map[string]string{
 	"internal/cli/local":   "internal/status/health",
 
 	"internal/cli/installed": "internal/cli/command server/config",
+	"internal/cli/nextstart": "internal/cli/command internal/cli/installed internal/node/process server/config",
 
 	"internal/cli/mangen": "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local internal/node/datastore migrate
 		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
 		server/config internal/backup/destination`,
-	"internal/cli/healthcmd": `server/config internal/cli/installed internal/cluster/pki internal/node/process internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
+	"internal/cli/healthcmd": `internal/cli/installed internal/cli/nextstart internal/cluster/pki internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
 		internal/status/reclaim internal/status/bundle internal/cli/local
 		internal/protocol/adminpb
 		internal/status/health internal/status/top internal/protocol/usagepb`,
@@ -202,7 +203,7 @@ var allowed = map[string]string{
 		internal/cluster/pki
 		internal/backup/proof internal/backup/restore internal/backup/rewind internal/backup/source
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
-	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host
+	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
 		internal/node/process server server/config server/restore`,
 	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local
 		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore

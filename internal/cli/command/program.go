@@ -30,6 +30,8 @@ type Program struct {
 	Root string
 	// Systemctl runs systemctl, and returns its standard output. If it is nil, there is no package.
 	Systemctl func(ctx context.Context, args ...string) (string, error)
+	// Journalctl runs journalctl in the same way. Optional.
+	Journalctl func(ctx context.Context, args ...string) (string, error)
 	// Machine has the network and the wall clock.
 	Machine machine.Machine
 	// Flags are those of the running command.

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/local"
+	"github.com/keelson-io/keelson/internal/cli/nextstart"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -27,6 +28,7 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 	switch {
 	case waits:
 		c.askThrough(ctx, p, e, waiting.Server)
+		addService(ctx, p, e, waiting.Server)
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
 	case errors.Is(err, local.ErrNoServer) && c.askStopped(ctx, p, e):
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
@@ -81,7 +83,7 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 
 // absence returns the usual words for a machine without a server, unless its package waits to be set up.
 func absence(ctx context.Context, p *command.Program, usual string) string {
-	if s := findService(ctx, p); s != nil && s.isNew() {
+	if s := nextstart.Find(ctx, p); s != nil && s.IsNew() {
 		return setUp
 	}
 	return usual
@@ -121,33 +123,40 @@ func (c *statusCommand) askWithKey(ctx context.Context, p *command.Program, e *p
 
 // askStopped adds the server of the package, and what its next start would do. It returns false if there is none, or if it may run.
 func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *picture.Evidence) bool {
-	s := findService(ctx, p)
-	if s == nil || !s.Stopped() && !s.Failed() || errors.Is(s.unread, installed.ErrNoSettings) || s.isNew() {
+	s := nextstart.Find(ctx, p)
+	if s == nil || !s.Stopped() && !s.Failed() && !s.Restarting() || errors.Is(s.Unread, installed.ErrNoSettings) || s.IsNew() {
 		return false
 	}
 	site := remedy.Site{Name: "this machine", Service: serviceName}
-	if s.unread == nil {
-		site.Name, site.File = s.options.Name, s.options.ConfigFile
+	if s.Unread == nil {
+		site.Name, site.File = s.Options.Name, s.Options.ConfigFile
 	}
-	if name := c.askWithKey(ctx, p, e, s.pkiDir()); name != "" {
+	if name := c.askWithKey(ctx, p, e, pkiDirOf(s)); name != "" {
 		site.Name, site.Alike = name, true
 	}
-	e.Here = &picture.Here{Name: site.Name, Site: site, NextStart: s.nextStart(ctx, nil, site)}
+	e.Here = &picture.Here{Name: site.Name, Site: site, NextStart: nextStart(ctx, s, nil, site)}
 	return true
 }
 
 // addRunningService adds what the next start of the package's server would do, if the command has asked that server.
 func (c *statusCommand) addRunningService(ctx context.Context, p *command.Program, e *picture.Evidence) {
-	s := findService(ctx, p)
-	if s == nil || s.PID == 0 {
+	if m, err := c.client.SearchMachine(); err == nil {
+		addService(ctx, p, e, m.At(c.client.EndpointList()))
+	}
+}
+
+// addService does nothing unless the service runs the given server, which may be nil.
+func addService(ctx context.Context, p *command.Program, e *picture.Evidence, server *local.Server) {
+	if server == nil {
 		return
 	}
-	m, err := c.client.SearchMachine()
-	if err != nil {
+	s := nextstart.Find(ctx, p)
+	if s == nil || s.PID == 0 || s.PID != server.PID() {
 		return
 	}
-	if server := m.At(c.client.EndpointList()); server != nil && server.PID() == s.PID {
-		site := remedy.Site{Name: server.Name, File: s.options.ConfigFile, Service: serviceName}
-		e.Here = &picture.Here{Name: server.Name, Site: site, NextStart: s.nextStart(ctx, server, site)}
+	if e.Here == nil {
+		e.Here = &picture.Here{Name: server.Name}
 	}
+	e.Here.Site = remedy.Site{Name: server.Name, File: s.Options.ConfigFile, Service: serviceName}
+	e.Here.NextStart = nextStart(ctx, s, server, e.Here.Site)
 }

@@ -8,8 +8,8 @@
 //     variables are read as systemd reads them. Package config then decides, so a configuration file turns the variables off.
 //  2. A unit that cannot be followed is refused. Nothing is guessed.
 //  3. Nothing comes from the caller's own variables.
-//  4. The machine is reached only through Program.Root and Program.Systemctl. A Program without them has no package, so a test cannot
-//     touch the machine on which it runs.
+//  4. The machine is reached only through Program.Root, Program.Systemctl and Program.Journalctl. A Program without them has no package,
+//     so a test cannot touch the machine on which it runs.
 //
 // A Layout keeps no state, and is safe for concurrent use.
 package installed

@@ -24,6 +24,8 @@ var (
 	oldCommentEnd = regexp.MustCompile(`^(?s:[^\n\r\\]|\\.?)*`)
 )
 
+var errAmbiguous = errors.New("a comment ends in a backslash, so some versions of systemd skip the next line: remove the backslash")
+
 // parseEnvFile reads a file as systemd reads an EnvironmentFile (see systemd.exec(5)). It skips lines without "=" or with an invalid
 // name, and the last assignment wins. It refuses a file that systemd would drop, or that versions of systemd read differently.
 func parseEnvFile(text string) (variables, error) {
@@ -35,7 +37,7 @@ func parseEnvFile(text string) (variables, error) {
 		return nil, err
 	}
 	if old, _ := assignments(text, oldCommentEnd); !maps.Equal(env, old) {
-		return nil, errors.New("a comment ends in a backslash, so some versions of systemd skip the next line: remove the backslash")
+		return nil, errAmbiguous
 	}
 	return env, nil
 }

@@ -37,7 +37,8 @@ type Layout struct {
 	// UnderSystemd is false with --dir.
 	UnderSystemd bool
 
-	program *command.Program
+	program   *command.Program
+	fromFiles bool
 }
 
 // DefineDir defines --dir.

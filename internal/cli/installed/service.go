@@ -5,10 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,11 +17,14 @@ const (
 	// showTimeout bounds a question to systemd.
 	showTimeout = time.Minute
 	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
-		"Requires,ReadWritePaths"
+		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups"
 )
 
 // ErrMasked says that systemd refuses to start the service.
 var ErrMasked = errors.New("keelson.service is masked. Run: systemctl unmask keelson")
+
+// ErrBadUnit says that the unit has a setting which systemd refuses.
+var ErrBadUnit = errors.New("systemd cannot load keelson.service")
 
 var errNoService = errors.New("with --dir there is no service")
 
@@ -60,7 +60,10 @@ type unit map[string][]string
 
 func (u unit) one(name string) string { return strings.Join(u[name], " ") }
 
-func (p *Layout) show(ctx context.Context) (unit, error) {
+func (p *Layout) askUnit(ctx context.Context) (unit, error) {
+	if p.fromFiles {
+		return p.readUnit()
+	}
 	ctx, cancel := context.WithTimeout(ctx, showTimeout)
 	defer cancel()
 	out, err := p.systemctl(ctx, "show", "--property="+properties)
@@ -76,6 +79,14 @@ func (p *Layout) show(ctx context.Context) (unit, error) {
 			u[name] = append(u[name], value)
 		}
 	}
+	return u, nil
+}
+
+func (p *Layout) show(ctx context.Context) (unit, error) {
+	u, err := p.askUnit(ctx)
+	if err != nil {
+		return nil, err
+	}
 	switch state := u.one("LoadState"); state {
 	case "loaded":
 		return u, nil
@@ -84,7 +95,7 @@ func (p *Layout) show(ctx context.Context) (unit, error) {
 	case "masked":
 		return u, ErrMasked
 	default:
-		return nil, fmt.Errorf("systemd cannot load keelson.service (%s). See: systemctl status keelson", state)
+		return u, fmt.Errorf("%w (%s). See: systemctl status keelson", ErrBadUnit, state)
 	}
 }
 
@@ -108,7 +119,10 @@ func (s State) Stopped() bool { return s.Active == "inactive" || s.Active == "fa
 // Failed reports whether the server has exited with an error. systemd may be about to start it again.
 func (s State) Failed() bool { return s.Active == "failed" || strings.HasPrefix(s.Sub, "auto-restart") }
 
-// State asks systemd. It returns ErrNotInstalled if there is no service. With ErrMasked it returns the state too.
+// Restarting reports whether systemd starts the server again after a failure, and the server is not ready yet.
+func (s State) Restarting() bool { return s.Active == "activating" && s.Restarts > 0 }
+
+// State asks systemd. It returns ErrNotInstalled if there is no service. With ErrMasked and ErrBadUnit it returns the state too.
 func (p *Layout) State(ctx context.Context) (State, error) {
 	u, err := p.show(ctx)
 	if u == nil {
@@ -148,23 +162,4 @@ func (p *Layout) Resume(ctx context.Context) error {
 func (p *Layout) Stop(ctx context.Context) error {
 	_, err := p.systemctl(ctx, "stop")
 	return err
-}
-
-// Missing returns a clause about a path or a unit that the service needs and that does not exist, or "".
-func (p *Layout) Missing(ctx context.Context) string {
-	u, err := p.show(ctx)
-	if err != nil {
-		return ""
-	}
-	for _, path := range splitQuoted(u.one("ReadWritePaths")) {
-		if _, err := os.Stat(path); filepath.IsAbs(path) && errors.Is(err, fs.ErrNotExist) { // a path with a prefix may be missing
-			return "its ReadWritePaths has " + path + ", which does not exist"
-		}
-	}
-	for _, name := range splitQuoted(u.one("Requires")) {
-		if out, _ := p.program.Systemctl(ctx, "show", "--property=LoadState", "--", name); strings.TrimSpace(out) == "LoadState=not-found" {
-			return "it requires " + name + ", which does not exist"
-		}
-	}
-	return ""
 }

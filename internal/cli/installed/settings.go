@@ -93,6 +93,14 @@ func (e InvalidError) Error() string {
 	return fmt.Sprintf("the server would not start with the settings in %s: %v", e.Dir, e.Cause)
 }
 
+// EnvFileError says that systemd could not use a file of variables.
+type EnvFileError struct {
+	Path string
+	error
+}
+
+func (e EnvFileError) Unwrap() error { return e.error }
+
 // Edited reports whether the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order
 // and quotes do not count. A keelson.yaml counts only once the service uses it. With --dir, Edited reports whether that file exists.
 func (p *Layout) Edited() (bool, error) {
@@ -167,11 +175,13 @@ func (p *Layout) addFiles(l *Launch, env variables, entry string) error {
 		case errors.Is(err, fs.ErrPermission):
 			return fmt.Errorf("read the settings of keelson.service: %w. Run the command as root", err)
 		case err != nil:
-			return fmt.Errorf("read the settings of keelson.service: %w", err)
+			return EnvFileError{path, fmt.Errorf("read the settings of keelson.service: %w", err)}
 		}
 		inFile, err := parseEnvFile(string(data))
-		if err != nil {
+		if errors.Is(err, errAmbiguous) {
 			return fmt.Errorf("%s: %w", path, err)
+		} else if err != nil {
+			return EnvFileError{path, fmt.Errorf("%s: %w", path, err)}
 		}
 		l.found = true
 		for name, value := range inFile {

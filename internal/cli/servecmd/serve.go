@@ -17,6 +17,8 @@ import (
 	_ "github.com/keelson-io/keelson/embed/tracing"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/nextstart"
+	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
@@ -40,7 +42,7 @@ var Serve = &command.Command{
 // serve runs the server with etcd's command line.
 func serve(ctx context.Context, p *command.Program, args []string) error {
 	in := config.Input{Args: args, Environ: p.Environ, Machine: p.Machine}
-	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) { return open(ctx, opts, logger) })
+	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) { return open(ctx, p, opts, logger) })
 }
 
 // endEarly handles an error of config.Load.
@@ -133,7 +135,7 @@ func welcomeWhenReady(p *command.Program, opts *config.Options, n *server.Node) 
 }
 
 // open opens the server. If etcd wrote the data directory, that directory is converted first.
-func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*server.Node, error) {
+func open(ctx context.Context, p *command.Program, opts config.Options, logger *slog.Logger) (*server.Node, error) {
 	err := server.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
 		err := restore.Adopt(ctx, &opts, logger)
 		if errors.Is(err, restore.ErrBusy) {
@@ -144,7 +146,11 @@ func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*serve
 	if err != nil {
 		return nil, err
 	}
-	return server.Open(ctx, opts, logger)
+	host := server.Host{Logger: logger, OwnsProcess: true, OpenBucket: server.BackupTarget}
+	if process.RunsAsService() {
+		host.NextStart = nextstart.Proof(ctx, p, nextstart.RunningWith(&opts))
+	}
+	return server.OpenIn(ctx, opts, host)
 }
 
 // logSettings logs the effective settings in one line, as etcd does.

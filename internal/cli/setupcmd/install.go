@@ -81,7 +81,8 @@ func (s *setup) pointService() (err error) {
 		"ETCD_CONFIG_FILE=" + path + "\n" +
 		"# keelson.yaml has these two, which the unit sets.\n" +
 		"ETCD_NAME=\nETCD_DATA_DIR=\n"
-	if err := writeFile(s.place.EnvFile, []byte(text), account{os.Geteuid(), os.Getegid()}); err != nil {
+	readable := func(f *os.File) error { return errors.Join(f.Chown(-1, s.service.gid), f.Chmod(0o640)) } // the server tests its next start
+	if err := replace(s.place.EnvFile, []byte(text), readable); err != nil {
 		return err
 	}
 	if s.launch, err = s.place.Launch(); err == nil && !s.usesConfigFile() {

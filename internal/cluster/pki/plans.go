@@ -203,13 +203,48 @@ func (k *Keeper) setUpAgain(r *trust.Record) []remedy.Step {
 	case len(members) == 0:
 		return append(steps, k.initAgain("OLD_PKI_DIR and OLD_DATA_DIR are the directories that were moved away", "--ca", "OLD_PKI_DIR", "--from", "OLD_DATA_DIR"))
 	}
-	invite := remedy.Run("get a token", "keelson", "member", "invite").On(members[0].Name)
-	return slices.Concat([]remedy.Step{invite}, steps, []remedy.Step{k.setUp("join again", "join", "TOKEN")})
+	return k.joinAgain(members[0].Name)
+}
+
+// joinAgain is setUpAgain for a machine whose data the given member has too.
+func (k *Keeper) joinAgain(member string) []remedy.Step {
+	invite := remedy.Run("get a token", "keelson", "member", "invite").On(member)
+	return slices.Concat([]remedy.Step{invite, remedy.Stop()}, k.setAside(), []remedy.Step{k.setUp("join again", "join", "TOKEN")})
 }
 
 // Reenroll returns the way back for a machine that was evicted.
 func (k *Keeper) Reenroll() remedy.Plan {
 	return remedy.If("this machine is to serve again", k.setUpAgain(k.known.Load())...)
+}
+
+// CheckStart returns the error with which a stopped server would fail to open its directory, and the ways out. It changes nothing.
+func CheckStart(o KeeperOptions) (remedy.Plan, error) {
+	_, failure := Open(o.Dir, o.Machine)
+	if failure == nil {
+		return nil, nil
+	}
+	k, file := &Keeper{identity: new(identity), o: o}, filepath.Join(o.Dir, trust.RecordFile)
+	text, _ := os.ReadFile(file) // a missing record is as good as a damaged one
+	if r, err := trust.Decode(string(text) + "\n"); err == nil {
+		if own, listed := r.Named(o.Self.Name); listed {
+			k.keyID = own.ID()
+			k.known.Store(r)
+			return k.recoverKeys(failure), failure
+		}
+	}
+	// Only the record knows whether there are other machines. A member that began alone from its data would split the cluster.
+	if errors.Is(failure, fs.ErrPermission) {
+		return remedy.Do(remedy.Permit(o.Dir, failure)), failure
+	}
+	plan := remedy.If("you have a copy of the whole directory", remedy.PutBack(o.Dir))
+	if _, err := readIdentity(o.Dir, o.Machine); err == nil {
+		plan = remedy.If("another machine or a copy has that file", remedy.PutBack(file))
+	}
+	if o.Installation.Datastore != "" {
+		return plan.OrIf("it is lost", k.setUpAgain(new(trust.Record))...), failure
+	}
+	return plan.OrIf("it is lost, and the cluster has other machines", k.joinAgain("another machine of the cluster")...).
+		OrIf("it is lost, and this is the only machine", k.setUpAgain(new(trust.Record))...), failure
 }
 
 // recoverKeys is for an error of readIdentity.

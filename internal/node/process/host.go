@@ -25,6 +25,7 @@ type Host struct {
 	StopTimeout    time.Duration
 	Version        string
 	MinRevisions   int64
+	NextStart      condition.Proof
 	// Database is server.Host.Postgres.
 	Database datastore.Tuning
 	// Spellings is remedy.Site.Spellings. Optional.

@@ -7,14 +7,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// NextStart is the next start of a service, as a command sees it. Unlike the running server, a command can read the settings of
-// the service's unit. But it has other variables, another working directory, and none of the credentials that systemd passes on.
+// NextStart is the next start of a service, with the settings that its unit has now. The caller may be a command, which has other
+// variables, another working directory, and none of the credentials that systemd passes on.
 type NextStart struct {
 	Options config.Options
 	// File has those settings.
@@ -31,8 +32,17 @@ func (n NextStart) Obstacles(ctx context.Context) []condition.Condition {
 		proof.running.ClientTLS, proof.running.PeerTLS = config.TLS{}, config.TLS{}
 	}
 	err, files := cmp.Or(refuseOthers(*o), refuseUnprotected(o)), []string(nil)
-	if err == nil && !n.Runs {
+	if err == nil && n.Runs {
+		err = checkAddresses(listenURLs(o), listenURLs(o))
+	} else if err == nil {
 		err = checkAddresses(nil, listenURLs(o))
+	}
+	if err == nil && !n.Runs && o.PKIDir != "" { // a running keeper reports its files itself
+		keeper := keeperOptionsOf(o)
+		keeper.Backup, _ = excerptsOf(o, Host{}) // the plan only names it
+		if plan, err := pki.CheckStart(keeper); err != nil {
+			return restartUnsafe("the next start would fail: "+err.Error(), plan).Against
+		}
 	}
 	for _, step := range proof.steps(o) {
 		if err == nil && readsAsService(step.files) {

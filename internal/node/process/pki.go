@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -29,12 +30,38 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 	if f.PKIDir == "" {
 		return nil
 	}
+	o := keeperOptionsOf(f)
+	o.Logger, o.Conditions, o.Settings, o.Describe = a.logger, a.conditions, a.sharedSettings, describe
+	if o.Backup, err = excerptsOf(f, a.host); err != nil {
+		return err
+	}
+	if a.keeper, err = pki.OpenKeeper(o); err != nil {
+		return fmt.Errorf("--pki-dir: %w", err)
+	}
+	return nil
+}
+
+// excerptsOf returns the keeper's place in the backup, or nil. It does not access it.
+func excerptsOf(f *config.Options, host Host) (pki.ExcerptStorage, error) {
+	place := backupPlaceOf(f, host)
+	if !place.IsSet() {
+		return nil, nil
+	}
+	target, err := place.openTarget()
+	if err != nil {
+		return nil, err
+	}
+	storage, _ := target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
+	return storage, nil
+}
+
+// keeperOptionsOf returns the options that follow from the flags alone.
+func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
 	// The URLs are sorted, so one with http comes first. Validate has seen one with https.
 	secure := slices.IndexFunc(f.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" })
 	o := pki.KeeperOptions{
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
-		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
-		Settings: a.sharedSettings, Describe: describe,
+		Witness: f.Witness != "", Machine: f.Machine,
 		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir), Dir: setUpDir(f)},
 	}
 	if f.Datastore != "" {
@@ -50,17 +77,7 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 			o.Hosts = append(o.Hosts, host)
 		}
 	}
-	if place := backupPlaceOf(f, a.host); place.IsSet() {
-		target, err := place.openTarget()
-		if err != nil {
-			return err
-		}
-		o.Backup, _ = target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
-	}
-	if a.keeper, err = pki.OpenKeeper(o); err != nil {
-		return fmt.Errorf("--pki-dir: %w", err)
-	}
-	return nil
+	return o
 }
 
 // sharedSettings returns the settings for a new machine. The keeper asks only while it follows the store's log.

@@ -71,6 +71,14 @@ func (p *settingsProof) readOnce(path string) bool {
 }
 
 func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) condition.Evidence {
+	e := p.proveFiles(ctx, effort)
+	if e.State == condition.Broken || p.host.NextStart == nil { // the service's test would find the same fault, and know less about it
+		return e
+	}
+	return condition.Weigh(e, p.host.NextStart(ctx, effort))
+}
+
+func (p *settingsProof) proveFiles(ctx context.Context, effort condition.Effort) condition.Evidence {
 	const fails = "the next start would fail: "
 	piped := condition.Evidence{State: condition.NotShown, Text: "a setting comes from a pipe, which cannot be read again"}
 	result, next := condition.KeptUnless(), p.running

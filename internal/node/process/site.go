@@ -20,7 +20,7 @@ const packagedService = "keelson"
 // siteOf says how the server is run, so that a remedy can name its file of settings and its service.
 func siteOf(o *config.Options, host Host) remedy.Site {
 	site := remedy.Site{Name: o.Name, File: absoluteIfSet(o.ConfigFile), Spellings: host.Spellings}
-	if host.OwnsProcess && o.Machine.Network == nil && runsAsService() {
+	if host.OwnsProcess && o.Machine.Network == nil && RunsAsService() {
 		site.Service = packagedService
 		site.Alike = o.PKIDir != ""
 		if u, err := user.Current(); err == nil && u.Uid != "0" {
@@ -63,9 +63,10 @@ func installationOf(site remedy.Site, pkiDir string) selfmanage.Installation {
 	return selfmanage.Installation{}
 }
 
-func runsAsService() bool {
+// RunsAsService reports whether this process belongs to the system's keelson.service.
+func RunsAsService() bool {
 	groups, _ := os.ReadFile("/proc/self/cgroup") // other systems have no systemd
-	return strings.Contains(string(groups), "/"+packagedService+".service\n")
+	return strings.Contains(string(groups), "/"+packagedService+".service\n") && !strings.Contains(string(groups), "/user@")
 }
 
 // setUpDir returns the --dir of keelson init or keelson join. It returns "" if they have used the package's places, or were not used.

@@ -1,0 +1,171 @@
+package nextstart
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/fakesystemd"
+	"github.com/keelson-io/keelson/test/kit/operator"
+)
+
+const (
+	unitFile = "/usr/lib/systemd/system/keelson.service"
+	dropIn   = "/etc/systemd/system/keelson.service.d/override.conf"
+	masking  = "/etc/systemd/system/keelson.service"
+	enabling = "/etc/systemd/system/multi-user.target.wants/keelson.service"
+	envFile  = "/etc/keelson/keelson.env"
+	binary   = "/usr/local/bin/keelson"
+)
+
+// root is a machine with the shipped unit, which runs as the user of the test.
+type root struct {
+	*testing.T
+	dir string
+}
+
+func newRoot(t *testing.T) root {
+	r := root{t, t.TempDir()}
+	shipped, err := os.ReadFile("../../../deploy/systemd/keelson.service")
+	assert.OK(t, err)
+	r.write(unitFile, strings.NewReplacer("User=keelson", fmt.Sprint("User=", os.Geteuid()), "Group=keelson", fmt.Sprint("Group=", os.Getegid()),
+		"=-/etc", "=-"+r.dir+"/etc").Replace(string(shipped)))
+	r.write(enabling, "")
+	r.write(envFile, "")
+	r.write(binary, "")
+	return r
+}
+
+func (r root) write(path, text string) {
+	assert.OK(r, os.MkdirAll(filepath.Dir(r.dir+path), 0o755))
+	assert.OK(r, os.WriteFile(r.dir+path, []byte(text), 0o755))
+}
+
+func (r root) remove(path string) { assert.OK(r, os.Remove(r.dir+path)) }
+
+// start returns the proof of a server that starts now.
+func (r root) start() func() condition.Evidence {
+	p := &command.Program{Root: r.dir, Systemctl: func(context.Context, ...string) (string, error) { panic("a server cannot ask systemd") }}
+	proof := Proof(r.Context(), p, Running{DataDir: "/var/lib/keelson/data"})
+	return func() condition.Evidence { return proof(r.Context(), condition.Light) }
+}
+
+func (r root) hands() operator.Hands {
+	return operator.Hands{
+		remedy.ActionCorrect: func(s remedy.Step, _ string) {
+			if s.Target == installed.TheUnit {
+				r.remove(dropIn)
+			} else {
+				r.write(strings.TrimPrefix(s.Target, r.dir), "")
+			}
+		},
+		remedy.ActionRun: func(s remedy.Step, _ string) {
+			switch s.Words.String() {
+			case "systemctl enable keelson":
+				r.write(enabling, "")
+			case "systemctl unmask keelson":
+				r.remove(masking)
+			case "chmod a+rx " + binary:
+				assert.OK(r, os.Chmod(r.dir+binary, 0o755))
+			}
+		},
+	}
+}
+
+func TestServerTestsItsUnit(t *testing.T) {
+	service := func(lines string) func(root) { return func(r root) { r.write(dropIn, "[Service]\n"+lines) } }
+	for want, breakIt := range map[string]func(root){
+		"is disabled":                      func(r root) { r.remove(enabling) },
+		"is masked":                        func(r root) { assert.OK(r, os.Symlink("/dev/null", r.dir+masking)) },
+		"more than one ExecStart":          service("ExecStart=" + binary + " --log-level=debug"),
+		"cannot load the unit":             service("ExecStart="),
+		"runs /opt/keelson, which":         service("ExecStart=\nExecStart=/opt/keelson \\\n  --log-level=debug"),
+		"runs /opt/prepare, which":         service("ExecStartPre=+/opt/prepare"),
+		"its user no-such-user":            service("User=no-such-user"),
+		"WorkingDirectory has /gone":       service("WorkingDirectory=/gone"),
+		"ReadWritePaths has /gone":         service("ReadWritePaths=-/optional /gone"),
+		"no-such.env":                      service("EnvironmentFile=/no-such.env"),
+		"requires gone.service":            func(r root) { r.write(dropIn, "[Unit]\nRequires=gone.service") },
+		"may not execute " + binary:        func(r root) { assert.OK(r, os.Chmod(r.dir+binary, 0o644)) },
+		"plenty":                           func(r root) { r.write(envFile, "ETCD_QUOTA_BACKEND_BYTES=plenty") },
+		"NUL byte":                         func(r root) { r.write(envFile, "E\x00") },
+		"use the data directory /srv/data": func(r root) { r.write(envFile, "ETCD_DATA_DIR=/srv/data") },
+	} {
+		t.Run(want, func(t *testing.T) {
+			r := newRoot(t)
+			prove := r.start()
+			assert.Equal(t, prove().State, condition.Kept)
+			breakIt(r)
+			found := prove().Against
+			if len(found) != 1 || !strings.Contains(found[0].Text, want) {
+				t.Fatalf("found %v", found)
+			}
+			operator.Follow(t, found[0].Name, found[0].Plan[0], r.hands())
+			assert.Equal(t, prove().State, condition.Kept)
+		})
+	}
+}
+
+func TestHarmlessChanges(t *testing.T) {
+	r := newRoot(t)
+	r.write("/run/systemd/system/keelson.service.d/hidden.conf", "[Service]\nReadWritePaths=/home/outside-of-the-sandbox")
+	prove := r.start()
+	r.write("/usr/lib/systemd/system/keelson.service.d/override.conf", "[Service]\nExecStart=/replaced/by/etc")
+	r.write(dropIn, "[Unit]\nExecStart=/wrong/section\nRequires=data.mount\n[Service]\n#User=none\nMisspelled=1\nExecStartPre=-/optional\nWorkingDirectory=-/optional\n"+
+		"Environment='ETCD_LOG_LEVEL=debug' \"A=b c\"\nExecStart=\nExecStart="+binary+" \\\n# a comment\n --log-format=json")
+	if e := prove(); e.State != condition.Kept {
+		t.Errorf("got %+v", e)
+	}
+}
+
+func TestReasonOfTheLastFailure(t *testing.T) {
+	record := func(pid, message, more string) string {
+		return fmt.Sprintf(`{"_PID":%q,"MESSAGE":%q,"__REALTIME_TIMESTAMP":"%d"%s}`+"\n", pid, message, time.Now().UnixMicro(), more)
+	}
+	run := func(code string, lines ...string) (journal string) {
+		for _, line := range lines {
+			journal += record("77", line, "")
+		}
+		return journal + record("1", "keelson.service: Main process exited, code="+code, `,"EXIT_CODE":"`+code+`"`) +
+			record("1", "keelson.service: Failed with result 'exit-code'.", `,"UNIT_RESULT":"exit-code"`)
+	}
+	const starting, failing = `{"level":"info","msg":"starting"}`, `{"level":"error","msg":"cannot start","error":"nobody foresaw this"}`
+	for _, c := range []struct {
+		journal, want string
+		running       *Running
+	}{
+		{"", "keelson.service has failed", nil},
+		{run("exited", "earlier") + run("exited", starting, failing), "keelson.service has failed: nobody foresaw this", nil},
+		{run("exited", starting, "panic: oops", "goroutine 1", "a", "b", "c"), "keelson.service has failed: panic: oops", nil},
+		{run("exited", "Failed at step EXEC."), "keelson.service has failed: Failed at step EXEC", nil},
+		{run("killed", failing), "keelson.service has failed: Main process exited, code=killed", nil},
+		{strings.Repeat(run("exited", failing), 3), "keelson.service keeps restarting, 7 times so far: nobody foresaw this", new(Running)},
+		{run("exited", failing), "", new(Running)},
+	} {
+		m := fakesystemd.New(t, nil)
+		m.Unit["SubState"], m.Unit["NRestarts"] = "auto-restart", "7"
+		journalctl := func(context.Context, ...string) (string, error) { return c.journal, nil }
+		var got string
+		for _, found := range Find(t.Context(), &command.Program{Root: m.Root, Systemctl: m.Systemctl, Journalctl: journalctl}).Obstacles(t.Context(), c.running) {
+			got += found.Text
+		}
+		assert.Equal(t, got, c.want)
+	}
+}
+
+func TestOnlyAServerWithDataNeedsItsDirectory(t *testing.T) {
+	m := fakesystemd.New(t, nil)
+	root{t, m.Root}.write(envFile, "")
+	s := Find(t.Context(), &command.Program{Root: m.Root, Systemctl: m.Systemctl})
+	assert.Equal(t, len(s.Obstacles(t.Context(), &Running{DataDir: s.DataDir})), 0)
+	assert.Equal(t, len(s.Obstacles(t.Context(), &Running{DataDir: s.DataDir, HasData: true})), 1)
+}
