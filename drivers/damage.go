@@ -51,3 +51,17 @@ type Uncacher interface {
 	// Uncache asks the operating system to drop its copy, so that the next reads come from the disk.
 	Uncache() error
 }
+
+// Exposed is a Log in a database, whose rows other programs can change.
+type Exposed interface {
+	// Traces looks for signs of such changes. It is much cheaper than a scan.
+	Traces(ctx context.Context) (Traces, error)
+}
+
+// Traces are reasons to read a log.
+type Traces struct {
+	// Missing is set if the log lacks rows.
+	Missing bool
+	// Updates changes soon after a row is updated, also by the driver itself.
+	Updates int64
+}

@@ -104,9 +104,24 @@ func (s *Store) Examine(ctx context.Context, position int64) (size int, _ error)
 }
 
 // Locate reads the whole log at the patrol's pace, so that the damage which earlier reads have met is listed, or known to be gone.
-func (s *Store) Locate(ctx context.Context) error {
+func (s *Store) Locate(ctx context.Context) error { return s.locate(ctx, patrolRate) }
+
+// Reread is like Locate, at the pace for an operator who waits.
+func (s *Store) Reread(ctx context.Context) error { return s.locate(ctx, 64*patrolRate) }
+
+// Traces returns false if the log shows none, if it cannot be read now, or if another server is the one that patrols.
+func (s *Store) Traces(ctx context.Context) (_ drivers.Traces, ok bool) {
+	log, ok := s.log.(drivers.Exposed)
+	if !ok || !s.patrols() {
+		return drivers.Traces{}, false
+	}
+	traces, err := log.Traces(ctx)
+	return traces, err == nil
+}
+
+func (s *Store) locate(ctx context.Context, rate float64) error {
 	unplaced := s.damages.unplaced.Load()
-	p := patroller{store: s, pace: pace{rate: patrolRate}, locating: true}
+	p := patroller{store: s, pace: pace{rate: rate}, locating: true}
 	if err := p.read(ctx, 0, s.Index().End.Position); err != nil {
 		return err
 	}

@@ -1,6 +1,9 @@
 package conditions
 
 import (
+	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -28,11 +31,15 @@ var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
 		return err != nil
 	})
 	s.awaitStatus(firstStepIs(remedy.ActionExecute, condition.StorageFailing))
-	return situation{server: s, keeps: "saved", hands: operator.Hands{remedy.ActionExecute: func(step remedy.Step, _ string) {
+	return situation{server: s, keeps: "saved", hands: executes(t, db)}
+})
+
+func executes(t *testing.T, db *pg.Server) operator.Hands {
+	return operator.Hands{remedy.ActionExecute: func(step remedy.Step, _ string) {
 		_, err := db.Query(t.Context(), step.Target)
 		assert.OK(t, err)
-	}}}
-})
+	}}
+}
 
 var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
 	db := pg.Run(t, pg.Options{})
@@ -57,4 +64,40 @@ func TestEmptiedTableIsNoOutage(t *testing.T) {
 	_, err := db.Query(t.Context(), "UPDATE keelson.head SET scrubbed = 2; TRUNCATE keelson.log") // without a scrub mark it is writes_lost
 	assert.OK(t, err)
 	s.awaitStatus(firstStepIs(remedy.ActionFollow, condition.NoLeader))
+}
+
+// tampered returns a store on Postgres with a backup, after another program has run a statement on the row of the key "old".
+func tampered(t *testing.T, statement string) (*server, *pg.Server) {
+	db := pg.Run(t, pg.Options{})
+	u, err := url.Parse(db.URL("postgres"))
+	assert.OK(t, err)
+	password, _ := u.User.Password()
+	u.User = url.User(u.User.Username())
+	file := filepath.Join(t.TempDir(), "password")
+	assert.OK(t, os.WriteFile(file, []byte(password), 0o600))
+	s := serve(t, "--datastore="+u.String(), "--datastore-password-file="+file, "--backup-to="+t.TempDir(), "--backup-continuous=1s")
+	_, err = pb.NewKVClient(s.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("old"), Value: []byte("precious")})
+	assert.OK(t, err)
+	s.put("new", 1)
+	s.awaitStatus(status.sound)
+	_, err = db.Query(t.Context(), statement+" WHERE position('precious' in value) > 0")
+	assert.OK(t, err)
+	return s, db
+}
+
+var _ = bringsAbout(condition.DamagedValue, func(t *testing.T) situation {
+	s, db := tampered(t, "DELETE FROM keelson.log")
+	s.awaitStatus(func(st status) bool { return st.has(condition.DamagedValue) })
+	return situation{server: s, keeps: "old", keepsKeys: true, hands: executes(t, db)}
+})
+
+func TestStatusRepairsChangedRow(t *testing.T) {
+	t.Parallel()
+	s, db := tampered(t, "UPDATE keelson.log SET value = 'changed'")
+	await.Until(t, "the value to be back", func() bool {
+		s.run("status")
+		_, err := db.Query(t.Context(), "SELECT 1/count(*) FROM keelson.log WHERE position('precious' in value) > 0")
+		return err == nil
+	})
+	s.awaitStatus(status.sound)
 }

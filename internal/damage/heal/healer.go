@@ -60,6 +60,9 @@ type Healer struct {
 
 	// Each loop of Run has a signal with capacity 1.
 	toNote, toSearch, toLocate chan struct{}
+	// toReread has room for the one reading that Prove waits for.
+	toReread  chan chan struct{}
+	rereading rereading
 	// recalled is closed after the first attempt to read the note.
 	recalled chan struct{}
 	// suspected is set while the note names damage at an unknown place, and the log has not been read since.
@@ -82,6 +85,7 @@ func New(s Server, o Options) *Healer {
 	h := &Healer{
 		Server: s, opts: o, recalled: make(chan struct{}), searched: make(chan struct{}),
 		toNote: make(chan struct{}, 1), toSearch: make(chan struct{}, 1), toLocate: make(chan struct{}, 1),
+		toReread: make(chan chan struct{}, 1),
 	}
 	s.Store.SetHealer(h)
 	return h
@@ -97,7 +101,7 @@ func (h *Healer) Changed() {
 // Run works until ctx ends. The condition stays afterwards, because the damage does.
 func (h *Healer) Run(ctx context.Context) error {
 	g, gctx := errgroup.WithContext(ctx)
-	for _, loop := range []func(context.Context){h.keepNote, h.keepSearching, h.keepLocating} {
+	for _, loop := range []func(context.Context){h.keepNote, h.keepSearching, h.keepLocating, h.keepRereading} {
 		g.Go(contain.Task(ctx, func() error {
 			loop(gctx)
 			return nil

@@ -29,7 +29,10 @@ func Attach(to *store.Options, o heal.Options) *Healer {
 		Run:  func(ctx context.Context) error { return h.healer.Run(ctx) },
 		Span: store.WithEngine,
 		Offer: func() store.Offer {
-			return store.Offer{Register: h.healer.Register, Checks: []condition.Check{h.healer.Check}}
+			return store.Offer{
+				Register: h.healer.Register, Checks: []condition.Check{h.healer.Check},
+				Proofs: []store.Prover{{Promise: condition.Restart, Subject: "the rows", Run: h.healer.Prove}},
+			}
 		},
 	})
 	return h
