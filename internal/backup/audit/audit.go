@@ -313,12 +313,19 @@ func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condi
 	return condition.Evidence{}
 }
 
-// checkAccess asks the kernel whether the directory can be written. It writes nothing.
 func (a *Auditor) checkAccess(context.Context) (condition.Evidence, error) {
-	if err := unix.Access(a.Dir, unix.W_OK); errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
-		return a.unfit(&fs.PathError{Op: "write to", Path: a.Dir, Err: err}), nil
+	if err := a.mayWrite(); err != nil {
+		return a.unfit(err), nil
 	}
 	return condition.Evidence{}, nil
+}
+
+// mayWrite asks the kernel whether the directory can be written. It writes nothing.
+func (s Settings) mayWrite() error {
+	if err := unix.Access(s.Dir, unix.W_OK); errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
+		return &fs.PathError{Op: "write to", Path: s.Dir, Err: err}
+	}
+	return nil
 }
 
 func (a *Auditor) unfit(err error) condition.Evidence {

@@ -251,12 +251,14 @@ func (s *scheduled) write(ctx context.Context, work func(context.Context) error)
 }
 
 // probe tests whether the destination can be written. In a directory, Sweep removes a file that stays.
-func (s *scheduled) probe(ctx context.Context) error {
-	name := fmt.Sprintf("keelson-%016x-probe-%08x.part", s.Cluster, rand.Uint32())
-	if err := s.Place.PutObject(ctx, name, []byte("\n")); err != nil {
+func (s *scheduled) probe(ctx context.Context) error { return probeSnapshots(ctx, s.Place, s.Cluster) }
+
+func probeSnapshots(ctx context.Context, place destination.Storage, cluster uint64) error {
+	name := fmt.Sprintf("keelson-%016x-probe-%08x.part", cluster, rand.Uint32())
+	if err := place.PutObject(ctx, name, []byte("\n")); err != nil {
 		return err
 	}
-	_ = s.Place.RemoveObject(ctx, name) // a bucket may forbid that
+	_ = place.RemoveObject(ctx, name) // a bucket may forbid that
 	return nil
 }
 

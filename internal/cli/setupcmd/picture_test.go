@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"net"
+	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +15,7 @@ import (
 
 	platform "github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -92,7 +96,7 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	write(t, file, "ETCD_HEARTBEAT_INTERVAL=often\n")
 	a.status().want(t, 1, "Not well: restart_unsafe", "Correct "+file)
 	write(t, file, "ETCD_DATA_DIR=/elsewhere\n")
-	a.status().want(t, 1, "would use the data directory /elsewhere", "correct "+file)
+	a.status().want(t, 1, "would not find the server's settings", "Correct "+file)
 	write(t, file, intact)
 	a.systemd.Unit["ReadWritePaths"] = "-/optional /missing"
 	a.status().want(t, 1, "has /missing, which does not exist")
@@ -102,5 +106,70 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "masked", "masked"
 	a.status().want(t, 1, "systemctl unmask keelson")
 	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "enabled", "loaded"
+	a.client("status")
+}
+
+// followShown carries out one way of the only condition that needs an operator.
+func (m *machine) followShown(shown output, way int, hands operator.Hands) {
+	m.t.Helper()
+	var status struct{ Conditions []health.Entry }
+	assert.OK(m.t, json.Unmarshal([]byte(shown.stdout), &status))
+	found := slices.DeleteFunc(status.Conditions, func(e health.Entry) bool { return e.Severity == condition.Advice })
+	assert.Equal(m.t, len(found), 1)
+	operator.Follow(m.t, found[0].Name, found[0].Plan[way], hands)
+}
+
+func TestStoppedServiceWithoutItsKeys(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a := withPackage(t, "a")
+	a.prepare = func(p *command.Program) { p.Proc = t.TempDir() }
+	a.init().want(t, 0, "All is well")
+	a.client("put", "greeting", "hello")
+	stop := func(remedy.Step, string) {
+		_, err := a.systemd.Systemctl(t.Context(), "stop")
+		assert.OK(t, err)
+	}
+	stop(remedy.Step{}, "")
+	write(t, a.state+"/pki/machine.key", "")
+	aside := t.TempDir()
+	a.followShown(a.run("status", "--local", "-w", "json").want(t, 1, "machine.key has no private key"), 1, operator.Hands{
+		remedy.ActionStop:     stop,
+		remedy.ActionMoveAway: func(s remedy.Step, _ string) { assert.OK(t, os.Rename(s.Target, aside+"/"+filepath.Base(s.Target))) },
+		remedy.ActionRun: func(s remedy.Step, _ string) {
+			line := strings.NewReplacer("OLD_PKI_DIR", aside+"/pki", "OLD_DATA_DIR", aside+"/data", " --dir "+a.settings, "").Replace(s.Words.String())
+			a.run(strings.Fields(line)[1:]...).want(t, 0)
+		},
+	})
+	a.wantGreeting()
+	stop(remedy.Step{}, "")
+	assert.OK(t, os.RemoveAll(a.state+"/pki"))
+	a.run("status", "--local").want(t, 1, "a copy of the whole directory", "keelson join TOKEN", "this is the only machine")
+}
+
+func TestSpareTestsWhatALeaderNeeds(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a, b := inDir(t, "a"), inDir(t, "b")
+	share, link := t.TempDir(), t.TempDir()+"/backups"
+	assert.OK(t, os.Symlink(share, link))
+	a.init("--backup-to", share).want(t, 0)
+	a.serve()
+	a.client("put", "greeting", "hello")
+	b.join(a.invite()).want(t, 0)
+	write(t, b.settings+"/keelson.yaml", with(read(t, b.settings+"/keelson.yaml"), "backup-to: "+link))
+	b.serve()
+	a.client("status")
+	mount := func(dir string) {
+		assert.OK(t, os.Remove(link))
+		assert.OK(t, os.Symlink(dir, link))
+	}
+	mount(t.TempDir())
+	a.followShown(a.call("status", "-w", "json").want(t, 1, "backup_not_shared"), 0, operator.Hands{remedy.ActionMount: operator.Only(t, link, func() { mount(share) })})
+	a.client("status")
+
+	other, err := net.Listen("tcp", b.address)
+	assert.OK(t, err)
+	a.followShown(a.call("status", "-w", "json").want(t, 1, "could not become a member"), 0, operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) { other.Close() }})
 	a.client("status")
 }

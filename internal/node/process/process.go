@@ -94,7 +94,10 @@ func (p *Process) prepare(ctx context.Context) error {
 	}
 	equal := p.equalOptions()
 	equal.Seen = p.attempt.seen
-	if err := p.starter.openLog(ctx, equal); err != nil {
+	stopWatching := p.watchSpare(ctx, *settings)
+	err := p.starter.openLog(ctx, equal)
+	stopWatching()
+	if err != nil {
 		return err
 	}
 	o, err := p.storeOptions(p.unshared())

@@ -57,6 +57,9 @@ func (p *Process) describe(ctx context.Context, q pki.Question) pki.Description 
 		return pki.Description{View: picture.View{Observer: p.given.Name, Others: []picture.Sighting{look.At(ctx, p.given.Machine, *q.Newcomer)}}.Encode()}
 	}
 	self := p.ownDescription()
+	if self.Spare {
+		self.NoBackup = p.askSpare(ctx, condition.Question{Effort: condition.Full, Within: spareAnswerTime})
+	}
 	self.Conditions = shownConditions(p.conditions.All())
 	d := pki.Description{View: picture.View{Observer: p.given.Name, Self: self}.Encode()}
 	if q.ProveMS > 0 && p.serves.Load() && wait.Closed(p.store.Ready()) {

@@ -49,6 +49,7 @@ func (p *Picture) Judge() Verdict {
 		j.judgePorts(m)
 		j.judgeDatabase(m)
 		j.judgeCopy(m)
+		j.judgeSpareBackup(m)
 	}
 	j.judgeAbsences()
 	j.correctPlans()

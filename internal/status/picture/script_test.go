@@ -74,6 +74,7 @@ type node struct {
 	directoryDeleted             bool
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
+	seesNoBackup                 bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -124,6 +125,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.filesDeleted, n.directoryDeleted = true, true
 		case "files-deleted":
 			n.filesDeleted = true
+		case "sees-no-backup":
+			n.seesNoBackup = true
 		case "cloned":
 			n.cloned = true
 		case "masqueraded":
@@ -187,6 +190,9 @@ func (n *node) self() *Self {
 	}
 	if n.pooled {
 		s.Database = "pooler:6432/db"
+	}
+	if n.seesNoBackup {
+		s.NoBackup = &NoBackup{Place: "/backups"}
 	}
 	if n.moved {
 		s.Addresses = []string{"10.0.0.99"}

@@ -36,6 +36,14 @@ type Self struct {
 	// Spare is set if the server waits only because the cluster needs no further voter.
 	Spare      bool                  `json:"spare,omitempty"`
 	Conditions []nameplate.Condition `json:"conditions,omitempty"`
+	// NoBackup is set if a spare has looked for a backup, and has found none.
+	NoBackup *NoBackup `json:"no_backup,omitempty"`
+}
+
+// NoBackup says where a spare has looked.
+type NoBackup struct {
+	// Place is empty if the spare's settings have no destination.
+	Place string `json:"place,omitempty"`
 }
 
 // Sighting is what an observer has found out about another machine.

@@ -102,12 +102,16 @@ func (s *Shipper) Review(ctx context.Context, v *Survey) error {
 
 // Probe tests whether the folder of a timeline can be written.
 func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error {
-	store := archive.StoreID(s.source.Store.Index().Identity().Store)
+	return Probe(ctx, s.opts.Place, archive.StoreID(s.source.Store.Index().Identity().Store), timeline)
+}
+
+// Probe is Shipper.Probe for a server without a store.
+func Probe(ctx context.Context, place archive.Objects, store archive.StoreID, timeline archive.TimelineID) error {
 	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindNote, Reason: archive.Probe, Tag: rand.Uint32()}
-	if err := s.opts.Place.PutObject(ctx, o.Name(), archive.Encode(o, nil)); err != nil {
+	if err := place.PutObject(ctx, o.Name(), archive.Encode(o, nil)); err != nil {
 		return err
 	}
-	_ = s.opts.Place.RemoveObject(ctx, o.Name()) // the keeper removes a note that stays
+	_ = place.RemoveObject(ctx, o.Name()) // the keeper removes a note that stays
 	return nil
 }
 

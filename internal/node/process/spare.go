@@ -1,0 +1,133 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/picture"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+)
+
+// This file tests whether a spare could do a leader's work. A member's checks belong to its store, and a spare has none.
+
+const (
+	spareInterval = 30 * time.Second
+	// spareAnswerTime leaves a part of lookTime for the call.
+	spareAnswerTime = lookTime / 2
+)
+
+// watchSpare checks the server for as long as it is a spare, until stop is called.
+func (p *Process) watchSpare(ctx context.Context, settings settingsProof) (stop func()) {
+	if p.given.Peers == "" {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var stops []func()
+	prove := func(promise condition.Promise, subject string, proof condition.Proof) {
+		stops = append(stops, p.conditions.Prove(ctx, promise, subject, func(ctx context.Context, effort condition.Effort) condition.Evidence {
+			if !p.waiting.isSpare() {
+				return condition.Evidence{}
+			}
+			return proof(ctx, effort)
+		}))
+	}
+	settings.others = nil
+	prove(condition.Restart, "the settings", settings.prove)
+	prove(condition.Restart, "the machine", func(context.Context, condition.Effort) condition.Evidence { return p.proveRoom(&settings) })
+	prove(condition.Restore, "the backup", p.spareBackupProof())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for wait.Sleep(ctx, spareInterval) {
+			if p.waiting.isSpare() {
+				p.askSpare(ctx, condition.Question{Effort: condition.Light, Within: spareInterval})
+			}
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+		for _, stop := range stops {
+			stop()
+		}
+	}
+}
+
+// askSpare brings the conditions up to date. It returns nil unless the server has found no backup.
+func (p *Process) askSpare(ctx context.Context, q condition.Question) *picture.NoBackup {
+	bounded, cancel := context.WithTimeout(ctx, q.Within)
+	defer cancel()
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	checks.Go(func() { p.conditions.Refresh(bounded) })
+	if p.conditions.Ask(ctx, q)[condition.Restore].State != condition.NotSetUp {
+		return nil
+	}
+	if place := p.given.BackupDestination(); place.IsSet() {
+		return &picture.NoBackup{Place: place.Absolute().String()}
+	}
+	return new(picture.NoBackup)
+}
+
+func (p *Process) spareBackupProof() condition.Proof {
+	o := &p.given
+	place := backupPlaceOf(o, p.host)
+	if o.BackupContinuous == 0 && p.schedule == nil {
+		return condition.Always(condition.NotSetUp, "")
+	}
+	storage, err := destination.AsStorage(place.openTarget())
+	if err != nil { // an embedder's target may hold only snapshots
+		return condition.Always(condition.NotShown, "")
+	}
+	spare := audit.Spare{Settings: place.auditSettings(p.remedies, o.BackupIdentityFile, o.BackupRecipients), Place: storage, Continuous: o.BackupContinuous != 0}
+	spare.Keyless = len(o.BackupRecipients) == 0 && !o.BackupUnencrypted
+	disk := place.diskCheck(p.remedies)
+	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
+		if found := disk(ctx); len(found) > 0 && found[0].Name == condition.BackupUnmounted {
+			return condition.KeptUnless(found...)
+		}
+		return spare.Prove(ctx, effort)
+	}
+}
+
+// proveRoom tests what a spare does not use yet: its client port, and the disk for its data.
+func (p *Process) proveRoom(settings *settingsProof) condition.Evidence {
+	const fails = "this spare could not become a member: "
+	o := &p.given
+	if o.Machine.Network != nil { // the simulator's ports and disks are not the machine's
+		return condition.KeptUnless()
+	}
+	if err := checkAddresses(nil, o.ListenClientURLs); err != nil {
+		return restartUnsafe(fails+err.Error(), settings.repair(err, nil))
+	}
+	for _, dir := range []string{absoluteIfSet(o.DataDir), absoluteIfSet(o.WALDir)} {
+		if dir == "" {
+			continue
+		}
+		there := dir
+		for _, err := os.Stat(there); errors.Is(err, fs.ErrNotExist); _, err = os.Stat(there) {
+			there = filepath.Dir(there)
+		}
+		if err := unix.Access(there, unix.W_OK|unix.X_OK); err != nil {
+			return condition.KeptUnless(store.Obstacle(&fs.PathError{Op: "write to", Path: there, Err: err}, []string{dir})...)
+		}
+		if mounts.SpaceOf(there).Low() {
+			return condition.KeptUnless(condition.Condition{
+				Name: condition.DiskLow, Text: "the disk of " + dir + " has little room for the data that this spare would get", Plan: remedy.Do(remedy.FreeSpace(dir)),
+			})
+		}
+	}
+	return condition.KeptUnless()
+}
