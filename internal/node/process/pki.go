@@ -1,23 +1,18 @@
 package process
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
-	"slices"
 
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
-	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -39,45 +34,6 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 		return fmt.Errorf("--pki-dir: %w", err)
 	}
 	return nil
-}
-
-// excerptsOf returns the keeper's place in the backup, or nil. It does not access it.
-func excerptsOf(f *config.Options, host Host) (pki.ExcerptStorage, error) {
-	place := backupPlaceOf(f, host)
-	if !place.IsSet() {
-		return nil, nil
-	}
-	target, err := place.openTarget()
-	if err != nil {
-		return nil, err
-	}
-	storage, _ := target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
-	return storage, nil
-}
-
-// keeperOptionsOf returns the options that follow from the flags alone.
-func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
-	// The URLs are sorted, so one with http comes first. Validate has seen one with https.
-	secure := slices.IndexFunc(f.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" })
-	o := pki.KeeperOptions{
-		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
-		Witness: f.Witness != "", Machine: f.Machine,
-		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir), Dir: setUpDir(f)},
-	}
-	if f.Datastore != "" {
-		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
-		o.Installation.DatastoreName = f.DatastoreName
-		o.Installation.PasswordFile = absoluteIfSet(f.DatastorePasswordFile)
-	}
-	if f.Peers != "" {
-		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
-	}
-	for _, u := range f.AdvertiseClientURLs {
-		if host := certifiedHost(u); host != "" {
-			o.Hosts = append(o.Hosts, host)
-		}
-	}
-	return o
 }
 
 // sharedSettings returns the settings for a new machine. The keeper asks only while it follows the store's log.

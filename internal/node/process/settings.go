@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/node/datadir"
@@ -311,4 +313,43 @@ func clientURLSettingsOf(o *config.Options, host Host) clientURLSettings {
 		addressSettings: addressSettingsOf(o), machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
 		listenURLs: o.ListenClientURLs, advertiseURLs: o.AdvertiseClientURLs, otherURLs: slices.Concat(o.ListenPeerURLs, o.ListenMetricsURLs),
 	}
+}
+
+// excerptsOf returns the keeper's place in the backup, or nil. It does not access it.
+func excerptsOf(f *config.Options, host Host) (pki.ExcerptStorage, error) {
+	place := backupPlaceOf(f, host)
+	if !place.IsSet() {
+		return nil, nil
+	}
+	target, err := place.openTarget()
+	if err != nil {
+		return nil, err
+	}
+	storage, _ := target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
+	return storage, nil
+}
+
+// keeperOptionsOf returns the options that follow from the flags alone.
+func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
+	// The URLs are sorted, so one with http comes first. Validate has seen one with https.
+	secure := slices.IndexFunc(f.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" })
+	o := pki.KeeperOptions{
+		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
+		Witness: f.Witness != "", Machine: f.Machine,
+		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir), Dir: setUpDir(f)},
+	}
+	if f.Datastore != "" {
+		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
+		o.Installation.DatastoreName = f.DatastoreName
+		o.Installation.PasswordFile = absoluteIfSet(f.DatastorePasswordFile)
+	}
+	if f.Peers != "" {
+		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
+	}
+	for _, u := range f.AdvertiseClientURLs {
+		if host := certifiedHost(u); host != "" {
+			o.Hosts = append(o.Hosts, host)
+		}
+	}
+	return o
 }
