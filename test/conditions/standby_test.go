@@ -17,10 +17,10 @@ import (
 )
 
 // following returns a standby that has a whole copy, and its source.
-func following(t *testing.T) (s, source *server) {
+func following(t *testing.T, flags ...string) (s, source *server) {
 	source = serve(t)
 	source.put("k", 1)
-	s = serve(t, "--standby-of="+source.URL())
+	s = serve(t, append(flags, "--standby-of="+source.URL())...)
 	s.awaitStatus(func(st status) bool { return st.has(condition.Standby) })
 	return s, source
 }
@@ -106,8 +106,28 @@ func sourceFlagMissing(t *testing.T) situation {
 	return situation{server: s.start(), choices: map[string]string{"URLS": source.URL()}}
 }
 
-var _ = bringsAbout(condition.SourceChanged, func(t *testing.T) situation {
+var _ = bringsAbout(condition.SourceChanged, keepTheCopy, copyAgain)
+
+func keepTheCopy(t *testing.T) situation {
 	s, source := following(t)
+	rollBackSource(t, s, source)
+	return situation{server: s, way: 1, hands: moving(s, source)}
+}
+
+// The empty standby must not restore the old copy from its backup.
+func copyAgain(t *testing.T) situation {
+	s, source := following(t, "--backup-to="+t.TempDir(), "--backup-continuous=1s", "--restore-if-empty")
+	s.awaitStatus(status.sound)
+	rollBackSource(t, s, source)
+	hands := moving(s, source)
+	hands[remedy.ActionMoveAway] = moveAway(t)
+	hands[remedy.ActionRun] = func(step remedy.Step, _ string) {
+		paste(t, "cd "+t.TempDir()+" && "+strings.Replace(step.Words.String(), "--local", "--endpoints="+s.URL(), 1))
+	}
+	return situation{server: s, hands: hands, keeps: "k"}
+}
+
+func rollBackSource(t *testing.T, s, source *server) {
 	source.stop()
 	old := t.TempDir()
 	assert.OK(t, os.CopyFS(old, os.DirFS(source.DataDir)))
@@ -121,8 +141,7 @@ var _ = bringsAbout(condition.SourceChanged, func(t *testing.T) situation {
 	source.stop()
 	source.DataDir = old
 	source.start()
-	return situation{server: s, way: 1, hands: moving(s, source)}
-})
+}
 
 var _ = bringsAbout(condition.OldSource, oldSourceRuns, oldSourceUnfenced)
 

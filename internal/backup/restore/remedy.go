@@ -284,7 +284,7 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 		return []remedy.Step{remedy.Run(purpose, slices.Concat([]string{"keelson", "store", "restore", r.Hosted}, source, r.HostFlags)...)}
 	case !r.Server:
 		return []remedy.Step{
-			stop, remedy.MoveAway(othersData).On(remedy.AllServers),
+			stop, remedy.MoveAway(remedy.DataDirectory).On(remedy.AllServers),
 			restore("--data-dir=DIR").Noting("The restore also takes the server's --name and its --peers or --initial-cluster"), start,
 		}
 	case r.Dir != "" && r.Flags.Datastore == "":
@@ -313,8 +313,14 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 	return append(steps, start)
 }
 
-// othersData stands for a path that only another server knows.
-const othersData = "the data directory"
+// StartOver returns the steps that restart all servers without data. They delete nothing.
+func (r Remedies) StartOver() []remedy.Step {
+	steps := append([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData()...)
+	if o := r.Flags; o.BackupContinuous != 0 || o.RestoreIfEmpty {
+		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")).Noting("It is the backup of the old data"))
+	}
+	return append(steps, r.onAll(remedy.Start()))
+}
 
 // moveData returns the steps that set the data of all stopped servers aside.
 func (r Remedies) moveData() []remedy.Step {
@@ -329,7 +335,7 @@ func (r Remedies) moveData() []remedy.Step {
 		}
 	}
 	if others := r.others(); len(others) > 0 {
-		steps = append(steps, remedy.MoveAway(othersData).On(others...))
+		steps = append(steps, remedy.MoveAway(remedy.DataDirectory).On(others...))
 	}
 	return steps
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -27,12 +28,12 @@ type attachment struct {
 }
 
 // Attach adds a Standby to the store that is opened with the given options. The source is nil without --standby-of.
-// The result is Standby.AwaitCopy, and may be called once the store is open.
-func Attach(to *store.Options, source *etcdclient.Options) (awaitCopy func(context.Context) bool) {
+// startOver is Options.StartOver. The result is Standby.AwaitCopy, and may be called once the store is open.
+func Attach(to *store.Options, source *etcdclient.Options, startOver func() []remedy.Step) (awaitCopy func(context.Context) bool) {
 	a := new(attachment)
 	to.Relay = a
 	to.Attach(store.Attachment{
-		Open:     func(s *store.Store) error { return a.open(s, source) },
+		Open:     func(s *store.Store) error { return a.open(s, source, startOver) },
 		Observe:  func(u sqllog.Update) { a.Observe(u) },
 		Run:      func(ctx context.Context) error { return a.Run(ctx) },
 		Span:     store.AfterLaunch,
@@ -43,12 +44,13 @@ func Attach(to *store.Options, source *etcdclient.Options) (awaitCopy func(conte
 	return func(ctx context.Context) bool { return a.AwaitCopy(ctx) }
 }
 
-func (a *attachment) open(s *store.Store, source *etcdclient.Options) error {
+func (a *attachment) open(s *store.Store, source *etcdclient.Options, startOver func() []remedy.Step) error {
 	o := s.Options()
 	equals, shared := s.Group.(store.Equals)
 	a.Standby = New(Options{
 		Source: source, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: o.Relaxed != nil, Logger: o.Logger,
 		Settings:       settingsForClients(&o),
+		StartOver:      startOver,
 		MayLoseCommits: shared && equals.Database() != nil,
 		Answered:       func(h *pb.ResponseHeader) { noteSourceTerm(s, h) },
 		Dir:            func() string { return s.Snapshots.Dir() },

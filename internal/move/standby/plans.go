@@ -174,9 +174,8 @@ func (s *Standby) fullSourcePlan(l *link, copied int64) remedy.Plan {
 func (s *Standby) divergedPlan() remedy.Plan {
 	save := remedy.Run("save the copy", "keelson", "snapshot", "save", "--local", "--lost-quorum", "copy.db").
 		Noting("It may be the only one with the writes that the source has lost")
-	return remedy.If("you want to continue with the source as it is now",
-		save, remedy.Redirect("the clients", s.opts.Source.Endpoints), remedy.Stop().On(remedy.AllServers), remedy.StartOther("a new, empty standby"),
-	).Losing("the writes that only the copy has, except in copy.db").
+	steps := append([]remedy.Step{save, remedy.Redirect("the clients", s.opts.Source.Endpoints)}, s.opts.StartOver()...)
+	return remedy.If("you want to continue with the source as it is now", steps...).Losing("the writes that only the copy has, except in copy.db").
 		OrIf("you want to continue with the copy", s.retireSource(takeOver())...).Losing("the writes that only the source has")
 }
 

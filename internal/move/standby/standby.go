@@ -42,6 +42,8 @@ type Options struct {
 	Relaxed bool
 	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence (ST11).
 	MayLoseCommits bool
+	// StartOver returns the steps that restart all servers without data.
+	StartOver func() []remedy.Step
 	// Settings are this server's. A cutover compares them with those of the source.
 	Settings *standbypb.Settings
 	Logger   *slog.Logger

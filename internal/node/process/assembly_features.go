@@ -79,7 +79,8 @@ func (a *assembly) attachFeatures(o *store.Options) {
 	a.healer = healing.Attach(o, a.features.healing)
 
 	b := a.features.backups
-	b.AwaitData = standby.Attach(o, standbyOf(&a.opts)) // no moment before a standby's first whole copy could be restored
+	// No moment before a standby's first whole copy could be restored.
+	b.AwaitData = standby.Attach(o, standbyOf(&a.opts), a.remedies.StartOver)
 	if a.schedule != nil {
 		b.Schedule = &scheduledBackups{
 			scheduleSettings: *a.schedule, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,

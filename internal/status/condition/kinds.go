@@ -260,7 +260,7 @@ var Kinds = []Kind{
 	{
 		Name: SourceChanged, Severity: Critical, OfStore: true,
 		Meaning: "A standby has stopped copying its source (`--standby-of`), and keeps the copy that it has. The source was rolled back or replaced, or there are signs that the standby has already taken over from the source and lost its record of doing so",
-		Cure:    "To continue with the standby's copy, run `keelson cutover --accept-loss`. To copy the source as it is now, start a new, empty standby",
+		Cure:    "To continue with the standby's copy, run `keelson cutover --accept-loss`. To copy the source as it is now, start the standby again without its data and its backup",
 	},
 	{
 		Name: StandbyBehind, Severity: Warning, OfStore: true,
