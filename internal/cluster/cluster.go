@@ -129,7 +129,7 @@ func useSmallCaches(o *raft.Options) {
 func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents) (*Cluster, error) {
 	r := &replica{
 		flags: o.Flags, logger: o.Logger, counted: o.Metrics, conditions: o.Conditions, dialing: o.Dialing,
-		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, mayPair: len(o.Flags.Peers()) > 0 || dir.Has(datadir.Pact),
+		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, hadPact: dir.Has(datadir.Pact),
 	}
 	c := &Cluster{
 		replica: r, links: newLinks(r), port: peerPort{listen: o.Listen, needed: make(chan struct{})},

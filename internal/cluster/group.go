@@ -58,6 +58,9 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 	if !c.witnessed && len(c.absent(c.store.Index())) > 0 {
 		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkOneDisk))
 	}
+	if !c.witnessed && c.hadPact {
+		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkLostWitness))
+	}
 	return true
 }
 

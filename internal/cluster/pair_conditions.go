@@ -74,8 +74,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		}
 		both := p.memberPeers(0).Names()
 		add(condition.NoFailover, text, remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
-			OrIf("the members do not have the same witness",
-				remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is a directory or bucket that both share"), remedy.Restart().On(both...)).
+			OrIf("the members do not have the same witness", shareWitness(both)...).
 			OrIf("a member cannot use the witness", remedy.Follow(condition.WitnessFailing)))
 	}
 	return all
@@ -134,6 +133,21 @@ func (c *Cluster) checkOneDisk(context.Context) []condition.Condition {
 	return nil
 }
 
+// checkLostWitness is for a member that has had a pact, and now runs without --witness. Its partner may lack that flag too.
+func (c *Cluster) checkLostWitness(context.Context) []condition.Condition {
+	if ix := c.store.Index(); len(votersOf(ix)) != 2 || cmp.Or(c.WantedMembers(), 2) != 2 {
+		return nil
+	}
+	return []condition.Condition{{
+		Name: condition.NoFailover, Text: "the pair has had a witness, but now runs without one, so if one member fails, the other stops too",
+		Plan: remedy.Do(shareWitness(c.memberPeers(0).Names())...),
+	}}
+}
+
+func shareWitness(both []string) []remedy.Step {
+	return []remedy.Step{remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is a directory or bucket that both share"), remedy.Restart().On(both...)}
+}
+
 // whyWaiting says why a member that has lost its partner does not serve. Otherwise it returns "".
 func (p *pair) whyWaiting(s raft.PairState) string {
 	partner, why := s.Partner, p.findings().claim
@@ -167,7 +181,11 @@ func (p *pair) planForWaiting() (plan remedy.Plan) {
 	case f.witness != nil:
 		plan = plan.OrIf("the witness can be repaired", remedy.Follow(condition.WitnessFailing))
 	}
-	return plan.OrIf("the data of "+name+" is gone for good", p.flags.Site().Recover(p.flags.Name, "--accept-loss")).
+	gone := "the data of " + name + " is gone for good"
+	if p.conditions.Holds(condition.NewerBackup) { // a recovery would lose more than a restore
+		return plan.OrIf(gone, remedy.Follow(condition.NewerBackup))
+	}
+	return plan.OrIf(gone, p.flags.Site().Recover(p.flags.Name, "--accept-loss")).
 		Losing("the writes that " + p.flags.Name + " lacks")
 }
 

@@ -25,7 +25,7 @@ type replica struct {
 	dialing    peer.Dialing
 	forcing    *forcing // nil unless this member becomes a cluster of its own
 	witnessed  bool     // --witness is set
-	mayPair    bool     // --peers is set, or the member has had a pact before this start
+	hadPact    bool     // the member has had a pact before this start
 
 	log   *raft.Log
 	store *sqllog.Store // nil until Cluster.Start
@@ -69,7 +69,7 @@ func (r *replica) leaderTimeout() time.Duration {
 
 // absent is datastore.Absent for a member that may be of a pair.
 func (r *replica) absent(ix *mvcc.Index) []uint64 {
-	if !r.mayPair {
+	if len(r.flags.Peers()) == 0 && !r.hadPact {
 		return nil
 	}
 	return datastore.Absent(r.log, ix)

@@ -18,11 +18,12 @@ import (
 type pair struct {
 	first, second *server
 	share         string
+	flags         []string
 }
 
 // wholePair starts a pair, and waits until either member may fail.
-func wholePair(t *testing.T) pair {
-	p := pair{first: newServer(t), second: newServer(t), share: t.TempDir()}
+func wholePair(t *testing.T, flags ...string) pair {
+	p := pair{first: newServer(t), second: newServer(t), share: t.TempDir(), flags: flags}
 	p.second.Name = "n1"
 	p.first.fellows = []*server{p.first, p.second}
 	p.second.fellows = p.first.fellows
@@ -38,7 +39,8 @@ func wholePair(t *testing.T) pair {
 
 // start sets a long election timeout, so that a busy machine causes no failover.
 func (p pair) start(s *server) {
-	s.start("--peers=n0="+p.first.PeerURL+",n1="+p.second.PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
+	own := []string{"--peers=n0=" + p.first.PeerURL + ",n1=" + p.second.PeerURL, "--witness=" + filepath.Join(p.share, "witness"), "--election-timeout=5000"}
+	s.start(append(own, p.flags...)...)
 }
 
 // loseShare returns the hand that brings the share back.
@@ -66,6 +68,15 @@ var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 	mistaken.share = t.TempDir()
 	mistaken.start(p.second)
 	return situation{server: p.second, way: 1, choices: map[string]string{"PLACE": filepath.Join(p.share, "witness")}}
+})
+
+var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
+	p := wholePair(t)
+	for _, s := range p.first.fellows {
+		s.start("--peers=n0="+p.first.PeerURL+",n1="+p.second.PeerURL, "--election-timeout=5000").ready()
+	}
+	p.second.awaitText(condition.NoFailover, "now runs without one")
+	return situation{server: p.second, choices: map[string]string{"PLACE": filepath.Join(p.share, "witness")}}
 })
 
 var _ = bringsAbout(condition.WitnessFailing, func(t *testing.T) situation {

@@ -178,6 +178,18 @@ var _ = followed(map[string]func(*testing.T){
 		p.first.operate().takes(condition.AwaitsPartner, "gone for good")
 		p.first.isWellWith("before")
 	},
+	"the partner's data is gone, but the backup has it": func(t *testing.T) {
+		place := t.TempDir()
+		p := wholePair(t, continuous(place)...)
+		p.first.stop()
+		nt.AwaitBackup(t, place, p.second.put("alone", 1))
+		p.second.loseDisk()
+		p.second.startAgain()
+		p.first.startAgain().awaitStatus(func(st status) bool { return st.has(condition.NewerBackup) })
+		restore := operator.Only(t, string(condition.NewerBackup), func() { p.first.operate().takes(condition.NewerBackup, "") })
+		p.first.operate().with(remedy.ActionFollow, restore).takes(condition.AwaitsPartner, "gone for good, first follow")
+		p.first.isWellWith("before", "alone")
+	},
 	"the partner's data still exists": func(t *testing.T) {
 		p := partnerIsGone(t)
 		newest := p.second.goBack(t.TempDir())
