@@ -81,8 +81,9 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name := d.Self().Name; name != o.Self.Name {
-		return nil, fmt.Errorf("%s belongs to the machine %s, but the server's name is %s: set that name again", o.Dir, name, o.Self.Name)
+	if own := d.Self(); own.Name != o.Self.Name {
+		return nil, fmt.Errorf("%s belongs to the machine %s, but the server's name is %s: set that name again. If the settings are a copy of "+
+			"another machine's, also put %s back into the advertised URLs", o.Dir, own.Name, o.Self.Name, own.ClientHost())
 	}
 	r := d.record.Clone()
 	if err := r.Move(d.keyID, o.Self.Address); err != nil {

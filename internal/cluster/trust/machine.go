@@ -180,17 +180,21 @@ func (r *Record) MayAdd(name string, at Address) error {
 	case !replaces && len(all) >= selfmanage.MaxSize:
 		return fmt.Errorf("the cluster has %d machines, which is the limit: remove one with keelson member evict", len(all))
 	}
-	return r.checkFree(name, at)
-}
-
-func (r *Record) checkFree(name string, at Address) error {
-	for _, m := range r.List() {
-		if m.Name != name && strings.EqualFold(m.ForMachines(), at.ForMachines()) {
-			return fmt.Errorf("the machine %s has the address %s. To replace it, join under its name. To remove it, run keelson member evict %[1]s on a member",
-				m.Name, at.ForMachines())
-		}
+	if other, taken := r.otherAt(name, at); taken {
+		return fmt.Errorf("the machine %s has the address %s. To replace it, join under its name. To remove it, run keelson member evict %[1]s on a member",
+			other.Name, at.ForMachines())
 	}
 	return nil
+}
+
+// otherAt returns the machine of another name that has an address.
+func (r *Record) otherAt(name string, at Address) (_ Machine, found bool) {
+	for _, m := range r.List() {
+		if m.Name != name && strings.EqualFold(m.ForMachines(), at.ForMachines()) {
+			return m, true
+		}
+	}
+	return Machine{}, false
 }
 
 // Add enters a new machine, which needs its name, its address and its keys. It evicts a machine of the same name.
@@ -225,8 +229,12 @@ func (r *Record) Move(id string, to Address) error {
 	if (m.PeerURL == "") != (to.PeerURL == "") && len(r.List()) > 1 {
 		return fmt.Errorf("the server shares its store with other machines (%s), and would begin one of its own: undo the change of datastore or sync", Names(r.List()))
 	}
-	if err := cmp.Or(to.Check(), r.checkFree(m.Name, to)); err != nil {
+	if err := to.Check(); err != nil {
 		return err
+	}
+	if other, taken := r.otherAt(m.Name, to); taken {
+		return fmt.Errorf("they give %s the address %s, which belongs to the machine %s. Put %s back into the advertised URLs. If %[3]s is gone "+
+			"for good, and %[1]s is to have its address, first run keelson member evict %[3]s on a member", m.Name, to.ForMachines(), other.Name, m.ClientHost())
 	}
 	m.Address = to
 	m.Moves++

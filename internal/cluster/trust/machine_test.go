@@ -25,8 +25,8 @@ func TestMove(t *testing.T) {
 	assert.Equal(t, before.Machines[a().ID()].merge(a()).Address, at("new"))
 	assert.Equal(t, a().merge(before.Machines[a().ID()]).Address, at("new"))
 
-	assert.Fails(t, c.Move(a().ID(), at("b")), "the machine b has the address")
-	assert.Fails(t, c.Move(a().ID(), at("B")), "the machine b has the address")
+	assert.Fails(t, c.Move(a().ID(), at("b")), "belongs to the machine b. Put new back")
+	assert.Fails(t, c.Move(a().ID(), at("B")), "belongs to the machine b. Put new back")
 	assert.Fails(t, c.Move(a().ID(), Address{ClientURL: "https://a:1", PeerURL: "http://a:2"}), "is no address")
 	withoutPeers := Address{ClientURL: "https://new:2379"}
 	assert.Fails(t, c.Move(a().ID(), withoutPeers), "would begin one of its own")
