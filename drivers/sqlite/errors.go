@@ -36,7 +36,7 @@ func classify(err error) error {
 
 // These are the remedies for damage.
 const (
-	repairStore   = "run keelson repair, restore a snapshot, or in a cluster replace this member"
+	repairStore   = "run keelson repair with the server's --data-dir, restore a snapshot, or in a cluster replace this member"
 	damagedHeader = "If Keelson wrote this file, it is damaged: " + repairStore
 )
 

@@ -182,7 +182,7 @@ var allowed = map[string]string{
 	"internal/cli/nextstart": "internal/cli/command internal/cli/installed internal/node/process server/config",
 
 	"internal/cli/mangen": "internal/cli internal/cli/command",
-	"internal/cli/flaggroup": `internal/cli/local internal/node/datastore migrate
+	"internal/cli/flaggroup": `internal/cli/installed internal/cli/local internal/node/datastore migrate
 		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
 		server/config internal/backup/destination`,

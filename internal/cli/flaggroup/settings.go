@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -206,10 +207,37 @@ func borrowLocation(f *command.Flags, o *config.Options) error {
 		return nil
 	}
 	switch s, err := findSettings(f, "data-dir", dataDirOf); {
+	case errors.Is(err, local.ErrNoServer) && borrowFromService(f, o):
+		return nil
 	case err != nil:
 		return err
 	case s.Settings.Database == nil:
 		return RefuseRunning(f)
 	}
 	return CompleteDatabase(f, o)
+}
+
+// borrowFromService takes the location from the settings of a stopped keelson.service. It reports whether there are such settings.
+func borrowFromService(f *command.Flags, o *config.Options) bool {
+	layout, err := installed.At(f.Program, "")
+	if err != nil {
+		return false
+	}
+	service, err := layout.Options()
+	if err != nil || service.Datastore == "" && !filepath.IsAbs(service.DataDir) || installed.CheckLinks(service.DataDir, service.WALDir) != nil {
+		return false
+	}
+	o.DataDir = service.DataDir
+	o.Datastore = service.Datastore
+	if !f.Given("wal-dir") {
+		o.WALDir = service.WALDir
+	}
+	if !f.Given("datastore-name") {
+		o.DatastoreName = service.DatastoreName
+	}
+	if !f.Given("datastore-password-file") {
+		o.DatastorePasswordFile = service.DatastorePasswordFile
+	}
+	f.Program.NoteOnFailure("No server runs, so the command uses the settings of keelson.service.")
+	return true
 }

@@ -85,6 +85,20 @@ func TestStatusOfAStoppedService(t *testing.T) {
 	}
 }
 
+func TestLocalFindsTheFilesOfAStoppedService(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a := withPackage(t, "a")
+	a.prepare = func(p *command.Program) { p.Proc = t.TempDir() }
+	a.init().want(t, 0)
+	a.client("put", "greeting", "hello")
+	_, err := a.systemd.Systemctl(t.Context(), "stop")
+	assert.OK(t, err)
+	for _, name := range []string{"check", "repair"} {
+		a.run(name, "--local").want(t, 0, "1 key")
+	}
+}
+
 func TestStatusSeesTheUnit(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
