@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -50,6 +51,7 @@ func (p *Picture) Judge() Verdict {
 		j.judgeDatabase(m)
 		j.judgeCopy(m)
 		j.judgeSpareBackup(m)
+		j.noteSlowness(m)
 	}
 	j.judgeAbsences()
 	j.correctPlans()
@@ -271,11 +273,18 @@ func (j *judge) concernsOnlySpares(e health.Entry) bool {
 	})
 }
 
+func (j *judge) lacksLeader() bool {
+	return slices.ContainsFunc(j.Findings, func(e health.Entry) bool { return e.Name == condition.NoLeader })
+}
+
 // doubtAbout returns why a machine is not known to be well, unless a finding says so.
 func (j *judge) doubtAbout(m *Machine) string {
 	switch {
 	case m.Overview != nil, m.Role == Spare, j.causes[m.Name] != "":
 		return ""
+	case m.Self != nil && m.Self.Waits != "" && j.lacksLeader():
+		cause, _, _ := strings.Cut(m.Self.Waits, ". ") // the rest is the plan of that finding
+		return m.Name + " does not serve yet: " + cause
 	case m.Role == Waiting, m.Self != nil && m.Self.Waits != "":
 		return m.Name + " does not serve yet: " + m.Self.Waits
 	case m.State() == Runs && m.Self == nil && !j.counts(m): // a spare of 0.5, which says nothing about itself

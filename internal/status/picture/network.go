@@ -76,6 +76,16 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	j.add(m, condition.URLUnusable, text, plan)
 }
 
+// noteSlowness is for a machine that keeps its old connections and accepts new ones, but has answered nobody on those. It is no
+// finding, because the machine may only be busy.
+func (j *judge) noteSlowness(m *Machine) {
+	opens := m.anySighting(func(s Sighting) bool { return s.Recorded && s.forMachines().Reach == Open })
+	if m.State() == Runs && m.Self == nil && m.Error != "" && opens && !m.anySighting(func(s Sighting) bool { return s.Runs }) {
+		j.Notes = append(j.Notes, m.Name+" accepts new connections, but has not responded on them. If that machine is very busy, ask again later. "+
+			"Otherwise the network drops large packets: lower the MTU on "+m.Name+", or fix the router or the tunnel in between.")
+	}
+}
+
 // judgeCopy finds a second server with a machine's key, as after the cloning of a virtual machine.
 func (j *judge) judgeCopy(m *Machine) {
 	if j.reported(m, condition.NoLeader) != "" { // it then calls the others itself, perhaps through a router that replaces its address

@@ -75,6 +75,7 @@ type node struct {
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
 	seesNoBackup                 bool
+	blackHole                    bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -115,6 +116,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.pod = true
 		case "hangs":
 			n.hangs = true
+		case "drops-large-packets":
+			n.blackHole = true
 		case "leaving":
 			n.leaving = true
 		case "runs-0.5":
@@ -236,6 +239,9 @@ func (w *world) viewOf(observer *node) View {
 		if n.masqueraded && w.leaderless { // only then does a connected member call
 			s.CallsFrom = "10.0.0.254"
 		}
+		if n.blackHole {
+			s.Runs, s.Self = false, nil
+		}
 		if n.cloned {
 			s.CallsFrom = "10.0.0.55"
 		}
@@ -305,7 +311,7 @@ func (w *world) verdict() string {
 	for _, n := range w.listed() {
 		asked := Asked{ID: n.id, Name: n.name}
 		blind := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.name == w.asker && n.isolated() })
-		if n.name == w.asker && n.serves() || n.port("2379").Reach == Open && n.serves() && !blind {
+		if n.name == w.asker && n.serves() || n.port("2379").Reach == Open && n.serves() && !blind && !n.blackHole {
 			e.Overviews = append(e.Overviews, w.overviewOf(n))
 		} else {
 			asked.Error = "no response"
