@@ -58,7 +58,7 @@ func noMemberIsHealthy(t *testing.T, all []*server) {
 	for _, s := range all {
 		assert.OK(t, os.Remove(datadir.Database.In(s.DataDir)))
 	}
-	all[0].operate().takes(condition.StorageFailing, "no other member is healthy")
+	all[0].operate().takes(condition.StorageFailing, "the healthy members are too few for a quorum")
 	all[1].isWellWith("saved")
 }
 

@@ -81,7 +81,7 @@ func TestNoMemberIsHealthyAfterInit(t *testing.T) {
 	t.Parallel()
 	all := newPair(t)
 	assert.OK(t, os.Remove(datadir.Database.In(all[0].state+"/data")))
-	all.take(condition.StorageFailing, "no other member is healthy")
+	all.take(condition.StorageFailing, "the healthy members are too few for a quorum")
 	all[1].wantGreeting()
 	all[0].client("status")
 }

@@ -118,7 +118,7 @@ func (s *Store) altered(err error) []condition.Condition {
 	if len(setup.Members) > 1 && self >= 0 {
 		rescue := remedy.Run("save this member's data before its server stops", append(save, "--local")...)
 		return planned(condition.StorageFailing, err.Error(), putBack.OrIf("the other members are healthy", setup.Rebuild(setup.Members[self])...).
-			OrIf("no other member is healthy", slices.Insert(restore, 0, rescue)...).Losing("any writes that this member has not received"))
+			OrIf("the healthy members are too few for a quorum", slices.Insert(restore, 0, rescue)...).Losing("any writes that this member has not received"))
 	}
 	rescue := remedy.Call("save the data while the server still runs", save...).
 		Noting("if that fails, a stop may lose the data, and docs/emergencies/damaged.md says what is left")
