@@ -84,13 +84,13 @@ func (d *Dialer) findCause(ctx context.Context, endpoint string) *ConnectError {
 	if secure {
 		config := d.configFor(endpoint).Clone()
 		config.ServerName = cmp.Or(config.ServerName, host)
-		return probeTLS(conn, config)
+		return d.probeTLS(conn, config)
 	}
 	// No CA is trusted, so the handshake ends at the server's certificate.
 	config := &tls.Config{ServerName: host, RootCAs: x509.NewCertPool(), NextProtos: []string{http2.NextProtoTLS}}
 	if errors.As(tls.Client(conn, config).Handshake(), new(*tls.CertificateVerificationError)) {
-		return because(PortNeedsTLS, "the port requires TLS: give an endpoint with https:// or unixs://, and --cacert. The server may need --cert and --key too. "+
-			"On its own machine, most commands take --local instead")
+		return because(PortNeedsTLS, "the port requires TLS: give an endpoint with https:// or unixs://, and --%scacert. The server may need "+
+			"--%[1]scert and --%[1]skey too. On its own machine, most commands take --local instead", d.FlagPrefix)
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func tunnel(ctx context.Context, proxy *url.URL, address string) (net.Conn, erro
 }
 
 // probeTLS changes config.
-func probeTLS(raw net.Conn, config *tls.Config) *ConnectError {
+func (d *Dialer) probeTLS(raw net.Conn, config *tls.Config) *ConnectError {
 	var offer clientOffer
 	config.NextProtos = []string{http2.NextProtoTLS}
 	config.GetClientCertificate = offer.recorder(config.Clone())
@@ -194,18 +194,18 @@ func probeTLS(raw net.Conn, config *tls.Config) *ConnectError {
 		_, err = conn.Read(make([]byte, 1))
 	}
 	if refused, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return serverCertFailure(refused)
+		return d.serverCertFailure(refused)
 	}
 	if errors.As(err, new(tls.RecordHeaderError)) {
 		return because(PortLacksTLS, "the port has no TLS: give an endpoint with http:// or unix://")
 	}
 	if remote, ok := errors.AsType[*net.OpError](err); ok && remote.Op == "remote error" && offer.request != nil {
-		return offer.failure(remote.Err)
+		return offer.failure(remote.Err, d.FlagPrefix)
 	}
 	return nil
 }
 
-func serverCertFailure(refused *tls.CertificateVerificationError) *ConnectError {
+func (d *Dialer) serverCertFailure(refused *tls.CertificateVerificationError) *ConnectError {
 	leaf := refused.UnverifiedCertificates[0]
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](refused.Err); ok && invalid.Reason == x509.Expired {
 		return because(ServerCertExpired, "the server's certificate %s. If that is not the time, set this machine's clock. Otherwise check the "+
@@ -216,7 +216,8 @@ func serverCertFailure(refused *tls.CertificateVerificationError) *ConnectError 
 			wrong.Host, leaf.DNSNames, leaf.IPAddresses)
 	}
 	if errors.As(refused.Err, new(x509.UnknownAuthorityError)) {
-		return because(ServerCertUntrusted, "the server's certificate is signed by an unknown CA, %q: give that CA with --cacert", leaf.Issuer.CommonName)
+		return because(ServerCertUntrusted, "the server's certificate is signed by an unknown CA, %q: give that CA with --%scacert",
+			leaf.Issuer.CommonName, d.FlagPrefix)
 	}
 	return nil
 }
@@ -266,9 +267,9 @@ const (
 )
 
 // failure explains the server's alert. Older servers send alertBadCertificate for every cause, so it looks at the certificate too.
-func (o *clientOffer) failure(alert error) *ConnectError {
+func (o *clientOffer) failure(alert error, flagPrefix string) *ConnectError {
 	if len(o.chain) == 0 {
-		return because(ClientCertMissing, "the server requires a client certificate: give --cert and --key")
+		return because(ClientCertMissing, "the server requires a client certificate: give --%scert and --%[1]skey", flagPrefix)
 	}
 	is := func(a tls.AlertError) bool { return alert.Error() == a.Error() } // package tls does not export the type of a received alert
 	leaf, now := o.chain[0], time.Now()

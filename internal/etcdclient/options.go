@@ -19,6 +19,8 @@ type Options struct {
 	CAFile            string // the authorities to trust instead of the system's
 	CertFile, KeyFile string // the client's key pair
 	SkipVerify        bool   // do not verify the server's certificate
+	// FlagPrefix is what the user's flags for those files begin with, such as "standby-". Errors name these flags.
+	FlagPrefix string
 	// Plain uses no TLS, unless the endpoint's scheme or another option asks for it.
 	Plain bool
 	// NeedsLeaderToLogIn makes a login fail at once while the server has no leader. Dial then goes on, in case authentication is off.
@@ -83,7 +85,7 @@ func (o *Options) TLS() (*tls.Config, error) {
 	if o.CAFile != "" {
 		c.RootCAs = x509.NewCertPool()
 		if err := pemfile.AddAuthorities(c.RootCAs, o.CAFile, x509.ExtKeyUsageServerAuth); err != nil {
-			return nil, fmt.Errorf("--cacert: %w", err)
+			return nil, fmt.Errorf("--%scacert: %w", o.FlagPrefix, err)
 		}
 	}
 	if o.CertFile != "" || o.KeyFile != "" {
@@ -91,7 +93,7 @@ func (o *Options) TLS() (*tls.Config, error) {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			pair, err := pemfile.LoadKeyPair(o.CertFile, o.KeyFile)
 			if err != nil {
-				return nil, fmt.Errorf("--cert and --key: %w", err)
+				return nil, fmt.Errorf("--%scert and --%[1]skey: %w", o.FlagPrefix, err)
 			}
 			return &pair, nil
 		}

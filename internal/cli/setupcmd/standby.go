@@ -68,6 +68,7 @@ func (c *initCommand) describeStandby() error {
 func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 	o := etcdclient.Defaults()
 	o.Endpoints, o.Machine = c.opts.StandbyEndpoints(), c.p.Machine
+	o.FlagPrefix = "standby-"
 	o.CAFile, o.CertFile, o.KeyFile = c.opts.StandbyCAFile, c.opts.StandbyCertFile, c.opts.StandbyKeyFile
 	found, err := standby.Examine(ctx, o)
 	if err != nil {
@@ -88,9 +89,10 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 	return nil
 }
 
-// explainSource names the caller's flags and files in an error of standby.Examine, which knows only a client's flags and the copies.
+// explainSource names the caller's files in an error of standby.Examine, which knows only the copies.
 func (c *initCommand) explainSource(err error) error {
-	given, names := &c.backup.Server, []string{"--cacert", "--standby-cacert", "--cert and --key", "--standby-cert and --standby-key"}
+	given := &c.backup.Server
+	var names []string
 	for copied, original := range map[string]string{
 		c.opts.StandbyCAFile: given.StandbyCAFile, c.opts.StandbyCertFile: given.StandbyCertFile, c.opts.StandbyKeyFile: given.StandbyKeyFile,
 	} {

@@ -172,6 +172,7 @@ func standbyOf(o *config.Options) *etcdclient.Options {
 	}
 	return &etcdclient.Options{
 		Endpoints: o.StandbyEndpoints(), CAFile: o.StandbyCAFile, CertFile: o.StandbyCertFile, KeyFile: o.StandbyKeyFile, Machine: o.Machine,
+		FlagPrefix: "standby-",
 	}
 }
 
