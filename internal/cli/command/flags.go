@@ -30,6 +30,8 @@ type Flags struct {
 	Line []string
 	// BareAtEnd is a flag that is dropped if it is the last word, and so lacks its value. Optional.
 	BareAtEnd string
+	// ClientOnlyWith is a flag without which the command has no use for the flags of Client. Optional.
+	ClientOnlyWith string
 	// Respell returns the arguments to parse in place of those that were typed. Optional.
 	Respell func(args []string) []string
 	// ArgsFromFlags has the values of flags that stand for an argument. They come before the other arguments.
@@ -103,10 +105,12 @@ func (f *Flags) Under(title string, define func()) {
 //     If there are more names than pointers, the extra names share the last pointer.
 func (f *Flags) Own(syntax, text string, to ...any) { f.add(nil, syntax, text, to) }
 
+const clientPrefix = "ETCDCTL_"
+
 // Client is like Own, but also reads the flags' values from etcdctl's environment variables.
 func (f *Flags) Client(syntax, text string, to ...any) {
 	f.add(func(name string) []string {
-		return []string{"ETCDCTL_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
+		return []string{clientPrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
 	}, syntax, text, to)
 }
 
@@ -170,7 +174,8 @@ func (f *Flags) read(name string, variables []string) {
 func (f *Flags) environError() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(f.environ)) {
-		if !f.Given(name) {
+		unused := f.ClientOnlyWith != "" && !f.Given(f.ClientOnlyWith) && strings.HasPrefix(f.environ[name].name, clientPrefix)
+		if !f.Given(name) && !unused {
 			errs = append(errs, f.environ[name].err)
 		}
 	}

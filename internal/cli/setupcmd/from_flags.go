@@ -50,6 +50,7 @@ func (d *dataSource) define(f *command.Flags) {
 		f.Own("--skip-hash-check", "for a snapshot: do not check its sha256. Needed for files without one, such as member/snap/db", &d.skipHash)
 		flaggroup.DefineMigration(f, &d.migration, &d.passwordFile)
 		d.client.Bulk = true
+		f.ClientOnlyWith = "from"
 		d.client.DefineForURLs(f)
 	})
 }
@@ -81,6 +82,9 @@ func (d *dataSource) complete(f *command.Flags) error {
 		return refuseGiven(f, migrateFlags, "is not for "+d.title)
 	case from.Kind != migrate.KeelsonDir && from.Kind != migrate.EtcdDir:
 		unusable = append([]string{"wal-dir"}, unusable...)
+	}
+	if from.Kind != migrate.Endpoint && !f.Given("user") {
+		unusable = append([]string{"password-file"}, unusable...)
 	}
 	if from.Kind != migrate.Endpoint && !from.Database() {
 		unusable = append([]string{"from-password-file"}, unusable...)

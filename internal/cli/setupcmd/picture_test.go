@@ -85,6 +85,14 @@ func TestStatusOfAStoppedService(t *testing.T) {
 	}
 }
 
+func TestInitNeedsEtcdctlsVariablesOnlyForASource(t *testing.T) {
+	t.Parallel()
+	a := inDir(t, "a")
+	a.environ = []string{"ETCDCTL_DIAL_TIMEOUT=5"}
+	a.init("--dry-run").want(t, 0)
+	a.init("--dry-run", "--from", "http://127.0.0.1:1").want(t, 2, "ETCDCTL_DIAL_TIMEOUT")
+}
+
 func TestLocalFindsTheFilesOfAStoppedService(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
