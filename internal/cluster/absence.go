@@ -82,14 +82,19 @@ func (c *Cluster) lacksQuorum() bool {
 	return connected <= voters/2
 }
 
-// planWithout returns the way of a static cluster whose quorum is lost for good.
-func (c *Cluster) planWithout(lost selfmanage.Peers) remedy.Plan {
-	name, clause := c.flags.Name, selfmanage.Be(lost.Names())+" lost for good"
+// planWithout returns the ways of a static cluster whose quorum is lost for good.
+func (c *Cluster) planWithout(lost selfmanage.Peers) (plan remedy.Plan) {
 	others := slices.DeleteFunc(c.memberPeers(c.Self().Member).Names(), func(other string) bool { return lost.Rank(other) >= 0 })
-	if len(others) > 0 {
-		clause += ", and " + name + " has the highest Raft index of the others"
+	survivors := append([]string{c.flags.Name}, others...)
+	for i, name := range survivors {
+		clause := selfmanage.Be(lost.Names()) + " lost for good"
+		if len(others) > 0 {
+			clause += ", and " + name + " has the highest Raft index of the others"
+		}
+		steps := c.forceNewCluster(name, slices.Delete(slices.Clone(survivors), i, i+1))
+		plan = plan.Or(remedy.If(clause, steps...).Losing("the writes that " + name + " lacks"))
 	}
-	return remedy.If(clause, c.forceNewCluster(name, others)...).Losing("the writes that " + name + " lacks")
+	return plan
 }
 
 // forceNewCluster returns the steps that make a member the only one. others are the members that run.
