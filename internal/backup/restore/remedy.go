@@ -300,7 +300,11 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 		return []remedy.Step{remedy.Stop().On(others...), restore("--local"), rejoin.On(others...)}
 	}
 	o := r.asNow()
-	steps := slices.Concat([]remedy.Step{stop}, r.moveData(), []remedy.Step{restore(serverFlags(o)...)})
+	first := restore(serverFlags(o)...)
+	if o.Datastore != "" && o.DatastorePasswordFile == "" { // a plan never shows the password of the URL
+		first = first.Noting("If the database asks for a password, set PGPASSWORD")
+	}
+	steps := slices.Concat([]remedy.Step{stop}, r.moveData(), []remedy.Step{first})
 	if o.Datastore == "" && o.Peers == "" { // the other founders would otherwise found an empty cluster
 		founders, _ := o.Founders()
 		names, _ := o.Others()
