@@ -60,9 +60,6 @@ func (c *downgradeCommand) Define(f *command.Flags) {
 }
 
 func (c *downgradeCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	if err := flaggroup.RefuseRunning(p.Flags); err != nil {
-		return err
-	}
 	if err := c.locate(p.Flags); err != nil {
 		return err
 	}
@@ -113,7 +110,7 @@ func (c *downgradeCommand) listQuotas(p *command.Program) error {
 
 func (c *downgradeCommand) locate(f *command.Flags) (err error) {
 	o := &c.opts
-	if err := flaggroup.CompleteLocation(f, o); err != nil {
+	if err := flaggroup.CompleteStoppedLocation(f, o); err != nil {
 		return err
 	}
 	if o.Datastore != "" {
