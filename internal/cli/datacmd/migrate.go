@@ -132,7 +132,7 @@ func (c *migrateCommand) complete(f *command.Flags) (err error) {
 			return err
 		}
 		c.from = c.local.Endpoints
-		if f.Given("user") { // the password was read
+		if f.Given("user") && c.client.User != "" { // the password was read, and none was borrowed
 			c.client.Options = source.Options
 		}
 	}

@@ -187,6 +187,7 @@ func TestRootPassword(t *testing.T) {
 	m.once("get a --local --rev 99", 1, "Logging in as root")
 	m.once("migrate --local --to snapshot:copy.db --quiet-time 1ms", 0)
 	m.once("migrate --local --to http://"+address+" --merge --dry-run", 1, "--to-user") // the target does not get the borrowed password
+	m.once("migrate --local --user= --to http://"+address+" --merge --dry-run", 1, "--to-user")
 	m.await("get a --local --user root:wrong", 1, "authentication failed")
 	m.reaches(m.client(address), "--local")
 	m.reaches(m.client(address, "--user=root:secret"), "--user=root")
