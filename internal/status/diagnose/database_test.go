@@ -93,6 +93,21 @@ func TestDatabase(t *testing.T) {
 	assert.OK(t, probe())
 }
 
+// With several hosts, a standby among them is normal. The primary's refusal is the cause, and a promotion would make a second primary.
+func TestStandbyBesideARefusal(t *testing.T) {
+	slow.Test(t)
+	db := pg.Run(t, pg.Options{})
+	standby, err := db.Standby(t.Context())
+	assert.OK(t, err)
+	defer standby.Close()
+	full := pg.RunRefuser(t, db, "53300", "nein")
+	url := strings.Replace(standby.URL("postgres"), standby.Address(), full.Address()+","+standby.Address(), 1)
+	_, plan := diagnose.Database(postgres.Probe(t.Context(), postgres.Options{URL: url}), diagnose.Client{})
+	if text := plan.String(); !strings.Contains(text, "max_connections") || strings.Contains(text, "pg_promote") {
+		t.Errorf("got %v", plan)
+	}
+}
+
 // A translated message must not hide the cause.
 func TestRefusals(t *testing.T) {
 	slow.Test(t)

@@ -45,9 +45,16 @@ func FaultOf(err error) Fault {
 	if f, ok := errors.AsType[Fault](err); ok {
 		return f
 	}
-	if errors.Is(err, ErrStandby) || errors.Is(err, pgconn.ErrReadOnlyConnection) {
+	// Among several hosts a standby is normal. Another host that refuses the login may be the primary, and then has the cause.
+	f := reportedIn(err)
+	if f.Kind == Unclassified && (errors.Is(err, ErrStandby) || errors.Is(err, pgconn.ErrReadOnlyConnection)) {
 		return Fault{Kind: InRecovery, Text: "the database server is a standby"}
 	}
+	return f
+}
+
+// reportedIn classifies the error that Postgres has sent, if there is one.
+func reportedIn(err error) Fault {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
 		return Fault{}
