@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -69,10 +70,26 @@ func TestOtherUserID(t *testing.T) {
 		assert.OK(t, os.Chown(dir, owner, -1))
 	}
 	err := &fs.PathError{Op: "open", Path: dir + "/continuous/x", Err: syscall.EACCES}
-	got := refused(dir, err, owner+1).At(remedy.Site{Name: "b", Service: "keelson", User: "keelson", Dirs: []string{"/etc/keelson"}})
-	id := got[0].Steps[1].Value
-	if want := fmt.Sprintf("chown -R --from=keelson %s /etc/keelson %s && usermod --uid %[1]s keelson", id, dir); !strings.Contains(got.String(), want) || id != fmt.Sprint(owner) && id != "ID" {
-		t.Errorf("got %v", got)
+	keys, tools := t.TempDir(), t.TempDir()
+	step := refused(dir, err, owner+1).At(remedy.Site{Name: "b", Service: "keelson", User: "keelson", Dirs: []string{keys}})[0].Steps[1]
+	id := step.Value
+	if id != fmt.Sprint(owner) && id != "ID" {
+		t.Errorf("got %v", step)
+	}
+	// chown fails for a part of its paths on a spare, which has no data directory, and on a share that root may not read.
+	// The user must have the ID of its files afterwards, or the server would not start.
+	for failing, want := range map[string]string{
+		"chown":   fmt.Sprintf("usermod --uid %s keelson\nchown -R --from=77 %[1]s %s %s\n", id, keys, dir),
+		"usermod": fmt.Sprintf("usermod --uid %s keelson\n", id),
+	} {
+		for name, script := range map[string]string{"id": "echo 77", "chown": `echo chown "$@"`, "usermod": `echo usermod "$@"`} {
+			assert.OK(t, os.WriteFile(filepath.Join(tools, name), fmt.Appendf(nil, "#!/bin/sh\n%s\n[ %s != %s ]", script, name, failing), 0o755))
+		}
+		cmd := exec.Command(step.Words[0], step.Words[1:]...)
+		cmd.Env = []string{"PATH=" + tools}
+		if out, _ := cmd.Output(); string(out) != want {
+			t.Errorf("%s fails: got %q", failing, out)
+		}
 	}
 	if own := refused(dir, err, owner); len(own) != 1 || own[0].Steps[0].Action != remedy.ActionPermit {
 		t.Errorf("for its own files the server gets %v", own)

@@ -190,9 +190,10 @@ func (p Plan) At(site Site) Plan {
 		case ActionSet, ActionUnset:
 			s.File = site.File
 		case ActionSetUser:
-			if site.User != "" {
-				chown := slices.Concat(Words{"chown", "-R", "--from=" + site.User, s.Value}, site.Dirs, Words{s.Target})
-				s.Words = Words{"sh", "-c", chown.String() + " && " + Words{"usermod", "--uid", s.Value, site.User}.String()}
+			if site.User != "" { // chown comes last, because it does its work and still fails if one path is missing or closed to root
+				chown := slices.Concat(Words{s.Value}, site.Dirs, Words{s.Target})
+				s.Words = Words{"sh", "-c", "old=$(" + Words{"id", "-u", site.User}.String() + ") && " +
+					Words{"usermod", "--uid", s.Value, site.User}.String() + " && chown -R --from=$old " + chown.String()}
 			}
 		}
 		return s
