@@ -47,7 +47,7 @@ func (p *Layout) Faults(ctx context.Context) (all []Fault) {
 		return nil
 	}
 	runner, err := u.account()
-	if err != nil {
+	if err != nil && !strings.Contains(u.one("User")+u.one("Group"), "%") {
 		all = append(all, p.lacksAccount(u))
 	}
 	for _, command := range slices.Concat(u["ExecStartPre"], u["ExecStart"]) {
@@ -64,7 +64,7 @@ func (p *Layout) Faults(ctx context.Context) (all []Fault) {
 	}
 	for _, key := range []string{"WorkingDirectory", "ReadWritePaths"} {
 		for _, path := range splitQuoted(u.one(key)) {
-			if p.lacks(path) && (key != "WorkingDirectory" || path == u.one(key)) {
+			if p.lacks(path) && !u.makes(path) && (key != "WorkingDirectory" || path == u.one(key)) {
 				all = append(all, refusal("its "+key+" has "+path+", which does not exist"))
 			}
 		}
@@ -85,6 +85,23 @@ func refusal(clause string) Fault {
 func (p *Layout) lacks(path string) bool {
 	_, err := os.Stat(filepath.Join(p.program.Root, path))
 	return filepath.IsAbs(path) && !strings.Contains(path, "%") && errors.Is(err, fs.ErrNotExist)
+}
+
+// madeDirs has the settings for which systemd creates directories at a start, and their places.
+var madeDirs = map[string]string{
+	"RuntimeDirectory": "/run", "StateDirectory": "/var/lib", "CacheDirectory": "/var/cache", "LogsDirectory": "/var/log", "ConfigurationDirectory": "/etc",
+}
+
+// makes reports whether a start creates a directory.
+func (u unit) makes(dir string) bool {
+	for key, place := range madeDirs {
+		for _, name := range splitQuoted(u.one(key)) {
+			if strings.HasPrefix(filepath.Join(place, name)+"/", filepath.Clean(dir)+"/") {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (p *Layout) lacksUnit(ctx context.Context, name string) bool {

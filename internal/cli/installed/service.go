@@ -17,7 +17,8 @@ const (
 	// showTimeout bounds a question to systemd.
 	showTimeout = time.Minute
 	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
-		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups"
+		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups," +
+		"RuntimeDirectory,StateDirectory,CacheDirectory,LogsDirectory,ConfigurationDirectory"
 )
 
 // ErrMasked says that systemd refuses to start the service.

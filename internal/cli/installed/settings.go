@@ -31,7 +31,13 @@ type Launch struct {
 
 	found  bool // a file of settings exists, or the unit has settings
 	edited bool
+	// runsOn is the name of a variable of the server whose value has several lines, and runsOnIn is its file.
+	runsOn, runsOnIn string
 }
+
+// RunsOn returns a variable of the server whose value has several lines, and its file. After a quote that is not closed, those are the
+// lines of other variables, which may be secret. The name is "" if there is no such variable.
+func (l Launch) RunsOn() (name, file string) { return l.runsOn, l.runsOnIn }
 
 // Getenv returns the value of one of the server's variables, or "".
 func (l Launch) Getenv(name string) string {
@@ -122,6 +128,9 @@ func (p *Layout) Launch() (Launch, error) {
 	if err != nil {
 		return Launch{}, err
 	}
+	if p.fromFiles && u.hasSpecifier() {
+		return Launch{}, errors.New("the settings of keelson.service are unknown, because they have a specifier")
+	}
 	var l Launch
 	if l.Args, err = u.arguments(); err != nil {
 		return Launch{}, err
@@ -186,6 +195,9 @@ func (p *Layout) addFiles(l *Launch, env variables, entry string) error {
 		l.found = true
 		for name, value := range inFile {
 			env[name] = value
+			if ofServer(name) && strings.ContainsAny(value, lineEnds) && name > l.runsOn { // always the same one
+				l.runsOn, l.runsOnIn = name, path
+			}
 			if stock, ok := packaged[name]; !ok || value != stock {
 				l.edited = l.edited || path == p.EnvFile || ofServer(name)
 			}

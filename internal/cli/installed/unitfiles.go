@@ -110,23 +110,56 @@ func (u unit) set(section, key, value string) {
 		delete(u, key)
 	case "[Service]ExecStart", "[Service]ExecStartPre":
 		line := strings.TrimLeft(value, "-@:+!")
-		path, _, _ := strings.Cut(line, " ")
+		path, _, _ := strings.Cut(strings.ReplaceAll(line, "\t", " "), " ")
 		shown = fmt.Sprintf("{ path=%s ; argv[]=%s ; ignore_errors=%s ; }", path, line, yesOrNo[optional])
 	case "[Service]EnvironmentFile":
 		key, shown = "EnvironmentFiles", fmt.Sprintf("%s (ignore_errors=%s)", strings.TrimPrefix(value, "-"), yesOrNo[optional])
 	case "[Service]Environment":
 		host, _ := os.Hostname() // the name then has no value
 		short, _, _ := strings.Cut(host, ".")
-		shown = strings.NewReplacer("%%", "%", "%H", host, "%l", short, "'", `"`).Replace(value)
+		shown = requote(strings.NewReplacer("%%", "%%", "%H", host, "%l", short).Replace(value))
 	case "[Service]UnsetEnvironment", "[Service]ReadWritePaths", "[Service]SupplementaryGroups", "[Unit]Requires", "[Install]WantedBy":
+		shown = requote(value)
 	default:
-		return
+		if madeDirs[key] == "" {
+			return
+		}
 	}
 	if value == "" {
 		delete(u, key)
 	} else {
 		u[key] = append(u[key], shown)
 	}
+}
+
+// requote turns a list of a unit file into one that splitQuoted takes.
+func requote(list string) string {
+	var b []byte
+	var quote byte
+	for i := 0; i < len(list); i++ {
+		switch c := list[i]; {
+		case c == '\\' && i+1 < len(list):
+			i++
+			b = append(b, c, list[i])
+		case c == quote:
+			quote = 0
+		case quote == 0 && (c == '"' || c == '\''):
+			quote = c
+		case quote == 0 && (c == ' ' || c == '\t'):
+			b = append(b, `" "`...)
+		case c == '"':
+			b = append(b, '\\', c)
+		default:
+			b = append(b, c)
+		}
+	}
+	return `"` + string(b) + `"`
+}
+
+// hasSpecifier reports whether the settings depend on a specifier, such as %d, which only systemd can resolve.
+func (u unit) hasSpecifier() bool {
+	return strings.Contains(u.one("ExecStart")+u.one("EnvironmentFiles"), "%") ||
+		slices.ContainsFunc(splitQuoted(u.one("Environment")), func(entry string) bool { return ofServer(entry) && strings.Contains(entry, "%") })
 }
 
 var yesOrNo = map[bool]string{true: "yes", false: "no"}

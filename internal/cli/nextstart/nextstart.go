@@ -115,7 +115,15 @@ func (s *Service) faults(ctx context.Context, running *Running) (found []conditi
 	for _, f := range s.Faults(ctx) {
 		found = append(found, unsafeRestart(f.Text, f.Plan)...)
 	}
-	return append(found, s.faultsOfSettings(ctx, running)...)
+	ofSettings := s.faultsOfSettings(ctx, running)
+	if len(ofSettings) > 0 {
+		launch, _ := s.Launch()                        // without a launch no value was read
+		if name, file := launch.RunsOn(); name != "" { // the text may quote that value
+			ofSettings = unsafeRestart("the settings of the next start are wrong: the value of "+name+" has several lines, as after a quote that is not closed",
+				remedy.Do(remedy.Correct(file)))
+		}
+	}
+	return append(found, ofSettings...)
 }
 
 func (s *Service) faultsOfSettings(ctx context.Context, running *Running) []condition.Condition {

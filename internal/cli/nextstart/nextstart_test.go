@@ -127,6 +127,45 @@ func TestHarmlessChanges(t *testing.T) {
 	}
 }
 
+// systemd accepts each of these changes, and the server starts with it.
+func TestUnusualUnits(t *testing.T) {
+	for _, lines := range []string{
+		"EnvironmentFile=%E/keelson/keelson.env",
+		"Environment=ETCD_CONFIG_FILE=%E/keelson/keelson.yaml",
+		"LoadCredential=settings:/root/keelson.yaml\nExecStart=\nExecStart=" + binary + " --config-file=%d/settings",
+		"User=%N",
+		"ExecStart=\nExecStart=" + binary + "\t--log-level=debug",
+		"Environment=ETCD_LOG_LEVEL=debug\tETCD_LOG_FORMAT=json",
+		`Environment=ETCD_ENABLE_LOG_ROTATION=true ETCD_LOG_OUTPUTS=/var/log/k.log 'ETCD_LOG_ROTATION_CONFIG_JSON={"maxsize": 10}'`,
+		`Environment="ETCD_NAME=it's" ETCD_DATA_DIR=/var/lib/keelson/data`,
+		"RuntimeDirectory=keelson\nWorkingDirectory=/run/keelson",
+		"LogsDirectory=other keelson\nReadWritePaths=/var/log/keelson",
+	} {
+		r := newRoot(t)
+		prove := r.start()
+		r.write(dropIn, "[Service]\n"+lines)
+		if e := prove(); e.State != condition.Kept {
+			t.Errorf("%q: got %+v", lines, e)
+		}
+	}
+}
+
+// An open quote makes the following lines part of a value. The condition goes to other machines, so it must not quote that value.
+func TestOpenQuoteShowsNoSecret(t *testing.T) {
+	for _, name := range []string{"ETCD_QUOTA_BACKEND_BYTES", "ETCD_LOG_LEVEL", "ETCD_DATA_DIR"} {
+		r := newRoot(t)
+		prove := r.start()
+		r.write(envFile, name+"=\"/a\nAWS_SECRET_ACCESS_KEY=hunter2\n")
+		found := prove().Against
+		if all := fmt.Sprint(found); len(found) != 1 || !strings.Contains(all, name) || strings.Contains(all, "hunter2") {
+			t.Errorf("found %v", found)
+			continue
+		}
+		operator.Follow(t, found[0].Name, found[0].Plan[0], r.hands())
+		assert.Equal(t, prove().State, condition.Kept)
+	}
+}
+
 func TestReasonOfTheLastFailure(t *testing.T) {
 	record := func(pid, message, more string) string {
 		return fmt.Sprintf(`{"_PID":%q,"MESSAGE":%q,"__REALTIME_TIMESTAMP":"%d"%s}`+"\n", pid, message, time.Now().UnixMicro(), more)
