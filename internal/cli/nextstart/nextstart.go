@@ -92,7 +92,7 @@ func Proof(ctx context.Context, p *command.Program, running Running) condition.P
 		}
 		if refused, ok := errors.AsType[*fs.PathError](s.Unread); ok && errors.Is(refused, fs.ErrPermission) {
 			if info, err := os.Stat(refused.Path); err == nil && info.ModTime().After(started) && info.ModTime().Before(time.Now()) {
-				return condition.Evidence{State: condition.NotKnown, Text: refused.Path + " has changed, and the server can test it only if its group may read it"}
+				return condition.Evidence{State: condition.NotShown, Text: refused.Path + " has changed, and the server can test it only if the group keelson may read it"}
 			}
 		}
 		return condition.KeptUnless()

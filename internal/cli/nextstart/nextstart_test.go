@@ -33,8 +33,10 @@ type root struct {
 	dir string
 }
 
-func newRoot(t *testing.T) root {
-	r := root{t, t.TempDir()}
+func newRoot(t *testing.T) root { return newRootIn(t, t.TempDir()) }
+
+func newRootIn(t *testing.T, dir string) root {
+	r := root{t, dir}
 	shipped, err := os.ReadFile("../../../deploy/systemd/keelson.service")
 	assert.OK(t, err)
 	r.write(unitFile, strings.NewReplacer("User=keelson", fmt.Sprint("User=", os.Geteuid()), "Group=keelson", fmt.Sprint("Group=", os.Getegid()),
