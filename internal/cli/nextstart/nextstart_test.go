@@ -119,7 +119,7 @@ func TestServerTestsItsUnit(t *testing.T) {
 
 func TestHarmlessChanges(t *testing.T) {
 	r := newRoot(t)
-	r.write("/run/systemd/system/keelson.service.d/hidden.conf", "[Service]\nReadWritePaths=/home/outside-of-the-sandbox")
+	r.write("/run/systemd/system/keelson.service.d/hidden.conf", "[Service]\nReadWritePaths=/outside-of-the-sandbox")
 	prove := r.start()
 	r.write("/usr/lib/systemd/system/keelson.service.d/override.conf", "[Service]\nExecStart=/replaced/by/etc")
 	r.write(dropIn, "[Unit]\nExecStart=/wrong/section\nRequires=data.mount\n[Service]\n#User=none\nMisspelled=1\nExecStartPre=-/optional\nWorkingDirectory=-/optional\n"+
