@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -8,50 +9,114 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// damageNote returns the note that marks an object as damaged. Its name follows from the object's, so a second mark replaces the first.
-func damageNote(o *Object) *Object {
-	return &Object{Store: o.Store, Timeline: o.Timeline, Kind: KindNote, Reason: Damaged, Tag: uint32(xxhash.Sum64String(o.Name()))}
+// breakError is a fault that the names of a timeline's objects prove.
+type breakError struct {
+	error
+	// subject stands for the break in a mark, so its form must not change.
+	subject string
 }
 
-// Marked reports whether a verification has found an object of the timeline damaged.
-func (t *Timeline) Marked(o *Object) bool {
-	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == Damaged && n.Tag == damageNote(o).Tag })
-}
+func (e *breakError) Unwrap() error { return e.error }
 
-// damageNotes returns the notes that the findings call for, by name.
-func damageNotes(all []*Findings) map[string]*Object {
-	notes := map[string]*Object{}
-	for _, f := range all {
-		for _, fault := range f.Faults {
-			bad, ok := errors.AsType[*BadObjectError](fault)
-			if !ok {
-				continue
-			}
-			if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != Differs { // only the name of a mark counts
-				note := damageNote(o)
-				notes[note.Name()] = note
-			}
+// subjectOf returns what a mark of a fault is about: the name of an object, or a break. It returns "" if the fault can have no mark.
+func subjectOf(fault error) string {
+	if b, ok := errors.AsType[*breakError](fault); ok {
+		return b.subject
+	}
+	if bad, ok := errors.AsType[*BadObjectError](fault); ok {
+		if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != Excused && o.Reason != Differs { // only the name of a mark counts
+			return bad.Name
 		}
 	}
-	return notes
+	return ""
 }
 
-// MarkDamage marks the objects in which Verify has found a fault.
-func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
-	for name, note := range damageNotes(all) {
-		if err := s.place.PutObject(ctx, name, Encode(note, nil)); err != nil {
+func tagOf(subject string) uint32 { return uint32(xxhash.Sum64String(subject)) }
+
+// mark returns a note about a subject. Its name follows from the subject, so a second mark replaces the first.
+func (s *Store) mark(t *Timeline, reason Reason, subject string) *Object {
+	return &Object{Store: s.ID, Timeline: cmp.Or(t.Trunk, t).ID, Kind: KindNote, Reason: reason, Tag: tagOf(subject)}
+}
+
+func (t *Timeline) hasMark(reason Reason, subject string) bool {
+	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == reason && n.Tag == tagOf(subject) })
+}
+
+// Marked reports whether a verification has found an object of the timeline damaged, or the object is excused.
+func (t *Timeline) Marked(o *Object) bool { return t.hasMark(Damaged, o.Name()) || t.Excuses(o) }
+
+// Excuses reports whether an operator has accepted the damage of an object of the timeline.
+func (t *Timeline) Excuses(o *Object) bool { return t.hasMark(Excused, o.Name()) }
+
+// Excuse records that an operator has accepted the breaks that a timeline has now, and its damaged objects.
+func (s *Store) Excuse(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
+	var subjects []string
+	for _, fault := range t.breaks() {
+		subjects = append(subjects, subjectOf(fault))
+	}
+	for _, o := range t.all() {
+		if damaged(o) || t.Marked(o) {
+			subjects = append(subjects, o.Name())
+		}
+	}
+	for _, subject := range subjects {
+		if subject == "" || t.hasMark(Excused, subject) {
+			continue
+		}
+		note := s.mark(t, Excused, subject)
+		if err := s.place.PutObject(ctx, note.Name(), Encode(note, nil)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// UnmarkIntact removes the marks of all other objects. Verify must have replayed the whole store.
+// setAside moves the excused faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment.
+func (s *Store) setAside(f *Findings) {
+	t := f.Timeline
+	var needed []*Object
+	if t.ID == s.Timelines[0].ID {
+		if t.Head() == nil || t.Broken() {
+			return
+		}
+		needed = t.Head().Needed()
+	}
+	f.Faults = slices.DeleteFunc(f.Faults, func(fault error) bool {
+		subject := subjectOf(fault)
+		excused := subject != "" && t.hasMark(Excused, subject) && !slices.ContainsFunc(needed, func(o *Object) bool { return o.Name() == subject })
+		if excused {
+			f.Accepted = append(f.Accepted, fault)
+		}
+		return excused
+	})
+}
+
+// MarkDamage marks the objects in which Verify has found a fault.
+func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
+	for _, f := range all {
+		for _, fault := range f.Faults {
+			if subject := subjectOf(fault); subject != "" && errors.As(fault, new(*BadObjectError)) {
+				note := s.mark(f.Timeline, Damaged, subject)
+				if err := s.place.PutObject(ctx, note.Name(), Encode(note, nil)); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// UnmarkIntact removes the marks whose faults are gone. Verify must have replayed the whole store.
 func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
-	wanted := damageNotes(all)
+	wanted := map[uint32]bool{}
+	for _, f := range all {
+		for _, fault := range slices.Concat(f.Faults, f.Accepted) {
+			wanted[tagOf(subjectOf(fault))] = true
+		}
+	}
 	for _, f := range all {
 		for _, note := range f.Timeline.Notes {
-			if note.Reason != Damaged || wanted[note.Name()] != nil {
+			if note.Reason != Damaged && note.Reason != Excused || wanted[note.Tag] {
 				continue
 			}
 			if err := s.place.RemoveObject(ctx, note.Name()); err != nil {

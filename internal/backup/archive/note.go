@@ -30,6 +30,8 @@ const (
 	Lost Reason = "lost"
 	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name. See damaged.go.
 	Damaged Reason = "damaged"
+	// Excused: an operator has accepted that an object is damaged, or that the chain has a break. The tag is as for Damaged.
+	Excused Reason = "excused"
 	// Differs: keelson backup verify has found that the timeline's newest keys differ from the server's.
 	Differs Reason = "differs"
 	// Probe: the server has tested whether it can write. It removes the note at once.

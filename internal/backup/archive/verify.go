@@ -34,6 +34,8 @@ type Findings struct {
 	Compared int
 	// Faults are the bad objects, as *BadObjectError, and the breaks of the chain.
 	Faults []error
+	// Accepted has the faults that an operator has accepted. They are not in Faults.
+	Accepted []error
 	// Locked is ErrNoIdentity or ErrWrongKey, if a block could not be decrypted.
 	Locked error
 	// Unused counts the parts of bases and the log objects that no span covers. A removal or an upload may be under way.
@@ -72,6 +74,7 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error
 			return nil, err
 		}
 		if v.Timeline != nil {
+			s.setAside(&v.Findings)
 			verdicts = append(verdicts, &v.Findings)
 		}
 	}
@@ -169,15 +172,18 @@ func (t *Timeline) breaks() (faults []error) {
 	for _, b := range t.Bases {
 		// An upload that was interrupted leaves the first parts, in order.
 		if last := b.Parts[len(b.Parts)-1]; !b.Complete() && (last.Final || last.Number != int64(len(b.Parts)-1)) {
-			faults = append(faults, fmt.Errorf("a part of the base at %s is missing", b.Last()))
+			err := fmt.Errorf("a part of the base at %s is missing", b.Last())
+			faults = append(faults, &breakError{err, fmt.Sprintf("parts-%d-%d", b.To.Position, len(b.Parts))})
 		}
 	}
 	for i := 1; i < len(t.Spans); i++ {
-		faults = append(faults, fmt.Errorf("objects are missing between %s and %s", t.Spans[i-1].Last, t.Spans[i].First))
+		before, after := t.Spans[i-1], t.Spans[i]
+		err := fmt.Errorf("objects are missing between %s and %s", before.Last, after.First)
+		faults = append(faults, &breakError{err, fmt.Sprintf("gap-%d-%d", before.End.Position, after.Bases[0].To.Position)})
 	}
 	if t.Broken() {
 		_, err := newest([]*Timeline{t}, true)
-		faults = append(faults, err)
+		faults = append(faults, &breakError{err, fmt.Sprintf("end-%d", t.End().Position)})
 	}
 	return faults
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/proof"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -263,8 +264,65 @@ func TestDamagedFiles(t *testing.T) {
 				s.want("backup_lost")
 				s.accept()
 				s.want("kept")
+				assert.Equal(t, s.faults(), 0)
+				s.want("kept")
 			})
 		}
+	}
+}
+
+type silent struct{}
+
+func (silent) Timeline(*archive.Findings) {}
+func (silent) Snapshot(proof.Snapshot)    {}
+func (silent) Compared(proof.Comparison)  {}
+func (silent) Fault(string, error)        {}
+func (silent) Status(string)              {}
+func (silent) Note(string)                {}
+
+// faults runs keelson backup verify.
+func (s *site) faults() int {
+	r, err := proof.Run(s.t.Context(), proof.Options{Place: s.bucket, SnapshotsOnly: len(s.files("continuous")) == 0, Observer: silent{}})
+	assert.OK(s.t, err)
+	return r.Faults
+}
+
+func TestAcceptedDamageStaysAccepted(t *testing.T) {
+	for kind, pattern := range map[string]string{continuous: "continuous/v1/*/*/log-*", "--backup-schedule=@every 8s": "*.db"} {
+		bubble.Run(t, kind, func(t *testing.T) {
+			s := newSite(t, 1, kind, "--history-retention=0")
+			s.want("kept")
+			s.write(6, 5500*time.Millisecond)
+			files := s.files(pattern)
+			rot := func(path string) {
+				data, err := os.ReadFile(path)
+				assert.OK(t, err)
+				data[40]++
+				assert.OK(t, os.WriteFile(path, data, 0o600))
+			}
+			rot(files[1])
+			assert.Equal(t, s.faults(), 1)
+			s.want("backup_lost")
+			before := s.remedies
+			s.restart(func() {})
+			s.want("backup_lost")
+			s.remedies = before // the command that was printed before the restart still works
+			s.accept()
+			s.restart(func() {})
+			s.want("kept")
+			assert.Equal(t, s.faults(), 0)
+			s.restart(func() {})
+			s.want("kept")
+			if kind == continuous { // a restored store has no inventory
+				s.Flags = append(slices.Clone(s.Flags), "--restore-if-empty")
+				s.restart(func() { assert.OK(t, os.RemoveAll(s.Dir[0])) })
+				s.want("kept")
+			}
+
+			rot(files[2])
+			assert.Equal(t, s.faults(), 1)
+			s.want("backup_lost")
+		})
 	}
 }
 

@@ -213,7 +213,7 @@ func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condi
 		}
 		err = c.sample(ctx, files, b)
 	}
-	c.stand(slices.Concat(c.findLoss(timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
+	c.stand(slices.Concat(c.findLoss(ctx, timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
 	c.save(ctx)
 	return err
 }
@@ -231,13 +231,13 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 				return c.shipper.Check(ctx, o, wholeBytes)
 			}}
 			if t.Marked(o) {
-				f.marked = o.Name()
+				f.marked, f.excused = o.Name(), t.Excuses(o)
 			}
 			files = append(files, f)
 		}
 		for _, o := range slices.Concat(t.Claims, t.Notes) { // the server does not read these, so only a mark counts
 			if t.Marked(o) {
-				files = append(files, file{id: idOf(o.Name()), size: o.Size, marked: o.Name()})
+				files = append(files, file{id: idOf(o.Name()), size: o.Size, marked: o.Name(), excused: t.Excuses(o)})
 			}
 		}
 	}
@@ -245,7 +245,7 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 }
 
 // findLoss returns backup_lost, or brings the inventory up to date (AU4).
-func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []condition.Condition {
+func (c *continuous) findLoss(ctx context.Context, timelines []*archive.Timeline, v *ship.Survey) []condition.Condition {
 	had := &c.inventory
 	var present []stretch // the newest first
 	accepted := false
@@ -273,14 +273,17 @@ func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []c
 	for _, p := range present {
 		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
 	}
+	accepted = accepted && !slices.ContainsFunc(timelines, func(t *archive.Timeline) bool {
+		return v.Catalog.Store(c.id()).Excuse(ctx, t, c.damaged) != nil // the next look tries again
+	})
 	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
 	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {
 		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), c.id())
 	}
-	if c.hasNewMarks() && !accepted {
+	if len(c.marked) > 0 && !accepted {
 		return c.lost("", c.id())
 	}
-	c.endLoss()
+	had.Loss = 0
 	had.KeepFor = c.opts.KeepFor
 	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next look.
 	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }

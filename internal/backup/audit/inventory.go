@@ -35,8 +35,6 @@ type inventory struct {
 	Stretches []stretch     `json:"stretches,omitempty"`
 	Snapshots []moment      `json:"snapshots,omitempty"`
 	Damaged   []fileID      `json:"damaged,omitempty"`
-	// Excused has the files that keelson backup verify has marked, and whose damage an operator has accepted.
-	Excused []fileID `json:"excused,omitempty"`
 	// Sum is the SHA-256 of the newest encrypted snapshot, which is Summed. Without a key, nothing else shows damage inside it.
 	Summed fileID `json:"summed,omitempty"`
 	Sum    []byte `json:"sum,omitempty"`
@@ -146,20 +144,6 @@ func (a *Auditor) save(ctx context.Context) {
 	text := v.encode()
 	if _, err := a.Store.Do(ctx, &mvcc.Inventory{Of: a.of, Text: text}, len(text)); err == nil {
 		a.logged = text
-	}
-}
-
-// hasNewMarks reports whether a file is marked as damaged, and nobody has accepted that. It counts even if no moment is lost (AU7).
-func (a *Auditor) hasNewMarks() bool {
-	return slices.ContainsFunc(a.marked, func(name string) bool { return !slices.Contains(a.inventory.Excused, idOf(name)) })
-}
-
-// endLoss is called when nothing is lost, or the loss is accepted.
-func (a *Auditor) endLoss() {
-	a.inventory.Loss = 0
-	a.inventory.Excused = nil
-	for _, name := range a.marked {
-		a.inventory.Excused = append(a.inventory.Excused, idOf(name))
 	}
 }
 

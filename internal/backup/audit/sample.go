@@ -56,6 +56,8 @@ type file struct {
 	size int64
 	// marked is the file's name if keelson backup verify has marked it as damaged.
 	marked string
+	// excused is set if an operator has accepted that damage. The file is then marked too.
+	excused bool
 	// needed is set if a plain restore reads the file.
 	needed bool
 	check  func(ctx context.Context, wholeBytes int64) error
@@ -81,8 +83,10 @@ func (a *Auditor) compareSizes(files []file) {
 	a.marked = nil
 	for _, f := range files {
 		if f.marked != "" {
-			a.marked = append(a.marked, f.marked)
 			a.inventory.addDamaged(f.id)
+		}
+		if f.marked != "" && !f.excused {
+			a.marked = append(a.marked, f.marked)
 		}
 		s := cmp.Or(a.files[f.id], &fileState{size: f.size})
 		if s.size != f.size || f.size == 0 && a.files[f.id] == nil {

@@ -268,7 +268,7 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
 		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
 	}
-	if effort == condition.Full || s.Dir != "" {
+	if effort == condition.Full || s.Dir != "" || s.marks == nil && s.inventory.Loss != 0 {
 		marks, err := source.DamageMarks(ctx, s.Place)
 		if err != nil {
 			return err
@@ -283,7 +283,7 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 		f := file{id: idOf(b.Name()), size: b.Size, needed: b.Name() == l.chosen.Name(), check: func(ctx context.Context, wholeBytes int64) error {
 			return s.check(ctx, b, l, wholeBytes)
 		}}
-		if s.marks[source.DamageMark(b)] {
+		if f.excused = s.marks[source.ExcuseMark(b)]; f.excused || s.marks[source.DamageMark(b)] {
 			f.marked = b.Name()
 		}
 		files = append(files, f)
@@ -321,7 +321,7 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 	had := &s.inventory
 	lost := had.lostSnapshots(l.all, s.Keep, s.Now())
 	switch {
-	case len(lost) == 0 && !s.hasNewMarks(), len(lost) > 0 && s.byLifecycle(lost, l.all), s.accepted(ctx):
+	case len(lost) == 0 && len(s.marked) == 0, len(lost) > 0 && s.byLifecycle(lost, l.all), s.accepted(ctx) && s.excuse(ctx, l):
 	case len(lost) == 0:
 		return s.lost("", 0)
 	case len(lost) == 1:
@@ -336,7 +336,7 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 			present = append(present, momentOf(b))
 		}
 	}
-	s.endLoss()
+	had.Loss = 0
 	had.KeepCount, had.KeepFor = s.Keep.Count, s.Keep.For
 	had.Snapshots = bothEnds(present)
 	return nil
@@ -358,4 +358,17 @@ func (s *scheduled) accepted(ctx context.Context) bool {
 	}
 	_, err := s.Place.ReadObject(ctx, s.inventory.Loss.mark(), 0, 1)
 	return err == nil || s.Dir != "" && errors.Is(err, fs.ErrPermission) // another user may have run the command
+}
+
+// excuse records that the damage of the listed snapshots is accepted (AU7). After false, the next look tries again.
+func (s *scheduled) excuse(ctx context.Context, l listing) bool {
+	for _, b := range l.all {
+		if mark := source.ExcuseMark(b); s.inventory.damaged(b.Name()) && !s.marks[mark] {
+			if s.Place.PutObject(ctx, mark, []byte("\n")) != nil {
+				return false
+			}
+			s.marks[mark] = true
+		}
+	}
+	return true
 }

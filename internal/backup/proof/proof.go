@@ -165,6 +165,9 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 		for _, err := range v.Faults {
 			c.fault(v.Timeline.ID.String(), err)
 		}
+		for _, err := range v.Accepted {
+			c.accepted(err)
+		}
 		c.result.Locked = cmp.Or(c.result.Locked, v.Locked)
 	}
 	c.recorded(st.MarkDamage(ctx, verdicts))
@@ -194,6 +197,8 @@ func (c *prover) recorded(err error) {
 		c.Observer.Note(fmt.Sprintf("warning: the result cannot be recorded in the destination, so keelson status may not show it: %v", err))
 	}
 }
+
+func (c *prover) accepted(err error) { c.Observer.Note(fmt.Sprintf("accepted loss: %v", err)) }
 
 func (c *prover) fault(timeline string, err error) {
 	c.result.Faults++

@@ -30,7 +30,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 	}
 	marks, err := source.DamageMarks(ctx, c.Place)
 	c.recorded(err)
-	for _, b := range all {
+	for i, b := range all {
 		c.Observer.Status("reading " + b.Name())
 		stored, err := c.Place.Open(ctx, b.Name())
 		var proved bool
@@ -45,12 +45,18 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			continue
 		case err != nil:
 			return err
+		case fault != nil && marks[source.ExcuseMark(b)] && i < len(all)-1: // a restore would choose the last one
+			c.accepted(fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
+			continue
 		case fault != nil:
 			c.fault("", fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
 			c.recorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
 			continue
-		case proved && marks[source.DamageMark(b)]:
-			c.recorded(c.Place.RemoveObject(ctx, source.DamageMark(b)))
+		}
+		for _, mark := range []string{source.DamageMark(b), source.ExcuseMark(b)} {
+			if proved && marks[mark] {
+				c.recorded(c.Place.RemoveObject(ctx, mark))
+			}
 		}
 		c.result.Snapshots++
 		c.Observer.Snapshot(Snapshot{Name: b.Name(), Checked: proved})
