@@ -16,11 +16,14 @@ import (
 // This file compares a member that has no leader with the backups. The place may hang, so a goroutine of its own reads it.
 
 const (
-	// backupRefresh is the pause between two comparisons, and backupTimeout limits one.
-	backupRefresh, backupTimeout = 30 * time.Second, 2 * time.Minute
+	// A member that cannot be reached may still upload, so a comparison is soon out of date. The time from one to the next is
+	// refreshFactor times what the first took, within these bounds.
+	minRefresh, maxRefresh, refreshFactor = 2 * time.Second, 30 * time.Second, 20
+	// backupTimeout limits a comparison.
+	backupTimeout = 2 * time.Minute
 )
 
-// backupPatience is how long an order to recover waits for a comparison. The command waits 30 s by default.
+// backupPatience is how long a plan or an order to recover waits for a comparison. The command waits 30 s by default.
 const backupPatience = 15 * time.Second
 
 // DataExtent describes a member's data, for a comparison with the backups.
@@ -33,13 +36,18 @@ type DataExtent struct {
 	Unapplied []drivers.End
 }
 
-var backupUnread = &peerspb.Backup{Unknown: "its destination has not responded yet"}
+var (
+	backupUncompared = &peerspb.Backup{Unknown: selfmanage.Uncompared}
+	backupUnread     = &peerspb.Backup{Unknown: "its destination has not responded yet"}
+)
 
 // comparison is one call of Options.CompareBackup.
 type comparison struct {
-	began  time.Time
-	done   chan struct{}
-	result *peerspb.Backup // set before done is closed
+	began time.Time
+	done  chan struct{}
+	// These are set before done is closed.
+	result *peerspb.Backup
+	took   time.Duration
 }
 
 // backupWatch compares a member with the backups. Only manager.run calls its methods.
@@ -50,16 +58,19 @@ type backupWatch struct {
 	comparison    *comparison
 }
 
-// compare begins a comparison, unless one runs or is younger than maxAge. It publishes the result of a finished one.
+// compare begins a comparison, unless one runs, or is fresh and younger than maxAge. It publishes the result of a finished one.
 func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
 	if w.compareBackup == nil {
 		return
 	}
 	if c := w.comparison; c != nil {
 		if !wait.Closed(c.done) {
+			if time.Since(c.began) > backupPatience { // a destination that hangs must not block the recovery
+				w.backup.CompareAndSwap(backupUncompared, backupUnread)
+			}
 			return
 		}
-		if w.backup.Store(c.result); time.Since(c.began) < maxAge {
+		if w.backup.Store(c.result); time.Since(c.began) < min(max(c.took*refreshFactor, minRefresh), maxAge) {
 			return
 		}
 	}
@@ -73,6 +84,7 @@ func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
 		ctx, cancel := context.WithTimeout(ctx, backupTimeout)
 		defer cancel()
 		c.result = w.compareBackup(ctx, own)
+		c.took = time.Since(c.began)
 	}()
 }
 
@@ -95,7 +107,7 @@ func (w *backupWatch) compareNow(ctx context.Context) {
 // forgetComparison is called while the member has a leader, and so gets new data.
 func (w *backupWatch) forgetComparison() {
 	if w.comparison = nil; w.compareBackup != nil {
-		w.backup.Store(backupUnread)
+		w.backup.Store(backupUncompared)
 		w.conditions.Clear(condition.NewerBackup)
 	}
 }

@@ -63,7 +63,7 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	if lasted < m.leaderTimeout() {
 		return
 	}
-	m.backups.compare(ctx, backupRefresh)
+	m.backups.compare(ctx, maxRefresh)
 	survey, own, err := m.surveyAll(ctx)
 	if leader, _, _, _ := m.log.Leader(); err != nil || leader != 0 || ctx.Err() != nil {
 		return

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -181,12 +182,24 @@ func (p *pair) planForWaiting() (plan remedy.Plan) {
 	case f.witness != nil:
 		plan = plan.OrIf("the witness can be repaired", remedy.Follow(condition.WitnessFailing))
 	}
+	return plan.Or(p.planWithout(name))
+}
+
+// planWithout returns the ways that give up the partner's data. A recovery may lose more than a restore, so the backup comes first.
+func (p *pair) planWithout(name string) remedy.Plan {
 	gone := "the data of " + name + " is gone for good"
-	if p.conditions.Holds(condition.NewerBackup) { // a recovery would lose more than a restore
-		return plan.OrIf(gone, remedy.Follow(condition.NewerBackup))
+	if p.conditions.Holds(condition.NewerBackup) {
+		return remedy.If(gone, remedy.Follow(condition.NewerBackup))
 	}
-	return plan.OrIf(gone, p.flags.Site().Recover(p.flags.Name, "--accept-loss")).
-		Losing("the writes that " + p.flags.Name + " lacks")
+	if b := p.managed.backups.backup.Load(); b.GetNewer() == "" && b.GetUnknown() == "" {
+		return remedy.If(gone, p.flags.Site().Recover(p.flags.Name, "--accept-loss")).Losing("the writes that " + p.flags.Name + " lacks")
+	}
+	if outage := p.managed.lastOutage.Load(); outage != nil && outage.Backup != nil {
+		if ways := slices.DeleteFunc(slices.Clone(outage.Plan), func(w remedy.Way) bool { return w.Loses == "" }); len(ways) > 0 {
+			return ways
+		}
+	}
+	return remedy.If(gone, selfmanage.AwaitComparison(p.flags.Name))
 }
 
 func (p *pair) howToPair() remedy.Plan {

@@ -14,6 +14,14 @@ import (
 // RestoreAlone is the advice for a restore that cannot wait for all peers.
 const RestoreAlone = "If a machine is lost for good, run keelson restore --alone on one stopped, empty server, which then serves without the others"
 
+// Uncompared is the peerspb.Backup.Unknown of a member that will soon have compared its data with the backup. Members send it to each other.
+const Uncompared = "it has not been compared yet"
+
+// AwaitComparison returns the step that stands in for a recovery until then.
+func AwaitComparison(member string) remedy.Step {
+	return remedy.Wait(member + " has compared its data with the backup").Noting("This plan then changes")
+}
+
 // Outage explains why a server finds no leader.
 type Outage struct {
 	// Why says what is wrong, and Plan what the operator can do.
@@ -155,7 +163,7 @@ func (q lostQuorum) withoutLoss(backup *peerspb.Backup) (plan remedy.Plan) {
 	if names := q.survey.where(Answer.isDamaged).Names(); len(names) > 0 {
 		plan = plan.OrIf("you need the damaged data", remedy.Run("see how to repair it", "keelson", "status", "--local").On(names...))
 	}
-	if backup.GetNewer() == "" && backup.GetUnknown() != "" {
+	if backup.GetNewer() == "" && backup.GetUnknown() != "" && backup.GetUnknown() != Uncompared {
 		plan = plan.OrIf("the backup may still exist", remedy.RepairPlace("the backup's destination").On(q.newest.Name).Noting("This plan then changes"))
 	}
 	return plan
@@ -166,6 +174,9 @@ func (q lostQuorum) withLoss(o Outage) (plan remedy.Plan) {
 	name, gone := q.newest.Name, ""
 	if len(q.silent) > 0 {
 		gone = Be(q.silent.Names()) + " lost for good"
+	}
+	if o.Backup.GetUnknown() == Uncompared {
+		return remedy.If(gone, AwaitComparison(name))
 	}
 	and := func(clause string) string {
 		if gone == "" {

@@ -149,6 +149,16 @@ func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
 	}
 }
 
+func TestNoRecoveryBeforeTheComparison(t *testing.T) {
+	for _, b := range []*peerspb.State{nil, empty(1), {Phase: peerspb.State_SUPERSEDED}} {
+		own := with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = &peerspb.Backup{Unknown: Uncompared} })
+		plan := surveyOf(own, b, empty(1)).Outage(observer).Plan.String()
+		if strings.Contains(plan, "recover") || !strings.Contains(plan, "until a has compared its data with the backup") {
+			t.Errorf("with %v the plan is %q", b, plan)
+		}
+	}
+}
+
 func TestUnlistedServerIsToldToCheckItsName(t *testing.T) {
 	assert.Fails(t, NotListed("d"), `"d", so it neither bootstraps nor joins a cluster. Check --name`)
 }
