@@ -235,13 +235,25 @@ func (p *plan) checkMember() error {
 	if m := p.ix.MemberByID(p.raft.Member); m != nil {
 		id, name, urls = fmt.Sprintf("%x", m.ID), m.Name, strings.Join(m.PeerURLs, ",")
 	}
-	why, last := "this repair would lose data", "start it once with --force-new-cluster, stop it, and repair again"
+	selfManaged := p.ix.WantedSize().Members != 0 // as with --peers, and after keelson init
+	force, named := "--force-new-cluster", "--name "+name+" --force-new-cluster"
+	if selfManaged { // a server with a file of settings ignores flags
+		force = "the setting force-new-cluster"
+		named = force
+	}
+	why, last := "this repair would lose data", "start it once with "+force+", stop it, and repair again"
 	if !p.raftLogFits() {
 		why = "it may have forgotten its votes and entries"
-		last = fmt.Sprintf("rename %s to %[1]s.damaged, and start it once with --name %s --force-new-cluster", p.raftDir, name)
+		last = fmt.Sprintf("rename %s to %[1]s.damaged, and start it once with %s", p.raftDir, named)
 	}
 	if len(p.ix.Members()) == 2 && raft.HasPact(p.raftDir) {
 		return fmt.Errorf("this server is a member of a pair, and %s. Nothing was changed.\nIf the other member serves, it has all writes. Then move this data directory and its --wal-dir away, and start the server again.\nOtherwise this may be the newest data: keep it, and take a copy. If the continuous backup has more, restore that.\nTo continue with what is left here, stop the other member. Then, on this one, %s", why, last)
+	}
+	if selfManaged {
+		return fmt.Errorf(`this server is or was a member of a cluster, and %s. Nothing was changed.
+If the other members have a leader, stop this server, move its data directory and its --wal-dir away, and start it again. It then rejoins by itself. This loses the writes that are only here.
+If they have no leader, keep this data, and follow the remedy in keelson status on one of them.
+If no other member has data, %s. If it does not start, restore the backup`, why, last)
 	}
 	return fmt.Errorf(`this server is or was a member of a cluster, and %s. Nothing was changed.
 Replace the member. The others have its data:

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
@@ -325,6 +326,20 @@ func TestLossNeverOpensTheStore(t *testing.T) {
 		s.wantRefusal(nil, "the user root is lost")
 		s.repaired(from, "root", "root is taken from the snapshot")
 		wantClosed(s)
+	})
+}
+
+func TestSelfManagedMember(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		site := nt.NewSite(t, 3).Found()
+		site.Put(0, "first")
+		site.Stop(0)
+		s := &store{T: t, dir: site.Dir[0]}
+		assert.OK(t, os.RemoveAll(s.raftDir()))
+		s.wantRefusal(nil, "It then rejoins by itself", "the setting force-new-cluster")
+		site.Empty(0)
+		site.Start(0)
+		site.WantKeys("first", 0)
 	})
 }
 
