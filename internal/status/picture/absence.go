@@ -123,7 +123,12 @@ func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 	}
 	port := m.Seen[i].forMachines()
 	switch port.Reach {
-	case Refused, NoName: // the machine is there, and its server is not; or see blameDNS
+	case Refused: // the machine is there, and its server is not
+		if len(plan[0].Steps[0].Words) == 0 {
+			return plan
+		}
+		return plan.Noting("If that fails, keelson status --local there names the cause. If the package was removed, the data survives its reinstallation")
+	case NoName: // see blameDNS
 		return plan
 	case Foreign:
 		other := remedy.StopOther("the program that responds at " + port.Address + " in place of " + m.Name)
