@@ -137,6 +137,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	}
 	s.logApply(ctx, req, resp, err, took)
 	if err != nil {
+		s.noteStranger(ctx, req, err)
 		return resp, err
 	}
 	return s.hold(ctx, claim, resp)

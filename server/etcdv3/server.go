@@ -161,6 +161,8 @@ type Options struct {
 	Stopping <-chan struct{}
 	// Observe collects the metrics of calls and streams. Optional.
 	Observe Observer
+	// Mistakes gets the refusals that point at a mistake in the set-up. Optional.
+	Mistakes *Mistakes
 	// Usage counts the calls of each client. Optional.
 	Usage *usage.Counters
 	// Machine has the wall clock. Only tests set it.
@@ -287,6 +289,7 @@ func (s *Server) fill(h *pb.ResponseHeader) *pb.ResponseHeader {
 func (s *Server) checkSize(request proto.Message) (size int, err error) {
 	size = proto.Size(request)
 	if size > s.opts.MaxRequestBytes {
+		s.noteTooLarge(size)
 		return 0, rpctypes.ErrGRPCRequestTooLarge
 	}
 	return size, nil

@@ -147,6 +147,23 @@ func (k *Keeper) renewOrRevoke(names []string) remedy.Plan {
 	return remedy.Do(renew...).OrIf("that client is gone for good", revoke...)
 }
 
+// PlanForUser returns the plan for a client that has no user. It returns nil unless the client has a certificate from keelson cert issue.
+func (k *Keeper) PlanForUser(name string) remedy.Plan {
+	issued := func(c trust.Client) bool { return c.Name == name && !c.Revoked }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(k.known.Load().Clients)), issued) {
+		return nil
+	}
+	etcdctl := func(purpose string, words ...string) remedy.Step {
+		in := func(file string) string { return filepath.Join(k.o.Dir, file) }
+		asRoot := []string{"--endpoints=ENDPOINT", "--cacert=" + in(trust.CAFile), "--cert=" + in(trust.AdminFile), "--key=" + in(trust.KeyFile)}
+		return remedy.Run(purpose, slices.Concat([]string{"etcdctl"}, words, asRoot)...)
+	}
+	return remedy.Do(
+		etcdctl("add the user", "user", "add", name, "--no-password").Noting("ENDPOINT is a client URL of the store"),
+		etcdctl("give it a role", "user", "grant-role", name, "ROLE").Noting("ROLE has the permissions that the client needs. The role root has all"),
+	).OrIf("that client must stay out", k.command("revoke its certificates", "cert", "revoke", name))
+}
+
 // setAside returns the steps after which init or join can set this machine up.
 func (k *Keeper) setAside() (steps []remedy.Step) {
 	in := k.o.Installation

@@ -47,6 +47,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		},
 		Auth: store.Auth{
 			Tokens: a.tokens, BcryptCost: int(f.BcryptCost), ClientCertAuth: f.ClientTLS.ClientCertAuth, InitialRootPassword: a.rootPassword,
+			PlanForUser: a.planForUser,
 		},
 		Reporting: store.Reporting{
 			Counted: a.counted, Registry: a.metrics, Guest: !a.host.OwnsProcess, Version: a.host.Version,
@@ -153,4 +154,11 @@ func (a *assembly) webOptions(answers *budget.Budget) httpapi.Options {
 		o.CommandLine = config.ShownArguments(os.Args)
 	}
 	return o
+}
+
+func (a *assembly) planForUser(name string) remedy.Plan {
+	if a.keeper == nil {
+		return nil
+	}
+	return a.keeper.PlanForUser(name)
 }

@@ -54,6 +54,9 @@ func (s *Store) apiOptions() etcdv3.Options {
 		ClientCertAuth:       o.Auth.ClientCertAuth,
 		MayEnableAuth:        s.mayEnableAuth,
 	}
+	if !o.Hosted { // a host sets the limits for its customers
+		api.Mistakes = &s.mistakes
+	}
 	if r := s.raft; r != nil {
 		api.Members = r
 		api.LeaderFinder = r

@@ -47,7 +47,7 @@ func (s *Store) watchConditions(ctx context.Context, checks []condition.Check, p
 	for _, p := range append(s.ownProofs(), proofs...) {
 		stops = append(stops, s.opts.Conditions.Prove(ctx, p.Promise, p.Subject, p.Run))
 	}
-	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas}, checks...) {
+	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.checkMistakes}, checks...) {
 		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
 	}
 	return func() {

@@ -153,6 +153,8 @@ type Auth struct {
 	ClientCertAuth bool
 	// InitialRootPassword is the password that root gets in a store that never had a user or a role. See firstroot.go. Default: none.
 	InitialRootPassword string
+	// PlanForUser returns the plan for a client whose certificate has no user, or nil if that may be intended. Optional.
+	PlanForUser func(name string) remedy.Plan
 }
 
 // Reporting says what a store tells about itself.

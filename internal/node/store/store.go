@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
@@ -36,14 +37,15 @@ type Store struct {
 
 	strictUntil atomic.Pointer[string] // what Options.Relaxed waits for, or nil
 
-	opts    Options
-	logger  *slog.Logger
-	counted *metrics.Metrics
-	usage   *usage.Counters
-	log     Log
-	hub     *watch.Hub
-	passes  token.Passes
-	root    *firstRoot // nil without Auth.InitialRootPassword
+	opts     Options
+	logger   *slog.Logger
+	counted  *metrics.Metrics
+	usage    *usage.Counters
+	log      Log
+	hub      *watch.Hub
+	passes   token.Passes
+	mistakes etcdv3.Mistakes
+	root     *firstRoot // nil without Auth.InitialRootPassword
 
 	attached []Attachment   // those that have been opened
 	overview *usage.Service // set before the store is ready

@@ -218,6 +218,11 @@ var Kinds = []Kind{
 		Cure:    "[Issue a new certificate](../every-day/certificates.md#give-a-client-a-certificate). If the client no longer exists, revoke its certificate",
 	},
 	{
+		Name: ClientsRefused, Severity: Warning,
+		Meaning: "In the last 15 minutes, the server has refused a request because of its own set-up. Either a certificate from `keelson cert issue` has no user, or `--max-request-bytes` is 24 KiB or less",
+		Cure:    "[Add the user](../every-day/security.md), or revoke the certificate. Or raise `--max-request-bytes`, which counts bytes",
+	},
+	{
 		Name: CAMissing, Severity: Critical, Breaks: []Promise{Serves},
 		Meaning: "The backup shows a CA rotation that this machine has missed, for example because its disk was rolled back. The server refuses the clients of the newer CA",
 		Cure:    "[Bring the newer CA back](../every-day/certificates.md#after-a-rollback-or-a-restore)",

@@ -33,6 +33,7 @@ const (
 	CertificateExpiring  Name = "certificate_expiring"
 	CertificateUnusable  Name = "certificate_unusable"
 	ClientExpiring       Name = "client_expiring"
+	ClientsRefused       Name = "clients_refused"
 	CAMissing            Name = "ca_missing"
 	RotationUnfinished   Name = "rotation_unfinished"
 	EvictionUnfinished   Name = "eviction_unfinished"
