@@ -302,6 +302,15 @@ func TestAcceptedDamageStaysAccepted(t *testing.T) {
 			}
 			rot(files[1])
 			assert.Equal(t, s.faults(), 1)
+			restored := func() { // a restored store has no inventory
+				if kind == continuous {
+					s.Flags = append(slices.Clone(s.Flags), "--restore-if-empty")
+					s.restart(func() { assert.OK(t, os.RemoveAll(s.Dir[0])) })
+				}
+			}
+			s.want("backup_lost")
+			s.want("backup_lost") // by now there is a new base
+			restored()
 			s.want("backup_lost")
 			before := s.remedies
 			s.restart(func() {})
@@ -313,11 +322,8 @@ func TestAcceptedDamageStaysAccepted(t *testing.T) {
 			assert.Equal(t, s.faults(), 0)
 			s.restart(func() {})
 			s.want("kept")
-			if kind == continuous { // a restored store has no inventory
-				s.Flags = append(slices.Clone(s.Flags), "--restore-if-empty")
-				s.restart(func() { assert.OK(t, os.RemoveAll(s.Dir[0])) })
-				s.want("kept")
-			}
+			restored()
+			s.want("kept")
 
 			rot(files[2])
 			assert.Equal(t, s.faults(), 1)

@@ -138,7 +138,8 @@ func (a *Auditor) adopt(ix *mvcc.Index) {
 // save writes a changed inventory to the log. After a failure the next look tries again. Other conditions report a log that fails.
 func (a *Auditor) save(ctx context.Context) {
 	v := a.inventory
-	if a.logged == "" && len(v.Stretches)+len(v.Snapshots) == 0 || v.outline() == decodeInventory(a.logged).outline() {
+	isEmpty := len(v.Stretches)+len(v.Snapshots) == 0 && v.Loss == 0 // a restored store may find marks before it has any moment
+	if a.logged == "" && isEmpty || v.outline() == decodeInventory(a.logged).outline() {
 		return
 	}
 	text := v.encode()
