@@ -123,7 +123,7 @@ func (s *Store) appended(d *decision) {
 	defer spans.StartFor(d.steps).End(spans.Publish)
 	s.begunIn = d.begunIn
 	s.notify(Update{Kind: Appended, Requests: d.requests, Entries: len(d.batch.Entries), InFlight: d.ahead, Took: start.Sub(d.sent)})
-	s.failure.Store(nil)
+	s.writable(d.batch)
 	s.publish(d.built, d.end())
 	d.applying += time.Since(start)
 }

@@ -241,7 +241,7 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 	}
 	if err == nil && s.index.Load().End == end {
 		// The log reports a conflict, but its end has not moved. Fail the batch, because retrying would loop forever.
-		err = fmt.Errorf("%w: the log does not accept its own end: %v", ErrStorage, conflict)
+		err = fmt.Errorf("%w: the log does not accept its own end: %w", ErrStorage, conflict)
 		if t != nil {
 			t.Release()
 		}
@@ -338,6 +338,20 @@ func (s *Store) notWritable(err error) {
 	if s.writeReminder.Due(err.Error()) {
 		s.opts.Logger.Error("the log cannot be written to", "error", err)
 	}
+}
+
+// writable ends the recorded write error after a batch was appended. A small batch may fit on a full disk, so it proves no room.
+func (s *Store) writable(b *drivers.Batch) {
+	if last := s.failure.Load(); last != nil && errors.Is(*last, drivers.ErrNoSpace) {
+		size := 0
+		for i := range b.Entries {
+			size += len(b.Entries[i].Meta) + len(b.Entries[i].Value)
+		}
+		if size < probeRoom {
+			return
+		}
+	}
+	s.failure.Store(nil)
 }
 
 // writeFailed records a storage error for the health checks, and returns the error that the requests get.

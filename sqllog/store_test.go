@@ -285,7 +285,7 @@ func testNoSpace(t *testing.T, start starter) {
 	if !errors.Is(s.Failure(), drivers.ErrNoSpace) {
 		t.Errorf("Failure() = %v, want ErrNoSpace", s.Failure())
 	}
-	s.must(put("k", "3"))
+	s.must(put("k", string(make([]byte, probeRoom))))
 	if s.Failure() != nil || s.Index().Rev != 3 {
 		t.Errorf("got Failure() = %v and revision %d, want nil and 3", s.Failure(), s.Index().Rev)
 	}
@@ -527,6 +527,22 @@ func testWriteAfterUncertainScrub(t *testing.T, start starter) {
 		}
 	}
 	s.checkPublished()
+}
+
+// A small write may fit on a full disk. Only a large one, such as a probe, shows that there is room again.
+func TestSmallWriteProvesNoRoom(t *testing.T) {
+	bothWays(t, func(t *testing.T, start starter) {
+		s := start(t, memory.NewStore())
+		s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrNoSpace})
+		_, _ = s.do(put("large", "v"))
+		s.must(put("small", "v"))
+		if err := s.Failure(); !errors.Is(err, drivers.ErrNoSpace) {
+			t.Errorf("after a small write: Failure() = %v, want ErrNoSpace", err)
+		}
+		if err := s.Probe(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestFailureEnds: Probe clears a read failure once the log is readable, even if clients read only cached values.

@@ -116,7 +116,7 @@ func TestTurnFails(t *testing.T) {
 		if _, got := s.do(put("k", "v")); !errors.Is(got, err) || !errors.Is(got, ErrStorage) || s.Failure() == nil {
 			t.Errorf("got %v, want %v", got, err)
 		}
-		s.must(put("k", "v"))
+		s.must(put("k", string(make([]byte, probeRoom))))
 		if s.Failure() != nil {
 			t.Errorf("Failure() = %v, want nil", s.Failure())
 		}
