@@ -38,6 +38,12 @@ const (
 	codeIndexCorrupted      = "XX002"
 )
 
+// hidesRows reports whether the database has refused a statement because row-level security applies to it.
+func hidesRows(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && e.Code == codeInsufficientPrivilege && e.Routine == "check_enable_rls"
+}
+
 // fromPooler reports whether a pooler may use this code for its own failures, such as a lost connection to the database. pgbouncer
 // uses class 08, the poolers of Supabase and Neon use XX000, and PgCat uses 58000.
 func fromPooler(code string) bool {
@@ -105,6 +111,8 @@ func classify(err error) error {
 			"A pooler must send reads to the primary too, so turn off its load balancing (load_balance_mode in Pgpool-II): %w", drivers.ErrReadOnly, err)
 	case c == "53100":
 		return fmt.Errorf("%w: free up disk space on the database server: %w", drivers.ErrNoSpace, err)
+	case hidesRows(err):
+		return fmt.Errorf("%w: row-level security must not apply to the database role: %w", drivers.ErrReadOnly, err)
 	case c == codeInsufficientPrivilege:
 		return fmt.Errorf("%w: the database role lacks a privilege: it needs CREATE on the database, or must own the schema: %w", drivers.ErrReadOnly, err)
 	case c == codeDataCorrupted, c == codeIndexCorrupted:
@@ -112,7 +120,7 @@ func classify(err error) error {
 	case strings.HasPrefix(c, "28"):
 		return fmt.Errorf("the database refuses the user or password: %w", err)
 	case c == "3D000":
-		return fmt.Errorf("the database does not exist; create it with createdb: %w", err)
+		return fmt.Errorf("the database does not exist; check its name, or for a new store create it with createdb: %w", err)
 	case c == codeTooManyConnections:
 		return fmt.Errorf("the database has no free connection: raise its max_connections, or use pgbouncer: %w", err)
 	}

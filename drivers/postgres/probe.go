@@ -31,11 +31,14 @@ func Probe(ctx context.Context, opts Options) error {
 	return nil
 }
 
+// dataTables lists the OIDs of the tables that hold the data.
+const dataTables = "to_regclass('{schema}.log'), to_regclass('{schema}.head'), to_regclass('{schema}.ledger')"
+
 // CheckTables returns what would make the next Open refuse the tables, or find them empty. The error says why it could not look.
 func (l *Log) CheckTables(ctx context.Context) (fault string, _ error) {
 	err := l.exchangeIn(ctx, laneLoads, func(ctx context.Context, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, l.q(`SELECT coalesce(min(oid::regclass::text), '') FROM pg_class
-WHERE relpersistence <> 'p' AND oid IN (to_regclass('{schema}.log'), to_regclass('{schema}.head'), to_regclass('{schema}.ledger'))`))
+WHERE relpersistence <> 'p' AND oid IN (`+dataTables+`)`))
 		if err != nil {
 			return err
 		}
@@ -54,7 +57,7 @@ WHERE relpersistence <> 'p' AND oid IN (to_regclass('{schema}.log'), to_regclass
 // for. It reads only the catalogs, so no such lock holds it up. The workers of autovacuum have no user, and give way by themselves.
 const lockHolderSQL = `WITH own AS (SELECT pid, mode, granted FROM pg_locks
 	WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-	AND relation IN (to_regclass('{schema}.log'), to_regclass('{schema}.head'), to_regclass('{schema}.ledger')))
+	AND relation IN (` + dataTables + `))
 SELECT pid, usename, coalesce(application_name, '') FROM pg_stat_activity
 WHERE usename IS NOT NULL AND coalesce(application_name, '') NOT IN ('keelson', current_setting('application_name'))
 AND pid IN (SELECT pid FROM own WHERE granted AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
@@ -93,7 +96,7 @@ func (l *Log) findObstacle(ctx context.Context, c *pgconn.PgConn) error {
 	case usable == "":
 		return pgclient.Fault{Kind: pgclient.NoTables, Text: "the database no longer has the schema " + l.quoted}
 	case tables != "2":
-		aside := "ALTER SCHEMA " + l.quoted + " RENAME TO " + pgclient.Quote("old_"+l.opts.Name)
+		aside := pgclient.SetAside(l.opts.Name)
 		return pgclient.Fault{Kind: pgclient.NoTables, Text: "the schema " + l.quoted + " has lost a table of the store", Statement: aside}
 	case usable != "true":
 		grant := "GRANT USAGE ON SCHEMA " + l.quoted + " TO " + role
@@ -109,6 +112,29 @@ func (l *Log) findObstacle(ctx context.Context, c *pgconn.PgConn) error {
 		return err
 	}
 	return l.examineRights(ctx, c)
+}
+
+// interceptorSQL finds a trigger or a rule that can alter or discard a write. The two lowest bits of tgtype mean BEFORE and FOR EACH ROW.
+const interceptorSQL = `SELECT 'trigger', quote_ident(tgname), tgrelid::regclass::text FROM pg_trigger
+	WHERE tgrelid IN (` + dataTables + `) AND tgenabled IN ('O', 'A') AND tgtype & 3 = 3
+UNION ALL SELECT 'rule', quote_ident(rulename), ev_class::regclass::text FROM pg_rewrite
+	WHERE ev_class IN (` + dataTables + `) AND ev_enabled IN ('O', 'A') AND is_instead AND ev_type <> '1'
+ORDER BY 1, 2, 3 LIMIT 1`
+
+// Interceptor returns a pgclient.Fault if the database can store something else than the log writes. Such a trigger may be harmless,
+// so ask only after a write has gone astray. The result is nil if there is none, or if the database does not respond.
+func (l *Log) Interceptor(ctx context.Context) (fault error) {
+	_ = l.exchangeIn(ctx, laneProbe, func(_ context.Context, c *pgconn.PgConn) error { // Obstacle explains a failure
+		row, err := queryRow(ctx, c, l.q(interceptorSQL))
+		if err == nil {
+			fault = pgclient.Fault{
+				Kind: pgclient.Forbidden, Text: fmt.Sprintf("the %s %s on %s can alter or discard the store's writes", row[0], row[1], row[2]),
+				Statement: fmt.Sprintf("ALTER TABLE %s DISABLE %s %s", row[2], strings.ToUpper(row[0]), row[1]),
+			}
+		}
+		return err
+	})
+	return fault
 }
 
 // whyReadOnly returns the fault of a primary whose sessions are read-only. Its remedy depends on where the setting was made.

@@ -1,9 +1,14 @@
 package postgres
 
 import (
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
@@ -45,11 +50,49 @@ func TestCheckTables(t *testing.T) {
 	for _, c := range [][2]string{
 		{"ALTER TABLE keelson.log SET UNLOGGED", "keelson.log SET LOGGED"},
 		{"ALTER TABLE keelson.log SET LOGGED", ""},
+		{"ALTER TABLE keelson.servers ENABLE ROW LEVEL SECURITY", ""},
+		{"ALTER TABLE keelson.servers FORCE ROW LEVEL SECURITY", "keelson.servers NO FORCE"},
 		{"REVOKE DELETE ON keelson.log FROM checked", "GRANT"},
 	} {
 		alter(c[0])
 		if fault, err := l.CheckTables(t.Context()); err != nil || !strings.Contains(fault, c[1]) || (fault == "") != (c[1] == "") {
 			t.Errorf("after %s: got %q, %v", c[0], fault, err)
+		}
+	}
+}
+
+// Rows that a policy hides are neither damaged nor lost, and a log must not be read without them.
+func TestHiddenRows(t *testing.T) {
+	s := pg.Run(t, pg.Options{})
+	admin := func(sql string) {
+		_, err := s.Query(t.Context(), sql)
+		assert.OK(t, err)
+	}
+	admin("CREATE ROLE hidden LOGIN PASSWORD 'p'; GRANT CREATE ON DATABASE postgres TO hidden")
+	opts := Options{URL: "postgres://hidden:p@" + s.Address() + "/postgres?sslmode=disable"}
+	l := open(t, opts)
+	assert.OK(t, l.Append(t.Context(), drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}))
+	for _, table := range []string{"log", "head", "ledger"} {
+		admin("ALTER TABLE keelson." + table + " ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+		if err := l.Scan(t.Context(), drivers.ScanOptions{}, func([]drivers.Entry) error { return nil }); !errors.Is(err, drivers.ErrReadOnly) {
+			t.Errorf("%s: Scan returned %v, want ErrReadOnly", table, err)
+		}
+		_, err := Open(t.Context(), opts)
+		fault := pgclient.FaultOf(err)
+		if fault.Kind != pgclient.RowSecurity {
+			t.Fatalf("%s: Open returned %v", table, err)
+		}
+		admin(fault.Statement)
+		assert.Equal(t, end(t, l).Position, 1)
+	}
+}
+
+func TestSetAsideTwice(t *testing.T) {
+	s, name := sharedServer(t), strings.Repeat("a-", 24)
+	for range 2 {
+		for _, sql := range []string{"CREATE SCHEMA " + pgclient.Quote(name), pgclient.SetAside(name)} {
+			_, err := s.Query(t.Context(), sql)
+			assert.OK(t, err)
 		}
 	}
 }

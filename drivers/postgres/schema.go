@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,6 +84,8 @@ func (l *Log) prepare(ctx context.Context) error {
 			err = l.checkSearchPath(ctx, c, version)
 		}
 		switch {
+		case hidesRows(err):
+			return cmp.Or(l.examineRowSecurity(ctx, c), err)
 		case err != nil:
 			return err
 		case version > schemaVersion:
@@ -218,7 +221,26 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 		lacks := pgclient.Fault{Kind: pgclient.Forbidden, Text: "the role lacks privileges", Statement: grant}
 		return fmt.Errorf("%w: %w: %s", drivers.ErrReadOnly, lacks, grant)
 	}
-	return nil
+	return l.examineRowSecurity(ctx, c)
+}
+
+// rowSecuritySQL returns the statements that exempt the role from row-level security. For a table's owner, the policies can stay in
+// force for other roles.
+const rowSecuritySQL = `SELECT string_agg(format('ALTER TABLE %s %s ROW LEVEL SECURITY', oid::regclass,
+	CASE WHEN pg_has_role(relowner, 'USAGE') THEN 'NO FORCE' ELSE 'DISABLE' END), '; ' ORDER BY relname), current_user
+FROM pg_class WHERE oid IN (` + dataTables + `, to_regclass('{schema}.servers')) AND row_security_active(oid)`
+
+// examineRowSecurity returns an error if row-level security applies to the role.
+func (l *Log) examineRowSecurity(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, l.q(rowSecuritySQL))
+	if err != nil || row[0] == "" {
+		return err
+	}
+	hidden := pgclient.Fault{
+		Kind: pgclient.RowSecurity, Text: "row-level security can hide rows of the store from the role " + pgclient.Quote(row[1]),
+		Statement: row[0], Role: pgclient.Quote(row[1]),
+	}
+	return fmt.Errorf("%w: %w: %s", drivers.ErrReadOnly, hidden, row[0])
 }
 
 // q puts the schema's name into a statement.

@@ -10,7 +10,6 @@ import "strings"
 //   - client_encoding, DateStyle, IntervalStyle, TimeZone, bytea_output, standard_conforming_strings: all data is binary or
 //     ASCII.
 //   - lc_messages: errors and warnings are identified by code and routine.
-//   - row_security: the tables have no policies.
 //   - Planner costs, commit_delay and tablespaces: the operator chooses them.
 //   - The isolation level: see beginSQL.
 //   - default_transaction_read_only: see Log.validate.
@@ -32,6 +31,8 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_keepalives_interval", "'2'"},
 	{"tcp_keepalives_count", "'3'"},
 	{"tcp_user_timeout", "'10s'"},
+	// A statement fails if row-level security applies to it. Hidden rows would otherwise look like damage, or like lost writes.
+	{"row_security", "'off'"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
 	// The three enable_* settings let Postgres find the log's last row without scanning the whole table. plan_cache_mode and jit keep

@@ -27,7 +27,7 @@ tcp_keepalives_idle = 3600
 tcp_keepalives_interval = 3600
 tcp_keepalives_count = 100
 search_path = hostile, pg_catalog
-row_security = off
+row_security = on
 bytea_output = escape
 standard_conforming_strings = off
 escape_string_warning = on
@@ -78,7 +78,8 @@ func TestSettings(t *testing.T) {
 	defer b.Close()
 	wanted := map[string]string{
 		"client_min_messages": "warning", "synchronous_commit": "on", "statement_timeout": "0", "search_path": "pg_catalog", "plan_cache_mode": "auto",
-		"enable_indexscan": "on", "enable_indexonlyscan": "on", "enable_nestloop": "on", "jit": "off", "tcp_keepalives_count": "3", "tcp_user_timeout": "10000",
+		"enable_indexscan": "on", "enable_indexonlyscan": "on", "enable_nestloop": "on", "jit": "off", "row_security": "off",
+		"tcp_keepalives_count": "3", "tcp_user_timeout": "10000",
 	}
 	if version, err := s.Query(t.Context(), "SHOW server_version_num"); err != nil || version >= "170000" {
 		wanted["transaction_timeout"] = "0"

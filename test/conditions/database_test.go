@@ -101,3 +101,14 @@ func TestStatusRepairsChangedRow(t *testing.T) {
 	})
 	s.awaitStatus(status.sound)
 }
+
+var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
+	db := pg.Run(t, pg.Options{})
+	s := serve(t, "--datastore="+db.URL("postgres"))
+	s.put("saved", 1)
+	_, err := db.Query(t.Context(), "CREATE RULE discard AS ON INSERT TO keelson.log DO INSTEAD NOTHING")
+	assert.OK(t, err)
+	_, _ = pb.NewKVClient(s.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}) // it fails
+	s.awaitText(condition.StorageFailing, "the rule discard")
+	return situation{server: s, keeps: "saved", hands: executes(t, db)}
+})

@@ -2,7 +2,6 @@ package restore
 
 import (
 	"cmp"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -330,7 +330,7 @@ func (r Remedies) StartOver() []remedy.Step {
 func (r Remedies) moveData() []remedy.Step {
 	o := r.Flags
 	if o.Datastore != "" {
-		return []remedy.Step{remedy.Execute(fmt.Sprintf("ALTER SCHEMA %q RENAME TO %q", o.DatastoreName, "old_"+o.DatastoreName))}
+		return []remedy.Step{remedy.Execute(pgclient.SetAside(o.DatastoreName))}
 	}
 	var steps []remedy.Step
 	for _, dir := range []string{o.DataDir, o.WALDir} {

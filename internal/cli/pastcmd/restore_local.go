@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -235,8 +236,8 @@ func (r *replacement) obstacle(ctx context.Context) error {
 		if errors.Is(err, datastore.ErrExists) {
 			err = fmt.Errorf("the database has the schema %s, which is never overwritten.\n"+
 				"  1. Save what it has: keelson snapshot save --local --lost-quorum FILE\n  2. Stop every server that uses it.\n"+
-				"  3. In the database, run: ALTER SCHEMA %q RENAME TO %q\n  4. Run this command again, and then start the other servers",
-				o.DatastoreName, o.DatastoreName, "old_"+strings.ReplaceAll(strings.TrimPrefix(in.label, labelPrefix), "-", "_"))
+				"  3. In the database, run: %s\n  4. Run this command again, and then start the other servers",
+				o.DatastoreName, pgclient.SetAside(o.DatastoreName))
 		}
 		return err
 	}

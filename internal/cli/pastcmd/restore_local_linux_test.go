@@ -411,7 +411,7 @@ func TestRestoreLocalOnPostgres(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	b, _ := started(t, "10ms", "KEELSON_DATASTORE="+db.URL("postgres"))
 	_, _, refusal := b.try("restore --local --yes")
-	statement := regexp.MustCompile("ALTER SCHEMA .*").FindString(refusal)
+	statement := regexp.MustCompile("DO .*").FindString(refusal)
 	if statement == "" || len(b.Calls()) != 1 {
 		t.Fatalf("calls %q, and:\n%s", b.Calls(), refusal)
 	}

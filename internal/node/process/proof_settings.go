@@ -118,8 +118,8 @@ func (p *settingsProof) proveFiles(ctx context.Context, effort condition.Effort)
 	case ctx.Err() != nil:
 		return condition.Evidence{State: condition.NotKnown, Text: "the database has not responded to a new connection in time"}
 	default:
-		return restartUnsafe("a new connection to the database fails: "+strings.Join(strings.Fields(err.Error()), " "),
-			p.reconnect(&next, err))
+		cause, plan := diagnose.Database(err, clientOf(&next))
+		return restartUnsafe("a new connection to the database fails: "+cmp.Or(cause, strings.Join(strings.Fields(err.Error()), " ")), p.reconnect(plan))
 	}
 }
 
@@ -154,12 +154,11 @@ func (p *settingsProof) repair(err error, files []string) remedy.Plan {
 }
 
 // reconnect returns the plan for a database that serves the open connections, but takes no new one.
-func (p *settingsProof) reconnect(next *config.Options, err error) remedy.Plan {
+func (p *settingsProof) reconnect(plan remedy.Plan) remedy.Plan {
 	const note = "until then the server works only as long as its connections stay open, so a restart would fail"
 	if p.conditions.Holds(condition.NoLeader) { // no connection is left
 		return remedy.Do(remedy.Follow(condition.NoLeader))
 	}
-	_, plan := diagnose.Database(err, clientOf(next))
 	return plan.Noting(note)
 }
 

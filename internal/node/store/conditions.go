@@ -142,6 +142,9 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if found := s.checkDatabase(ctx); found != nil {
 		return found
 	}
+	if found := s.checkInterceptor(ctx); found != nil {
+		return found
+	}
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
 			const note = "the kernel's log has the details. Until then the server may be unable to restart, and its memory may have the only copy of some data"

@@ -3,8 +3,10 @@ package store
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -18,6 +20,7 @@ const obstacleTimeout = 500 * time.Millisecond
 // obstacleFinder is a log in such a database.
 type obstacleFinder interface {
 	Obstacle(context.Context) (responds bool, _ error)
+	Interceptor(context.Context) error
 }
 
 // diagnosis is what the last check has found out about the database.
@@ -49,6 +52,24 @@ func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
 		return nil
 	}
 	return planned(condition.StorageFailing, d.cause+", so writes fail", d.plan)
+}
+
+// checkInterceptor looks for a trigger or a rule, but only if the database holds something else than the store has written.
+func (s *Store) checkInterceptor(ctx context.Context) []condition.Condition {
+	log, ok := s.log.(obstacleFinder)
+	err := s.failure()
+	astray := errors.Is(err, drivers.ErrConflict) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged) ||
+		s.opts.Conditions.Holds(condition.DamagedValue)
+	if !ok || s.opts.Diagnose == nil || !astray {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, obstacleTimeout)
+	defer cancel()
+	if fault := log.Interceptor(ctx); fault != nil {
+		cause, plan := s.opts.Diagnose(fault)
+		return planned(condition.StorageFailing, cause, plan.Noting("do this before any repair or restore"))
+	}
+	return nil
 }
 
 // databaseFails returns the condition for an operation that has failed with err, although checkDatabase has reported nothing.

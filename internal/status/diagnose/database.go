@@ -23,10 +23,14 @@ func Database(err error, c Client) (cause string, _ remedy.Plan) {
 	if plan := c.planFor(f); plan != nil {
 		return f.Text, plan
 	}
+	tell := remedy.Do(remedy.Tell("the administrator of the database").Noting("the logs of the server, and of Postgres or its pooler, have the error"))
+	if f.Text != "" { // something has responded, even if another of several hosts is down
+		return f.Text, tell
+	}
 	if cause, plan := connection(remedy.Database, err); plan != nil {
 		return cause, plan
 	}
-	return "", remedy.Do(remedy.Tell("the administrator of the database").Noting("the logs of the server and of Postgres have the error"))
+	return pgclient.FailedHandshake(err), tell
 }
 
 func (c Client) planFor(f pgclient.Fault) remedy.Plan {
@@ -44,6 +48,9 @@ func (c Client) planFor(f pgclient.Fault) remedy.Plan {
 		return remedy.Do(execute).OrIf("the role was renamed or dropped", remedy.PutBack("the role").On(databaseServer))
 	case pgclient.Forbidden:
 		return remedy.Do(execute)
+	case pgclient.RowSecurity:
+		return remedy.Do(execute.Noting("no data is lost, and the server continues without a restart")).
+			OrIf("those tables must stay as they are", remedy.Execute("ALTER ROLE "+f.Role+" BYPASSRLS"))
 	case pgclient.NoSlots:
 		return remedy.If("other clients hold connections that they do not need", remedy.StopOther("those clients").Noting("the view pg_stat_activity lists them")).
 			Or(remedy.Do(remedy.Execute("ALTER SYSTEM SET max_connections = NUMBER").Noting("NUMBER must exceed the present limit"),

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
 // Each fault hits an open log. The first way of its plan must end it.
@@ -53,6 +54,8 @@ func TestDatabase(t *testing.T) {
 		{"postgres", "ALTER SYSTEM SET default_transaction_read_only = on", "read_only", ""},
 		{"d", "REVOKE INSERT ON keelson.log FROM r", "lacks privileges", ""},
 		{"d", "REVOKE USAGE ON SCHEMA keelson FROM r", "may not use the schema", ""},
+		{"d", "ALTER TABLE keelson.log ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY", "row-level security", ""},
+		{"d", "ALTER TABLE keelson.servers ENABLE ROW LEVEL SECURITY, OWNER TO postgres; GRANT ALL ON keelson.servers TO r", "row-level security", ""},
 		{"d", "ALTER SCHEMA keelson RENAME TO other", "no longer has the schema", "ALTER SCHEMA other RENAME TO keelson"},
 		{"d", "ALTER TABLE keelson.log RENAME TO other", "has lost a table", "ALTER TABLE keelson.other RENAME TO log"},
 	} {
@@ -114,10 +117,29 @@ func TestRefusals(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	for code, want := range map[string]string{
 		"53300": "max_connections", "28000": "pg_hba.conf", "57P03": "Wait until", "53100": "pg_wal", "3D000": `CREATE DATABASE "d" OWNER "postgres"`,
+		"57014": "statement_timeout = 0", "57P05": "idle_session_timeout = 0",
 	} {
 		err := postgres.Probe(t.Context(), postgres.Options{URL: pg.RunRefuser(t, db, code, "nein").URL("d")})
 		if _, plan := diagnose.Database(err, diagnose.Client{Restore: []remedy.Step{remedy.Run("restore")}}); !strings.Contains(plan.String(), want) {
 			t.Errorf("%s: got %v", code, plan)
+		}
+	}
+}
+
+// A database that responds needs no start. Its response is quoted, even if another host is down.
+func TestUnclassifiedResponse(t *testing.T) {
+	slow.Test(t)
+	db := pg.Run(t, pg.Options{})
+	pooler := pg.RunRefuser(t, db, "08P01", "no such database: d")
+	down := ports.Address(t)
+	for url, want := range map[string]string{
+		pooler.URL("d"): "no such database: d",
+		strings.Replace(pooler.URL("d"), pooler.Address(), down+","+pooler.Address(), 1): "no such database: d",
+		strings.Replace(db.URL("d"), "sslmode=disable", "sslmode=verify-full", 1):        "tls",
+	} {
+		cause, plan := diagnose.Database(postgres.Probe(t.Context(), postgres.Options{URL: url}), diagnose.Client{})
+		if !strings.Contains(cause, want) || plan[0].Steps[0].Action != remedy.ActionTell {
+			t.Errorf("got %q and %v, want %q", cause, plan, want)
 		}
 	}
 }

@@ -1,8 +1,11 @@
 package pgclient
 
 import (
+	"context"
 	"errors"
+	"io"
 	"strings"
+	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -17,7 +20,7 @@ const (
 	WrongPassword
 	NotAdmitted // by pg_hba.conf
 	NoLogin     // the role is missing, or may not log in
-	Forbidden   // by a privilege, a limit or a setting that Fault.Statement corrects
+	Forbidden   // by a privilege, a limit, a setting or a trigger that Fault.Statement corrects
 	NoSlots     // max_connections
 	Starting    // or stopping
 	InRecovery
@@ -27,15 +30,18 @@ const (
 	NoTables
 	Locked
 	Unconfirmed // commits wait for a synchronous standby
+	RowSecurity
 )
 
 // Fault is the reason for which a database cannot be used. The driver returns one as an error if it has found the reason by a query.
 type Fault struct {
 	Kind FaultKind
-	// Text is a clause for an operator.
+	// Text is a clause for an operator. For an unclassified error it quotes the database's response, or is "" if there was none.
 	Text string
 	// Statement is SQL for the administrator, or "".
 	Statement string
+	// Role is the quoted name of the role. It is set only for RowSecurity.
+	Role string
 }
 
 func (f Fault) Error() string { return f.Text }
@@ -69,6 +75,9 @@ func reportedIn(err error) Fault {
 	}
 	byRole, byDatabase := atLogin && e.Routine == "InitializeSessionUserId", atLogin && e.Routine == "CheckMyDatabase"
 	f := Fault{Text: "Postgres reports: " + e.Message}
+	if strings.HasPrefix(e.Code, "08") {
+		f.Text = "Postgres or its pooler reports: " + e.Message
+	}
 	switch {
 	case e.Code == "28P01", e.Code == "08P01" && strings.Contains(e.Message, "authentication failed"): // pgbouncer has one code for all
 		f.Kind = WrongPassword
@@ -86,6 +95,10 @@ func reportedIn(err error) Fault {
 		f.Kind, f.Statement = Forbidden, "GRANT CONNECT ON DATABASE "+database+" TO "+role
 	case e.Code == "55000" && byDatabase:
 		f.Kind, f.Statement = Forbidden, "ALTER DATABASE "+database+" ALLOW_CONNECTIONS true"
+	case e.Code == "57014" && atLogin: // this setting outranks those of the role, the database and the server
+		f.Kind, f.Statement = Forbidden, "ALTER ROLE "+role+" IN DATABASE "+database+" SET statement_timeout = 0"
+	case e.Code == "57P05" && atLogin:
+		f.Kind, f.Statement = Forbidden, "ALTER ROLE "+role+" IN DATABASE "+database+" SET idle_session_timeout = 0"
 	case e.Code == "57P03":
 		f.Kind = Starting
 	case e.Code == "53100":
@@ -94,4 +107,23 @@ func reportedIn(err error) Fault {
 		f.Kind, f.Statement = NoDatabase, "CREATE DATABASE "+database+" OWNER "+role
 	}
 	return f
+}
+
+// FailedHandshake quotes the error of a connection that has failed after a response, as over TLS. It returns "" for other errors.
+// A proxy whose database is down just closes the connection.
+func FailedHandshake(err error) string {
+	login, ok := errors.AsType[*pgconn.ConnectError](err)
+	for _, silence := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE, syscall.ENOENT, context.Canceled} {
+		ok = ok && !errors.Is(err, silence)
+	}
+	if !ok {
+		return ""
+	}
+	return strings.Join(strings.Fields(login.Unwrap().Error()), " ")
+}
+
+// SetAside returns the statement that renames a store's schema, so that a restore can use its name. The database chooses the new name,
+// which ends in the ID of the transaction. So the name is free whenever the statement runs, and all servers give the same advice.
+func SetAside(schema string) string {
+	return "DO $$BEGIN EXECUTE format('ALTER SCHEMA " + Quote(schema) + " RENAME TO %I', 'old_" + schema + "_' || txid_current()); END$$"
 }
