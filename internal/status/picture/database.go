@@ -11,7 +11,7 @@ import (
 // because one may be a pooler's. But servers on one database also see each other there.
 func (j *judge) judgeDatabase(m *Machine) {
 	database := func(m *Machine) string {
-		if m.Self == nil {
+		if m.Self == nil || j.reported(m, condition.NoLeader) != "" { // without a connection it is missing from any database
 			return ""
 		}
 		return m.Self.Database

@@ -69,6 +69,7 @@ type node struct {
 	stopped, off, hangs, moved   bool
 	filesDeleted, noName         bool
 	cloned, smallQuota, wrongDNS bool
+	noDatabase                   bool
 	onPostgres, otherDatabase    bool
 	pooled, masqueraded, noQuota bool
 	directoryDeleted             bool
@@ -122,6 +123,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.leaving = true
 		case "runs-0.5":
 			n.older = true
+		case "no-database":
+			n.noDatabase = true
 		case "other-database":
 			n.otherDatabase = true
 		case "directory-deleted":
@@ -194,6 +197,10 @@ func (n *node) self() *Self {
 	if n.pooled {
 		s.Database = "pooler:6432/db"
 	}
+	if n.noDatabase {
+		plan := remedy.Do(remedy.Tell("the administrator"))
+		s.Conditions = []nameplate.Condition{{Name: string(condition.NoLeader), Severity: "critical", Text: "it has no database", Plan: plan.Encode()}}
+	}
 	if n.seesNoBackup {
 		s.NoBackup = &NoBackup{Place: "/backups"}
 	}
@@ -233,7 +240,7 @@ func (w *world) viewOf(observer *node) View {
 		if s.Runs = reached || n.runs() && !w.shared && calls; reached { // a machine that nobody reaches has no leader, and calls the others
 			s.Self = n.self()
 		}
-		if s.Connected = reached && n.serves() && !n.otherDatabase; !s.Connected && !n.spare {
+		if s.Connected = reached && n.serves() && !n.otherDatabase && !n.noDatabase; !s.Connected && !n.spare {
 			s.AwaySince = noon.Add(-119*time.Minute - observer.behind)
 		}
 		if n.masqueraded && w.leaderless { // only then does a connected member call
@@ -303,7 +310,7 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 
 // listed returns the servers that an overview lists.
 func (w *world) listed() []*node {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.spare || w.shared && (!n.serves() || n.otherDatabase) })
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.spare || w.shared && (!n.serves() || n.otherDatabase || n.noDatabase) })
 }
 
 func (w *world) verdict() string {

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -59,7 +60,11 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 				c.Plan = plan
 			}
 		}
-		if (c.Name == condition.BackupFailing || c.Name == condition.BackupLate) && v.repairBackup != nil {
+		switch {
+		case c.Name != condition.BackupFailing && c.Name != condition.BackupLate:
+		case o.SharedDatabase && !slices.ContainsFunc(o.Servers, (*usagepb.Server).GetLeader): // the backup cannot read the store
+			c.Plan = remedy.Do(remedy.Follow(condition.NoLeader))
+		case v.repairBackup != nil:
 			c.Plan = v.repairBackup()
 		}
 		if c.Name != condition.BackupLate || !takingOver {

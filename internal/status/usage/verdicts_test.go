@@ -3,6 +3,7 @@ package usage
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -77,6 +78,18 @@ func TestNewLeaderHasTimeToFindTheBackup(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestBackupWithoutDatabase(t *testing.T) {
+	w, list := checkedWorld(t)
+	w.service.opts.SharedDatabase = true
+	w.service.opts.Leader = func() uint64 { return 0 }
+	w.service.opts.Backups = func() (_, _ *usagepb.BackupState) { return &usagepb.BackupState{InCharge: true, Failing: true}, nil }
+	w.service.Check(t.Context())
+	i := slices.IndexFunc(list.All(), func(c condition.Condition) bool { return c.Name == condition.BackupFailing })
+	if i < 0 || list.All()[i].Plan.Steps()[0].Target != string(condition.NoLeader) {
+		t.Errorf("got %v, want backup_failing to refer to no_leader", list.All())
+	}
 }
 
 // Right after a compaction the size is still high. If that count stood, new old versions could grow up to it unseen.
