@@ -62,7 +62,7 @@ func FaultOf(err error) Fault {
 // reportedIn classifies the error that Postgres has sent, if there is one.
 func reportedIn(err error) Fault {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok {
+	if !ok || e.Code == "57P01" || e.Code == "57P02" { // these end a session when the database stops, so only the next attempt tells more
 		return Fault{}
 	}
 	var role, database string
