@@ -87,6 +87,28 @@ func TestHiddenRows(t *testing.T) {
 	}
 }
 
+// Version 0.5 works with such tables.
+func TestPolicyThatAllowsAllRows(t *testing.T) {
+	s := pg.Run(t, pg.Options{})
+	admin := func(sql string) {
+		_, err := s.Query(t.Context(), sql)
+		assert.OK(t, err)
+	}
+	admin("CREATE ROLE allowed LOGIN PASSWORD 'p'; GRANT CREATE ON DATABASE postgres TO allowed")
+	opts := Options{URL: "postgres://allowed:p@" + s.Address() + "/postgres?sslmode=disable"}
+	open(t, opts)
+	for _, table := range []string{"log", "head", "ledger", "servers"} {
+		admin("ALTER TABLE keelson." + table + " ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+		admin("CREATE POLICY everything ON keelson." + table + " TO allowed USING (true)")
+	}
+	l := open(t, opts)
+	assert.OK(t, l.Append(t.Context(), drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}))
+	assert.Equal(t, end(t, l).Position, 1)
+	admin("CREATE POLICY nothing ON keelson.log AS RESTRICTIVE USING (false)")
+	_, err := Open(t.Context(), opts)
+	assert.Equal(t, pgclient.FaultOf(err).Kind, pgclient.RowSecurity)
+}
+
 func TestSetAsideTwice(t *testing.T) {
 	s, name := sharedServer(t), strings.Repeat("a-", 24)
 	for range 2 {

@@ -228,9 +228,11 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 // force for other roles.
 const rowSecuritySQL = `SELECT string_agg(format('ALTER TABLE %s %s ROW LEVEL SECURITY', oid::regclass,
 	CASE WHEN pg_has_role(relowner, 'USAGE') THEN 'NO FORCE' ELSE 'DISABLE' END), '; ' ORDER BY relname), current_user
-FROM pg_class WHERE oid IN (` + dataTables + `, to_regclass('{schema}.servers')) AND row_security_active(oid)`
+FROM pg_class WHERE oid IN (` + dataTables + `, to_regclass('{schema}.servers')) AND row_security_active(oid)
+AND NOT (current_setting('row_security') = 'on' AND coalesce((SELECT bool_or(` + allowsAllRows + `) AND bool_and(polpermissive) FROM pg_policy
+	WHERE polrelid = pg_class.oid AND EXISTS (SELECT FROM unnest(polroles) r WHERE r = 0 OR pg_has_role(r, 'USAGE'))), false))`
 
-// examineRowSecurity returns an error if row-level security applies to the role.
+// examineRowSecurity returns an error if row-level security can hide rows from the role.
 func (l *Log) examineRowSecurity(ctx context.Context, c *pgconn.PgConn) error {
 	row, err := queryRow(ctx, c, l.q(rowSecuritySQL))
 	if err != nil || row[0] == "" {

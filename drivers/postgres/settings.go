@@ -32,7 +32,8 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_keepalives_count", "'3'"},
 	{"tcp_user_timeout", "'10s'"},
 	// A statement fails if row-level security applies to it. Hidden rows would otherwise look like damage, or like lost writes.
-	{"row_security", "'off'"},
+	// A policy that allows all rows needs the setting on. This statement knows no schema, so Log.examineRowSecurity has the exact test.
+	{"row_security", "EXISTS (SELECT FROM pg_catalog.pg_policy WHERE " + allowsAllRows + " AND polrelid::pg_catalog.regclass::pg_catalog.text LIKE '%log')::pg_catalog.text"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
 	// The three enable_* settings let Postgres find the log's last row without scanning the whole table. plan_cache_mode and jit keep
@@ -43,6 +44,9 @@ var settings = [...]struct{ name, value string }{
 	{"plan_cache_mode", "'auto'"},
 	{"jit", "'off'"},
 }
+
+// allowsAllRows is a condition for a row of pg_policy.
+const allowsAllRows = "polpermissive AND polcmd = '*' AND pg_catalog.pg_get_expr(polqual, polrelid) = 'true'"
 
 // conditions maps a setting to an SQL test of whether the server supports that setting.
 // idle_session_timeout needs Postgres 14, and transaction_timeout needs Postgres 17.
