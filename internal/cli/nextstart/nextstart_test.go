@@ -134,7 +134,7 @@ func TestUnusualUnits(t *testing.T) {
 	for _, lines := range []string{
 		"EnvironmentFile=%E/keelson/keelson.env",
 		"Environment=ETCD_CONFIG_FILE=%E/keelson/keelson.yaml",
-		"LoadCredential=settings:/root/keelson.yaml\nExecStart=\nExecStart=" + binary + " --config-file=%d/settings",
+		"LoadCredential=settings:/srv/keelson.yaml\nExecStart=\nExecStart=" + binary + " --config-file=%d/settings",
 		"User=%N",
 		"ExecStart=\nExecStart=" + binary + "\t--log-level=debug",
 		"Environment=ETCD_LOG_LEVEL=debug\tETCD_LOG_FORMAT=json",
