@@ -1,10 +1,13 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
@@ -116,5 +119,34 @@ func TestSetAsideTwice(t *testing.T) {
 			_, err := s.Query(t.Context(), sql)
 			assert.OK(t, err)
 		}
+	}
+}
+
+// The database may also hold the tables of an application, with policies of their own.
+func TestPoliciesOfOtherTables(t *testing.T) {
+	s := pg.Run(t, pg.Options{})
+	admin := func(sql string) {
+		_, err := s.Query(t.Context(), sql)
+		assert.OK(t, err)
+	}
+	admin("CREATE ROLE guest LOGIN PASSWORD 'p'; GRANT CREATE ON DATABASE postgres TO guest")
+	admin("CREATE TABLE audit_log (who text); CREATE POLICY everything ON audit_log USING (true)")
+	admin("CREATE TABLE log (who text); CREATE POLICY own ON log USING (who = current_user)")
+	l := open(t, Options{URL: "postgres://guest:p@" + s.Address() + "/postgres?sslmode=disable"})
+
+	migration, err := pgconn.Connect(t.Context(), s.URL("postgres"))
+	assert.OK(t, err)
+	defer migration.Close(t.Context())
+	assert.OK(t, run(t.Context(), migration, "BEGIN; LOCK TABLE audit_log, log"))
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if err := l.Append(ctx, drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}); err != nil {
+		t.Fatalf("while other tables are locked, Append returned %v", err)
+	}
+	assert.OK(t, run(t.Context(), migration, "COMMIT"))
+
+	admin("ALTER TABLE keelson.log ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+	if err := l.Scan(t.Context(), drivers.ScanOptions{}, func([]drivers.Entry) error { return nil }); !errors.Is(err, drivers.ErrReadOnly) {
+		t.Errorf("Scan returned %v, want ErrReadOnly", err)
 	}
 }

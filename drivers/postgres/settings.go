@@ -33,7 +33,10 @@ var settings = [...]struct{ name, value string }{
 	{"tcp_user_timeout", "'10s'"},
 	// A statement fails if row-level security applies to it. Hidden rows would otherwise look like damage, or like lost writes.
 	// A policy that allows all rows needs the setting on. This statement knows no schema, so Log.examineRowSecurity has the exact test.
-	{"row_security", "EXISTS (SELECT FROM pg_catalog.pg_policy WHERE " + allowsAllRows + " AND polrelid::pg_catalog.regclass::pg_catalog.text LIKE '%log')::pg_catalog.text"},
+	// It runs before the planner's settings apply. If the planner's scans are off, a plain scan looks so costly that Postgres compiles
+	// the statement, which takes half a second. No setting turns off a sample, and this one has all rows.
+	{"row_security", "EXISTS (SELECT FROM pg_catalog.pg_policy TABLESAMPLE pg_catalog.system (100) WHERE " + allowsAllRows +
+		" AND polrelid::pg_catalog.regclass::pg_catalog.text ~ '(^|[.])log$')::pg_catalog.text"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
 	// The three enable_* settings let Postgres find the log's last row without scanning the whole table. plan_cache_mode and jit keep
@@ -45,8 +48,10 @@ var settings = [...]struct{ name, value string }{
 	{"jit", "'off'"},
 }
 
-// allowsAllRows is a condition for a row of pg_policy.
-const allowsAllRows = "polpermissive AND polcmd = '*' AND pg_catalog.pg_get_expr(polqual, polrelid) = 'true'"
+// allowsAllRows is a condition for a row of pg_policy. pg_get_expr must not get the policy's table, because it would wait for a lock
+// on it, and that table may be another application's. Without a table it can print only a constant.
+const allowsAllRows = "polpermissive AND polcmd = '*' AND " +
+	"CASE WHEN polqual::pg_catalog.text LIKE '_CONST %' THEN pg_catalog.pg_get_expr(polqual, 0) = 'true' ELSE false END"
 
 // conditions maps a setting to an SQL test of whether the server supports that setting.
 // idle_session_timeout needs Postgres 14, and transaction_timeout needs Postgres 17.

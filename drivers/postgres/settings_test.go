@@ -76,6 +76,10 @@ func TestSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
+	plan, err := s.QueryIn(t.Context(), "hostile", "SET jit = on; EXPLAIN (FORMAT JSON) "+tuneSQL)
+	if err != nil || !strings.Contains(plan, `"Plan"`) || strings.Contains(plan, `"JIT"`) {
+		t.Fatalf("the statement that turns jit off must not be compiled itself: %v\n%s", err, plan)
+	}
 	wanted := map[string]string{
 		"client_min_messages": "warning", "synchronous_commit": "on", "statement_timeout": "0", "search_path": "pg_catalog", "plan_cache_mode": "auto",
 		"enable_indexscan": "on", "enable_indexonlyscan": "on", "enable_nestloop": "on", "jit": "off", "row_security": "off",
