@@ -3,6 +3,7 @@ package setupcmd_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
@@ -53,6 +55,23 @@ func TestJoinFindsClosedPorts(t *testing.T) {
 	b.unchanged(func() output { return b.join(token) }).want(t, 1, "a cannot reach b at "+peer, "Allow connections from a to "+peer)
 	wall.closed.Delete(peer)
 	b.join(token).want(t, 0, "Warning: a cannot reach b at "+b.address)
+}
+
+// The status must not advise to trust the CA of a server that has taken a lost member's address.
+func TestStrangerAtAMembersAddress(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	all, stranger := newPair(t), inDir(t, "stranger")
+	all[1].stop()
+	stranger.address = all[1].address
+	stranger.init().want(t, 0)
+	stranger.serve()
+	await.Success(t, "the stranger to be named", func(context.Context) error {
+		if out := all[0].status().stdout; !strings.Contains(out, "in place of") || strings.Contains(out, "certificate_unusable") {
+			return errors.New(out)
+		}
+		return nil
+	})
 }
 
 func TestStatusOfAStoppedService(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -39,12 +40,14 @@ type peerProof struct {
 	name    string // of this member
 	tls     peerTLS
 	promise condition.Promise
+	// pinned is set if the members know each other by their keys, as after keelson init.
+	pinned bool
 	// accepted is the last configuration that another member has accepted.
 	accepted *tls.Config
 }
 
 func (a *assembly) provePeerURLs(c *cluster.Cluster, promise condition.Promise) condition.Proof {
-	p := &peerProof{cluster: c, name: a.opts.Name, tls: a.peerTLS, promise: promise}
+	p := &peerProof{cluster: c, name: a.opts.Name, tls: a.peerTLS, promise: promise, pinned: a.opts.PKIDir != ""}
 	return sparingly(p.prove, func() string {
 		contacts, _ := c.Contacts()
 		if slices.ContainsFunc(contacts, func(to cluster.Contact) bool { return !to.Connected && usesTLS(to) }) {
@@ -103,6 +106,9 @@ func knockAtPeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) 
 
 // fault returns the condition for a failed knock, or false if the member is just down.
 func (p *peerProof) fault(ctx context.Context, to cluster.Contact, err error) (condition.Condition, bool) {
+	if p.pinned && !to.Connected && errors.As(err, new(x509.UnknownAuthorityError)) { // a stranger has its address, which the picture reports
+		return condition.Condition{}, false
+	}
 	if c, ok := p.certificateFault(to, err); ok {
 		if !to.Connected {
 			c.Causes = []condition.Name{condition.MemberAway, condition.NoLeader, condition.AwaitsPartner}
