@@ -36,6 +36,9 @@ const (
 func (p *Process) ownDescription() *picture.Self {
 	o := &p.given
 	s := &picture.Self{Now: o.Machine.Now(), Addresses: look.Addresses(o.Machine), Site: p.conditions.Site()}
+	if hasFiles(o) {
+		s.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
+	}
 	if o.PKIDir != "" {
 		if chain := readCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {
 			s.CertificateEnds = chain[0].NotAfter

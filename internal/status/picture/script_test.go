@@ -76,7 +76,7 @@ type node struct {
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
 	seesNoBackup                 bool
-	blackHole                    bool
+	blackHole, slowElection      bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -119,6 +119,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.hangs = true
 		case "drops-large-packets":
 			n.blackHole = true
+		case "slow-election":
+			n.slowElection = true
 		case "leaving":
 			n.leaving = true
 		case "runs-0.5":
@@ -191,6 +193,9 @@ func (n *node) self() *Self {
 	now := noon.Add(-n.behind)
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
+	if s.ElectionTimeout = time.Second; n.slowElection {
+		s.ElectionTimeout *= 50
+	}
 	if n.onPostgres {
 		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
 	}
