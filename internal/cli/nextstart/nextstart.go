@@ -154,7 +154,7 @@ func (s *Service) faultsOfSettings(ctx context.Context, running *Running) []cond
 			remedy.If("the change is a mistake", remedy.Correct(file)).OrIf("it is planned, and all else is ready for it", remedy.Restart()))
 	case running.HasData && isAbsent(running.DataDir): // only a command sees that the sandbox keeps a mount which the machine has lost
 		return unsafeRestart("the next start would not find "+running.DataDir+", which only the running server still sees",
-			remedy.Do(remedy.Mount("the disk with the data", filepath.Dir(running.DataDir)).Noting("It may belong further up in that path")))
+			remedy.Do(remedy.Mount("the disk with the data", filepath.Dir(running.DataDir)).Noting("It may belong further up in that path. If another disk was mounted over the data, unmount that one instead")))
 	}
 	return nil
 }

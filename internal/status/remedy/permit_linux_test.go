@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 )
@@ -46,6 +47,15 @@ func TestPermitNamesTheObstacle(t *testing.T) {
 	} {
 		if c.step.Target != c.target || c.step.Value != c.value {
 			t.Errorf("got %+v, want the target %s and the value %q", c.step, c.target, c.value)
+		}
+	}
+}
+
+func TestUnitHidesHome(t *testing.T) {
+	plan := Do(Step{Action: ActionPermit, Target: "/home", Value: "enter /home"})
+	for service, want := range map[string]bool{"keelson": true, "": false} {
+		if text := plan.At(Site{Service: service}).String(); strings.Contains(text, "ProtectHome") != want {
+			t.Errorf("with the service %q: got %s", service, text)
 		}
 	}
 }

@@ -189,6 +189,10 @@ func (p Plan) At(site Site) Plan {
 			}
 		case ActionSet, ActionUnset:
 			s.File = site.File
+		case ActionPermit:
+			if site.Service != "" && (s.Target == "/home" || s.Target == "/root") {
+				s.Note = "The unit hides that directory with ProtectHome, whatever its permissions are. So move those files to another place"
+			}
 		case ActionSetUser:
 			if site.User != "" { // chown comes last, because it does its work and still fails if one path is missing or closed to root
 				chown := slices.Concat(Words{s.Value}, site.Dirs, Words{s.Target})
