@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/operator"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
@@ -75,10 +76,11 @@ func tampered(t *testing.T, statement string) (*server, *pg.Server) {
 	u.User = url.User(u.User.Username())
 	file := filepath.Join(t.TempDir(), "password")
 	assert.OK(t, os.WriteFile(file, []byte(password), 0o600))
-	s := serve(t, "--datastore="+u.String(), "--datastore-password-file="+file, "--backup-to="+t.TempDir(), "--backup-continuous=1s")
+	place := t.TempDir()
+	s := serve(t, "--datastore="+u.String(), "--datastore-password-file="+file, "--backup-to="+place, "--backup-continuous=1s")
 	_, err = pb.NewKVClient(s.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("old"), Value: []byte("precious")})
 	assert.OK(t, err)
-	s.put("new", 1)
+	nt.AwaitBackup(t, place, s.put("new", 1))
 	s.awaitStatus(status.sound)
 	_, err = db.Query(t.Context(), statement+" WHERE position('precious' in value) > 0")
 	assert.OK(t, err)

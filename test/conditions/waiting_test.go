@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/launch"
 )
 
 // wantInReport writes the report of a server that is not well.
@@ -33,7 +34,7 @@ func (s *server) order(line string) {
 	args, found := strings.CutPrefix(line, "keelson ")
 	assert.Equal(s.t, found, true)
 	s.await(line, func(ctx context.Context) error {
-		out, err := exec.CommandContext(ctx, s.Binary, strings.Fields(args)...).CombinedOutput()
+		out, err := exec.CommandContext(ctx, launch.Binary(s.t, keelson), strings.Fields(args)...).CombinedOutput()
 		if err != nil {
 			wait.Sleep(ctx, betweenCommands)
 			return errors.New(string(out))

@@ -58,11 +58,18 @@ func diverged(t *testing.T) []*server {
 	all[0].startAgain()
 	all[1].startAgain()
 	all[2].put("lost", 5)
+	term := all[2].state().RaftTerm
 	all[2].stop()
 	all[0].goBack(copies[0])
 	all[1].goBack(copies[1])
-	all[0].startAgain()
-	all[1].startAgain().put("new", 1)
+	for { // the third member must not win an election with a later term
+		all[0].startAgain()
+		if all[1].startAgain().ready().state().RaftTerm > term {
+			break
+		}
+		all[1].stop()
+	}
+	all[1].put("new", 1)
 	all[2].startAgain()
 	return all
 }
