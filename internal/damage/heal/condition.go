@@ -78,7 +78,7 @@ func (h *Healer) rebuild() remedy.Plan {
 	if h.MembersAway() {
 		steps = slices.Concat([]remedy.Step{remedy.Follow(condition.MemberAway)}, steps)
 	}
-	return remedy.If("you have copied what you need with keelson get", steps...).Losing("the damaged data that no backup or other member has")
+	return remedy.If("you have copied what you need with keelson get", steps...).Losing("the damaged data and the latest writes, unless a backup or another member has them")
 }
 
 // plan implements rule HE6.
