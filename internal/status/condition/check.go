@@ -118,7 +118,7 @@ func (l *List) Uses(storage string, places ...string) { l.storage, l.places = st
 
 func (l *List) planForHang() remedy.Plan {
 	const note = "the goroutines in keelson status --report show where the check is stuck"
-	repair := remedy.RepairDisk(cmp.Or(l.storage, "the data directory")).Noting(note)
+	repair := remedy.RepairDisk(cmp.Or(l.storage, remedy.DataDirectory)).Noting(note)
 	if len(l.places) == 0 {
 		return remedy.Do(repair)
 	}
