@@ -26,6 +26,17 @@ func TestText(t *testing.T) {
 	}
 }
 
+func TestCapitalKeepsNames(t *testing.T) {
+	for _, text := range []string{"", "docs/README.md lists them", "keelson.yaml is wrong", "keelson size lists them", "kine's table", "etcd refuses", "pg_hba.conf lacks it"} {
+		if got := Capital(text); got != text {
+			t.Errorf("%q becomes %q", text, got)
+		}
+	}
+	if got := Capital("wait. It ends"); got != "Wait. It ends" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestEachCommandHasItsOwnLine(t *testing.T) {
 	p := Do(Stop(), Call("save the data", "keelson", "snapshot", "save", "a b")).At(packaged).Connected([]string{"--local"})
 	want := []string{"Stop the server:", "  systemctl stop keelson", "Then save the data. Run:", "  keelson snapshot save 'a b' --local"}

@@ -176,9 +176,14 @@ func (p Plan) Screen(here string, wrap func(string) []string) (lines []string) {
 	return lines
 }
 
-// Capital returns a sentence with a capital letter. The name of a program stays as it is.
+// programs has the names that are written in lower case even at the start of a sentence.
+var programs = []string{"keelson", "kine", "etcd", "etcdctl", "etcdutl", "systemd"}
+
+// Capital returns a sentence with a capital letter. The name of a program or of a file stays as it is.
 func Capital(text string) string {
-	if text == "" || strings.HasPrefix(text, "keelson ") || strings.HasPrefix(text, "kine") {
+	word, _, _ := strings.Cut(text, " ")
+	name := strings.TrimSuffix(strings.TrimRight(word, ",:."), "'s")
+	if text == "" || strings.ContainsAny(name, "/._") || slices.Contains(programs, name) {
 		return text
 	}
 	first, size := utf8.DecodeRuneInString(text)
