@@ -130,7 +130,7 @@ var _ = followed(map[string]func(*testing.T){
 	},
 	"a static member was forced beside its cluster": func(t *testing.T) {
 		s := forcedBeside(t)[0]
-		s.operate().takes(condition.RivalCluster, "the cluster of n0 has your data")
+		s.operate().takes(condition.RivalCluster, "stop the server on n2") // either of the other two may report it
 		s.isWellWith("before")
 	},
 	"the writes of a diverged member are not needed": func(t *testing.T) {
