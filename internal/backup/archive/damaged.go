@@ -48,6 +48,14 @@ func (t *Timeline) Marked(o *Object) bool { return t.hasMark(Damaged, o.Name()) 
 // Excuses reports whether an operator has accepted the damage of an object of the timeline.
 func (t *Timeline) Excuses(o *Object) bool { return t.hasMark(Excused, o.Name()) }
 
+// HasMarkedBreak reports whether a verification has found a break that the timeline still has, and that is not excused.
+func (t *Timeline) HasMarkedBreak() bool {
+	return slices.ContainsFunc(t.breaks(), func(fault error) bool {
+		subject := subjectOf(fault)
+		return subject != "" && t.hasMark(Damaged, subject) && !t.hasMark(Excused, subject)
+	})
+}
+
 // Excuse records that an operator has accepted the breaks that a timeline has now, and its damaged objects.
 func (s *Store) Excuse(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
 	var subjects []string
@@ -91,11 +99,11 @@ func (s *Store) setAside(f *Findings) {
 	})
 }
 
-// MarkDamage marks the objects in which Verify has found a fault.
+// MarkDamage marks the damaged objects and the breaks that Verify has found.
 func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
 	for _, f := range all {
 		for _, fault := range f.Faults {
-			if subject := subjectOf(fault); subject != "" && errors.As(fault, new(*BadObjectError)) {
+			if subject := subjectOf(fault); subject != "" {
 				note := s.mark(f.Timeline, Damaged, subject)
 				if err := s.place.PutObject(ctx, note.Name(), Encode(note, nil)); err != nil {
 					return err

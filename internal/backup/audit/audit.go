@@ -133,7 +133,7 @@ type Auditor struct {
 	logged    string // the text in the log that inventory comes from
 	files     map[fileID]*fileState
 	samples   int // counts the calls of sample
-	// marked has the names of the files that keelson backup verify has found damaged, unless they are excused.
+	// marked names the files and timelines in which keelson backup verify has found damage, unless that is excused.
 	marked []string
 
 	mu   sync.Mutex

@@ -332,6 +332,27 @@ func TestAcceptedDamageStaysAccepted(t *testing.T) {
 	}
 }
 
+func TestDeletedDamageCanBeAccepted(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, continuous, "--history-retention=0")
+		s.want("kept")
+		s.write(6, 5500*time.Millisecond)
+		file := s.files("continuous/v1/*/*/log-*")[1]
+		assert.OK(t, os.Truncate(file, 40))
+		assert.Equal(t, s.faults(), 1)
+		s.want("backup_lost")
+		s.accept()
+		s.want("kept")
+
+		assert.OK(t, os.Remove(file))
+		assert.Equal(t, s.faults(), 1)
+		s.want("backup_lost")
+		s.accept()
+		s.want("kept")
+		assert.Equal(t, s.faults(), 0)
+	})
+}
+
 func TestUpkeepLosesNothing(t *testing.T) {
 	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {

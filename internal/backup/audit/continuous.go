@@ -206,6 +206,11 @@ func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condi
 	}
 	files := c.filesOf(timelines, v.Own)
 	c.compareSizes(files)
+	for _, t := range timelines {
+		if t.HasMarkedBreak() { // AU7
+			c.marked = append(c.marked, "the timeline "+t.ID.String())
+		}
+	}
 	if effort == condition.Full && v.Own != nil {
 		b := objectsInBucket
 		if c.Dir != "" {

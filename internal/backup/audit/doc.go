@@ -15,6 +15,7 @@
 //	AU6  An Auditor removes no backup. It asks the Shipper or the Runner for each repair.
 //	AU7  A file that keelson backup verify has marked is damaged until that command removes the mark. It sees more than a server's reads.
 //	     The mark counts as a loss, even if other files have all its moments. A mark of a difference from the server lasts likewise.
+//	     So does a mark of a break in a chain. Whatever makes that command fail can thus be accepted.
 //	     The server records accepted damage in the destination, file by file, because a restore or that command has no inventory.
 //	AU8  A server that is not in charge proves that it could take over: it finds the leader's backup, writes there, and can encrypt.
 //

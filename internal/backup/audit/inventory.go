@@ -161,13 +161,13 @@ func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition
 	}
 	text := fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what)
 	if what == "" {
-		text = "files in " + a.place + " are damaged, although a restore can do without them"
+		text = "files in " + a.place + " are missing or damaged, although a restore can do without them"
 	}
 	back := []remedy.Step{remedy.PutBack("the lost files of " + a.place)}
 	if len(a.marked) > 0 {
 		text += ". keelson backup verify has found damage in " + a.marked[0]
 		if len(a.marked) > 1 {
-			text += fmt.Sprintf(" (%d files in all)", len(a.marked))
+			text += fmt.Sprintf(" (%d places in all)", len(a.marked))
 		}
 		back = append(back, a.Remedies.Verify(verify))
 	}
