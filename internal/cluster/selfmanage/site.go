@@ -309,12 +309,14 @@ func (s Site) Choose(c Choice) (plan remedy.Plan) {
 	default:
 		plan = remedy.If("you keep the other history", steps...).Losing(OnlyOn(s.Name))
 	}
-	revive := s.Recover(c.Survey.newestKept(c.Own, s.Name), "--accept-loss")
+	newest := c.Survey.newestKept(c.Own, s.Name)
+	revive := s.Recover(newest, "--accept-loss")
 	steps = []remedy.Step{revive}
 	if names := members.Names(); len(names) > 0 {
 		steps = []remedy.Step{remedy.Stop().On(names...), remedy.MoveAway(remedy.DataDirectory).On(names...), revive, remedy.Start().On(names...)}
 	}
-	return plan.OrIf("you keep the data of "+s.Name, steps...).Losing("the writes that only the other history has")
+	return plan.OrIf("you keep the data of "+s.Name, steps...).
+		Losing("the writes that only the other history has, and any writes of this history that had not reached " + newest)
 }
 
 // newestKept returns the name of the server that may revive the history of own. name is that of own.
