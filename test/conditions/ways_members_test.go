@@ -133,6 +133,14 @@ var _ = followed(map[string]func(*testing.T){
 		s.operate().takes(condition.RivalCluster, "stop the server on n2") // either of the other two may report it
 		s.isWellWith("before")
 	},
+	"one member has a long election timeout": func(t *testing.T) {
+		all := cluster(t, 3)
+		all[0].put("before", 1)
+		all[2].stop()
+		all[2].startAs(all[2].Syntax, append(slices.Clone(all[2].Flags), "--election-timeout=50000")...).ready()
+		all[0].operate().takes(condition.NoFailover, "--election-timeout=1000 on n2")
+		all[0].isWellWith("before")
+	},
 	"the writes of a diverged member are not needed": func(t *testing.T) {
 		s := diverged(t)[0]
 		s.operate().takes(condition.RivalCluster, "you do not need those writes")

@@ -159,8 +159,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning, Breaks: []Promise{Failover},
-		Meaning: "The members of a two-member cluster have not agreed on their witness, the shared directory or bucket that decides a failover. If one member fails, the other may stop too",
-		Cure:    "[Give both members the same `--witness`](../set-up/two-machines.md#the-witness), and check that both can write to it",
+		Meaning: "If one member fails, the others may stop serving. The members of a two-member cluster have not agreed on their witness, the shared directory or bucket that decides a failover. Or a member has an election timeout of 10 seconds or more, and another has a shorter one",
+		Cure:    "[Give both members the same `--witness`](../set-up/two-machines.md#the-witness), and check that both can write to it. Give all members the same `--election-timeout`",
 	},
 	{
 		Name: NoReplacement, Severity: Warning,

@@ -53,7 +53,7 @@ func (p *Picture) Judge() Verdict {
 		j.judgeSpareBackup(m)
 		j.noteSlowness(m)
 	}
-	j.noteElectionTimeouts()
+	j.judgeElectionTimeouts()
 	j.judgeAbsences()
 	j.correctPlans()
 	j.blameDNS()

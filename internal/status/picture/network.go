@@ -1,7 +1,6 @@
 package picture
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"slices"
@@ -84,19 +83,6 @@ func (j *judge) noteSlowness(m *Machine) {
 	if m.State() == Runs && m.Self == nil && m.Error != "" && opens && !m.anySighting(func(s Sighting) bool { return s.Runs }) {
 		j.Notes = append(j.Notes, m.Name+" accepts new connections, but has not responded on them. If that machine is very busy, ask again later. "+
 			"Otherwise the network drops large packets: lower the MTU on "+m.Name+", or fix the router or the tunnel in between.")
-	}
-}
-
-// noteElectionTimeouts names the server that would delay a failover. It refuses its vote until its own timeout has passed.
-func (j *judge) noteElectionTimeouts() {
-	known := slices.DeleteFunc(slices.Clone(j.Machines), func(m *Machine) bool { return m.Self == nil || m.Self.ElectionTimeout <= 0 })
-	if len(known) == 0 {
-		return
-	}
-	byTimeout := func(a, b *Machine) int { return cmp.Compare(a.Self.ElectionTimeout, b.Self.ElectionTimeout) }
-	if quick, slow := slices.MinFunc(known, byTimeout), slices.MaxFunc(known, byTimeout); byTimeout(quick, slow) != 0 {
-		j.Notes = append(j.Notes, fmt.Sprintf("The election-timeout is %v on %s, but %v on %s. A failover can take as long as the longer one, so set the same on all machines.",
-			slow.Self.ElectionTimeout, slow.Name, quick.Self.ElectionTimeout, quick.Name))
 	}
 }
 

@@ -1,6 +1,7 @@
 package picture
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -76,7 +77,8 @@ type node struct {
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
 	seesNoBackup                 bool
-	blackHole, slowElection      bool
+	blackHole                    bool
+	election                     time.Duration
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -120,7 +122,9 @@ func (w *world) apply(t *testing.T, words []string) {
 		case "drops-large-packets":
 			n.blackHole = true
 		case "slow-election":
-			n.slowElection = true
+			n.election = 50 * time.Second
+		case "patient-election":
+			n.election = 2 * time.Second
 		case "leaving":
 			n.leaving = true
 		case "runs-0.5":
@@ -193,9 +197,7 @@ func (n *node) self() *Self {
 	now := noon.Add(-n.behind)
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
-	if s.ElectionTimeout = time.Second; n.slowElection {
-		s.ElectionTimeout *= 50
-	}
+	s.ElectionTimeout = cmp.Or(n.election, time.Second)
 	if n.onPostgres {
 		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
 	}
