@@ -327,6 +327,9 @@ func (l *Log) tuneSession(ctx context.Context, c *pgconn.PgConn) error {
 
 // recordResult updates the outage and session state with the result of a database call.
 func (l *Log) recordResult(c *pgconn.PgConn, err error) {
+	if hidesRows(err) { // the session's row_security may be older than a policy that allows all rows
+		sessionOf(c).tuned = false
+	}
 	switch {
 	case err == nil || !isTransient(err):
 		if d := l.outage.end(); d > 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
@@ -99,12 +100,17 @@ func TestPolicyThatAllowsAllRows(t *testing.T) {
 	}
 	admin("CREATE ROLE allowed LOGIN PASSWORD 'p'; GRANT CREATE ON DATABASE postgres TO allowed")
 	opts := Options{URL: "postgres://allowed:p@" + s.Address() + "/postgres?sslmode=disable"}
-	open(t, opts)
-	for _, table := range []string{"log", "head", "ledger", "servers"} {
+	l := open(t, opts)
+	for _, table := range []string{"head", "log", "ledger", "servers"} {
 		admin("ALTER TABLE keelson." + table + " ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
 		admin("CREATE POLICY everything ON keelson." + table + " TO allowed USING (true)")
+		open(t, opts)
 	}
-	l := open(t, opts)
+	// The sessions of l are older than the policies.
+	await.Success(t, "a scan", func(ctx context.Context) error {
+		return l.Scan(ctx, drivers.ScanOptions{}, func([]drivers.Entry) error { return nil })
+	})
+	l = open(t, opts)
 	assert.OK(t, l.Append(t.Context(), drivers.End{}, &drivers.Batch{ID: drivers.BatchID{1}, Time: time.Now(), Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}))
 	assert.Equal(t, end(t, l).Position, 1)
 	admin("CREATE POLICY nothing ON keelson.log AS RESTRICTIVE USING (false)")
@@ -130,7 +136,8 @@ func TestPoliciesOfOtherTables(t *testing.T) {
 		assert.OK(t, err)
 	}
 	admin("CREATE ROLE guest LOGIN PASSWORD 'p'; GRANT CREATE ON DATABASE postgres TO guest")
-	admin("CREATE TABLE audit_log (who text); CREATE POLICY everything ON audit_log USING (true)")
+	admin("CREATE TABLE audit_log (who text); CREATE POLICY everything ON audit_log USING (true); GRANT ALL ON audit_log TO guest")
+	admin("CREATE SCHEMA app; CREATE TABLE app.log (who text); CREATE POLICY everything ON app.log USING (true)")
 	admin("CREATE TABLE log (who text); CREATE POLICY own ON log USING (who = current_user)")
 	l := open(t, Options{URL: "postgres://guest:p@" + s.Address() + "/postgres?sslmode=disable"})
 

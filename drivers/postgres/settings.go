@@ -36,7 +36,8 @@ var settings = [...]struct{ name, value string }{
 	// It runs before the planner's settings apply. If the planner's scans are off, a plain scan looks so costly that Postgres compiles
 	// the statement, which takes half a second. No setting turns off a sample, and this one has all rows.
 	{"row_security", "EXISTS (SELECT FROM pg_catalog.pg_policy TABLESAMPLE pg_catalog.system (100) WHERE " + allowsAllRows +
-		" AND polrelid::pg_catalog.regclass::pg_catalog.text ~ '(^|[.])log$')::pg_catalog.text"},
+		" AND pg_catalog.has_table_privilege(polrelid, 'SELECT')" +
+		" AND polrelid::pg_catalog.regclass::pg_catalog.text ~ '(^|[.])(log|head|ledger|servers)$')::pg_catalog.text"},
 	// Use only built-in functions and operators.
 	{"search_path", "'pg_catalog'"},
 	// The three enable_* settings let Postgres find the log's last row without scanning the whole table. plan_cache_mode and jit keep
