@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"slices"
@@ -28,7 +29,8 @@ func Database(err error, c Client) (cause string, _ remedy.Plan) {
 	tell := remedy.Do(remedy.Tell("the administrator of the database").Noting("the logs of the server, and of Postgres or its pooler, have the error"))
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		trust := remedy.Correct("the file that sslrootcert names in the database's URL").On(remedy.AllServers).Noting("It must have the new CA too")
-		return f.Text, remedy.If("Postgres has a certificate of a new CA", trust, remedy.Restart().On(remedy.AllServers)).OrIf("that is not so", tell.Steps()...)
+		plan := remedy.If("Postgres has a certificate of a new CA", trust, remedy.Restart().On(remedy.AllServers))
+		return cmp.Or(f.Text, pgclient.FailedHandshake(err)), plan.OrIf("that is not so", tell.Steps()...)
 	}
 	if f.Text != "" { // something has responded, even if another of several hosts is down
 		return f.Text, tell

@@ -2,12 +2,15 @@ package diagnose_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/status/diagnose"
@@ -141,5 +144,42 @@ func TestUnclassifiedResponse(t *testing.T) {
 		if !strings.Contains(cause, want) || plan[0].Steps[0].Action != remedy.ActionTell {
 			t.Errorf("got %q and %v, want %q", cause, plan, want)
 		}
+	}
+}
+
+func TestNewCAOfTheDatabase(t *testing.T) {
+	slow.Test(t)
+	db := pg.Run(t, pg.Options{TLS: true})
+	trusted := filepath.Join(t.TempDir(), "ca.crt")
+	trust := func(files pg.TLSFiles) {
+		ca, err := os.ReadFile(files.CA)
+		assert.OK(t, errors.Join(err, os.WriteFile(trusted, ca, 0o600)))
+	}
+	trust(db.TLSFiles())
+	url := strings.Replace(db.URL("postgres"), "sslmode=disable", "sslmode=verify-ca&sslrootcert="+trusted, 1)
+	probe := func(ctx context.Context) error { return postgres.Probe(ctx, postgres.Options{URL: url}) }
+	assert.OK(t, probe(t.Context()))
+
+	renewed, err := db.RenewTLS(t.Context())
+	assert.OK(t, err)
+	var plan remedy.Plan
+	await.Success(t, "the cause", func(ctx context.Context) error {
+		var cause string
+		if cause, plan = diagnose.Database(probe(ctx), diagnose.Client{}); !strings.Contains(cause, "unknown authority") {
+			return fmt.Errorf("got %q", cause)
+		}
+		return nil
+	})
+	operator.Follow(t, "no_leader", plan[0], operator.Hands{
+		remedy.ActionCorrect: func(remedy.Step, string) { trust(renewed) },
+		remedy.ActionRestart: func(remedy.Step, string) { assert.OK(t, probe(t.Context())) },
+	})
+}
+
+// A database that stops ends its sessions with these codes. It may then need a start, so they must not count as a response.
+func TestEndOfASession(t *testing.T) {
+	for _, code := range []string{"57P01", "57P02"} {
+		cause, _ := diagnose.Database(&pgconn.PgError{Code: code, Message: "terminating connection"}, diagnose.Client{})
+		assert.Equal(t, cause, "")
 	}
 }
