@@ -137,7 +137,7 @@ var _ = followed(map[string]func(*testing.T){
 		all := cluster(t, 3)
 		all[0].put("before", 1)
 		all[2].stop()
-		all[2].startAs(all[2].Syntax, append(slices.Clone(all[2].Flags), "--election-timeout=50000")...).ready()
+		all[2].startAs(all[2].Syntax, append(slices.Clone(all[2].Flags), "--election-timeout=50000", "--heartbeat-interval=5000")...).ready()
 		all[0].operate().takes(condition.NoFailover, "--election-timeout=1000 on n2")
 		all[0].isWellWith("before")
 	},

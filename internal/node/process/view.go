@@ -38,6 +38,7 @@ func (p *Process) ownDescription() *picture.Self {
 	s := &picture.Self{Now: o.Machine.Now(), Addresses: look.Addresses(o.Machine), Site: p.conditions.Site()}
 	if hasFiles(o) {
 		s.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
+		s.Heartbeat = time.Duration(o.HeartbeatInterval) * time.Millisecond
 	}
 	if o.PKIDir != "" {
 		if chain := readCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {

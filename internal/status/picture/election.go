@@ -17,32 +17,37 @@ const slowFailover = 10 * time.Second
 // A timeout that all voters have is the operator's choice, however long it is.
 func (j *judge) judgeElectionTimeouts() {
 	voters := slices.DeleteFunc(slices.Clone(j.Machines), func(m *Machine) bool { return m.Role != Leader && m.Role != Voter })
-	if len(voters) < 2 || slices.ContainsFunc(voters, func(m *Machine) bool { return m.Self == nil || m.Self.ElectionTimeout <= 0 }) {
-		return
+	if slices.ContainsFunc(voters, func(m *Machine) bool { return m.State() < Runs || j.causes[m.Name] != "" }) {
+		return // that fault comes first, because the restart of another voter could end the quorum
 	}
-	slices.SortStableFunc(voters, func(a, b *Machine) int { return cmp.Compare(a.Self.ElectionTimeout, b.Self.ElectionTimeout) })
+	// A voter of 0.5 does not report its timeout, and counts as quick.
+	known := slices.DeleteFunc(slices.Clone(voters), func(m *Machine) bool { return m.Self == nil || m.Self.ElectionTimeout <= 0 })
+	slices.SortStableFunc(known, func(a, b *Machine) int { return cmp.Compare(a.Self.ElectionTimeout, b.Self.ElectionTimeout) })
 	// At worst the quickest voter fails. The vote of the one that then completes the quorum is the last that counts.
-	quickest, last := voters[0], voters[min(len(voters)/2+1, len(voters)-1)]
-	short, long := quickest.Self.ElectionTimeout, last.Self.ElectionTimeout
-	if short == long {
+	needed := min(len(voters)/2+1, len(voters)-1) - (len(voters) - len(known))
+	if needed <= 0 || known[needed].Self.ElectionTimeout == known[0].Self.ElectionTimeout {
 		return
 	}
-	text := fmt.Sprintf("election-timeout is %v on %s, but %v on %s. A failover can take as long as the longer one", long, last.Name, short, quickest.Name)
-	if long < slowFailover {
-		j.Notes = append(j.Notes, "The "+text+", so set the same on all machines.")
-		return
-	}
-	j.add(last, condition.NoFailover, text,
-		remedy.If("the shorter timeout is right", setElectionTimeout(voters, short)...).OrIf("the longer one is right", setElectionTimeout(voters, long)...))
-}
-
-// setElectionTimeout returns the steps after which all voters have the timeout.
-func setElectionTimeout(voters []*Machine, timeout time.Duration) []remedy.Step {
-	var names []string
-	for _, m := range voters {
-		if m.Self.ElectionTimeout != timeout {
-			names = append(names, m.Name)
+	quickest, last := known[0], known[needed]
+	var slow, values, otherHeartbeat []string
+	for _, m := range known {
+		if m.Self.ElectionTimeout == quickest.Self.ElectionTimeout {
+			continue
+		}
+		slow, values = append(slow, m.Name), append(values, fmt.Sprint(m.Self.ElectionTimeout, " on ", m.Name))
+		if m.Self.Heartbeat != quickest.Self.Heartbeat {
+			otherHeartbeat = append(otherHeartbeat, m.Name)
 		}
 	}
-	return []remedy.Step{remedy.Set("election-timeout", fmt.Sprint(timeout.Milliseconds())).On(names...), remedy.Restart().On(names...)}
+	text := fmt.Sprintf("election-timeout is %v on %s, but %s. So a failover can take %v",
+		quickest.Self.ElectionTimeout, quickest.Name, remedy.List(values), last.Self.ElectionTimeout)
+	if last.Self.ElectionTimeout < slowFailover {
+		j.Notes = append(j.Notes, "The "+text+". Set the same on all machines.")
+		return
+	}
+	steps := []remedy.Step{remedy.Set("election-timeout", fmt.Sprint(quickest.Self.ElectionTimeout.Milliseconds())).On(slow...)}
+	if otherHeartbeat != nil { // a server refuses to start unless five heartbeats fit into its timeout
+		steps = append(steps, remedy.Set("heartbeat-interval", fmt.Sprint(quickest.Self.Heartbeat.Milliseconds())).On(otherHeartbeat...))
+	}
+	j.add(last, condition.NoFailover, text, remedy.Do(append(steps, remedy.Restart().On(slow...))...))
 }

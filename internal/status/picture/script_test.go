@@ -198,6 +198,7 @@ func (n *node) self() *Self {
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
 	s.ElectionTimeout = cmp.Or(n.election, time.Second)
+	s.Heartbeat = s.ElectionTimeout / 10
 	if n.onPostgres {
 		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
 	}

@@ -31,8 +31,9 @@ type Self struct {
 	Site            remedy.Site `json:"site,omitzero"`
 	// Database names the database and the schema with which a server on Postgres works now.
 	Database string `json:"database,omitempty"`
-	// ElectionTimeout is set for a server that may be a member of a Raft cluster.
+	// ElectionTimeout and Heartbeat are set for a server that may be a member of a Raft cluster.
 	ElectionTimeout time.Duration `json:"election_timeout,omitempty"`
+	Heartbeat       time.Duration `json:"heartbeat,omitempty"`
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.
