@@ -4,7 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
+	"log"
 	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -61,17 +66,35 @@ func TestJoinFindsClosedPorts(t *testing.T) {
 func TestStrangerAtAMembersAddress(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
-	all, stranger := newPair(t), inDir(t, "stranger")
-	all[1].stop()
-	stranger.address = all[1].address
-	stranger.init().want(t, 0)
-	stranger.serve()
-	await.Success(t, "the stranger to be named", func(context.Context) error {
-		if out := all[0].status().stdout; !strings.Contains(out, "in place of") || strings.Contains(out, "certificate_unusable") {
-			return errors.New(out)
-		}
-		return nil
-	})
+	for name, occupy := range map[string]func(t *testing.T, address string){
+		"another Keelson": func(t *testing.T, address string) {
+			stranger := inDir(t, "stranger")
+			stranger.address = address
+			stranger.init().want(t, 0)
+			stranger.serve()
+		},
+		"a web server": func(t *testing.T, address string) {
+			client := netip.MustParseAddrPort(address)
+			listener, err := net.Listen("tcp", netip.AddrPortFrom(client.Addr(), client.Port()+1).String())
+			assert.OK(t, err)
+			web := &httptest.Server{Listener: listener, EnableHTTP2: true, Config: &http.Server{ErrorLog: log.New(io.Discard, "", 0)}}
+			web.StartTLS()
+			t.Cleanup(web.Close)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			all := newPair(t)
+			all[1].stop()
+			occupy(t, all[1].address)
+			await.Success(t, "the stranger to be named", func(context.Context) error {
+				if out := all[0].status().stdout; !strings.Contains(out, "in place of") || strings.Contains(out, "certificate_unusable") {
+					return errors.New(out)
+				}
+				return nil
+			})
+		})
+	}
 }
 
 func TestStatusOfAStoppedService(t *testing.T) {

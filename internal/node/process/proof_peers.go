@@ -106,10 +106,9 @@ func knockAtPeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) 
 
 // fault returns the condition for a failed knock, or false if the member is just down.
 func (p *peerProof) fault(ctx context.Context, to cluster.Contact, err error) (condition.Condition, bool) {
-	if p.pinned && !to.Connected && errors.As(err, new(x509.UnknownAuthorityError)) { // a stranger has its address, which the picture reports
-		return condition.Condition{}, false
-	}
-	if c, ok := p.certificateFault(to, err); ok {
+	// A stranger's certificate says nothing about the member. Go checks the name before the CA.
+	stranger := p.pinned && (errors.As(err, new(x509.HostnameError)) || errors.As(err, new(x509.UnknownAuthorityError)))
+	if c, ok := p.certificateFault(to, err); ok && !stranger {
 		if !to.Connected {
 			c.Causes = []condition.Name{condition.MemberAway, condition.NoLeader, condition.AwaitsPartner}
 		}
@@ -169,7 +168,9 @@ func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.C
 		c.Plan = remedy.Do(theirs("one that has a name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname"))
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		c.Text = "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
-		c.Plan = remedy.Do(theirs("a valid one")).OrIf("that certificate is right", trust(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
+		if c.Plan = remedy.Do(theirs("a valid one")); !p.pinned {
+			c.Plan = c.Plan.OrIf("that certificate is right", trust(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
+		}
 	case errors.Is(err, errWrongSource), strings.Contains(alertIn(err), "certificate"):
 		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), errWrongSource.Error())
 		if flaw := p.tls.client.Flaw(); flaw != nil {
