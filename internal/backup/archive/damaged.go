@@ -48,12 +48,20 @@ func (t *Timeline) Marked(o *Object) bool { return t.hasMark(Damaged, o.Name()) 
 // Excuses reports whether an operator has accepted the damage of an object of the timeline.
 func (t *Timeline) Excuses(o *Object) bool { return t.hasMark(Excused, o.Name()) }
 
-// HasMarkedBreak reports whether a verification has found a break that the timeline still has, and that is not excused.
-func (t *Timeline) HasMarkedBreak() bool {
-	return slices.ContainsFunc(t.breaks(), func(fault error) bool {
-		subject := subjectOf(fault)
-		return subject != "" && t.hasMark(Damaged, subject) && !t.hasMark(Excused, subject)
-	})
+// MarkedFaults describes what a verification has found in the timeline, unless that is gone or excused.
+func (t *Timeline) MarkedFaults() (faults []string) {
+	open := func(subject string) bool { return t.hasMark(Damaged, subject) && !t.hasMark(Excused, subject) }
+	for _, fault := range t.breaks() {
+		if open(subjectOf(fault)) {
+			faults = append(faults, "the timeline "+t.ID.String()+" is not whole: "+fault.Error())
+		}
+	}
+	for _, o := range t.all() {
+		if open(o.Name()) {
+			faults = append(faults, o.Name()+" is damaged")
+		}
+	}
+	return faults
 }
 
 // Excuse records that an operator has accepted the breaks that a timeline has now, and its damaged objects.

@@ -167,7 +167,7 @@ func (t *Timeline) unused() (n int) {
 // breaks returns what the names prove to be missing.
 func (t *Timeline) breaks() (faults []error) {
 	if t.Reason == "" {
-		faults = append(faults, errors.New("the claim that began the timeline is missing"))
+		faults = append(faults, &breakError{errors.New("the claim that began the timeline is missing"), "claim"})
 	}
 	for _, b := range t.Bases {
 		// An upload that was interrupted leaves the first parts, in order.

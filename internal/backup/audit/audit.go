@@ -133,7 +133,7 @@ type Auditor struct {
 	logged    string // the text in the log that inventory comes from
 	files     map[fileID]*fileState
 	samples   int // counts the calls of sample
-	// marked names the files and timelines in which keelson backup verify has found damage, unless that is excused.
+	// marked has a clause for each fault that keelson backup verify has found, unless that is excused.
 	marked []string
 
 	mu   sync.Mutex

@@ -353,6 +353,52 @@ func TestDeletedDamageCanBeAccepted(t *testing.T) {
 	})
 }
 
+// The server does not look at these files by itself, or has no inventory that lists them.
+func TestWhatOnlyVerifyFindsCanBeAccepted(t *testing.T) {
+	cutLog := func(s *site) (logs []string) {
+		logs = s.files("continuous/v1/*/*/log-*")
+		s.restart(func() { assert.OK(s.t, os.Truncate(logs[1], 40)) })
+		s.want("backup_lost")
+		s.write(2, 6*time.Second)
+		return logs
+	}
+	for text, damage := range map[string]func(*site){
+		"the claim that began the timeline is missing": func(s *site) {
+			assert.OK(s.t, os.Remove(s.files("continuous/v1/*/*/claim*")[0]))
+		},
+		"is damaged": func(s *site) { // a file behind a gap
+			logs := cutLog(s)
+			assert.OK(s.t, os.Remove(logs[1]))
+			s.want("backup_lost")
+			s.accept()
+			s.want("kept")
+			assert.OK(s.t, os.Truncate(logs[3], 40))
+		},
+		"objects are missing between": func(s *site) {
+			logs := cutLog(s)
+			s.Flags = append(slices.Clone(s.Flags), "--restore-if-empty")
+			s.restart(func() { assert.OK(s.t, errors.Join(os.RemoveAll(s.Dir[0]), os.Remove(logs[1]))) })
+			s.write(2, 6*time.Second)
+		},
+	} {
+		bubble.Run(t, text, func(t *testing.T) {
+			s := newSite(t, 1, continuous, "--history-retention=0")
+			s.want("kept")
+			s.write(6, 5500*time.Millisecond)
+			damage(s)
+			s.want("kept")
+			assert.Equal(t, s.faults(), 1)
+			s.want("backup_lost")
+			if !strings.Contains(s.remedies, text) {
+				t.Errorf("got %s", s.remedies)
+			}
+			s.accept()
+			s.want("kept")
+			assert.Equal(t, s.faults(), 0)
+		})
+	}
+}
+
 func TestUpkeepLosesNothing(t *testing.T) {
 	slow.Test(t)
 	bubble.Test(t, func(t *testing.T) {

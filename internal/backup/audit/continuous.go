@@ -206,10 +206,9 @@ func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condi
 	}
 	files := c.filesOf(timelines, v.Own)
 	c.compareSizes(files)
+	c.marked = nil
 	for _, t := range timelines {
-		if t.HasMarkedBreak() { // AU7
-			c.marked = append(c.marked, "the timeline "+t.ID.String())
-		}
+		c.marked = append(c.marked, t.MarkedFaults()...) // AU7
 	}
 	if effort == condition.Full && v.Own != nil {
 		b := objectsInBucket
@@ -232,18 +231,8 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 	}
 	for _, t := range timelines {
 		for _, o := range t.Used() {
-			f := file{id: idOf(o.Name()), size: o.Size, needed: needed[o], check: func(ctx context.Context, wholeBytes int64) error {
-				return c.shipper.Check(ctx, o, wholeBytes)
-			}}
-			if t.Marked(o) {
-				f.marked, f.excused = o.Name(), t.Excuses(o)
-			}
-			files = append(files, f)
-		}
-		for _, o := range slices.Concat(t.Claims, t.Notes) { // the server does not read these, so only a mark counts
-			if t.Marked(o) {
-				files = append(files, file{id: idOf(o.Name()), size: o.Size, marked: o.Name(), excused: t.Excuses(o)})
-			}
+			check := func(ctx context.Context, wholeBytes int64) error { return c.shipper.Check(ctx, o, wholeBytes) }
+			files = append(files, file{id: idOf(o.Name()), size: o.Size, marked: t.Marked(o), needed: needed[o], check: check})
 		}
 	}
 	return files

@@ -149,7 +149,7 @@ func (a *Auditor) save(ctx context.Context) {
 }
 
 // lost returns the condition backup_lost, and gives the loss an ID. The store is that of a continuous backup, or 0 for snapshots.
-// what names the lost moments, and is "" if other files have them all.
+// what names the lost moments, and is "" if only a mark shows the loss.
 func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition {
 	if a.inventory.Loss == 0 {
 		a.inventory.Loss = LossID(rand.Uint32() | 1)
@@ -159,15 +159,15 @@ func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition
 		verify = "--backup-store=" + store.String()
 		accept = slices.Insert(accept, 0, verify)
 	}
-	text := fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what)
-	if what == "" {
-		text = "files in " + a.place + " are missing or damaged, although a restore can do without them"
+	text := "files in " + a.place + " are missing or damaged"
+	if what != "" {
+		text += ", so " + what + " can no longer be restored"
 	}
 	back := []remedy.Step{remedy.PutBack("the lost files of " + a.place)}
 	if len(a.marked) > 0 {
-		text += ". keelson backup verify has found damage in " + a.marked[0]
+		text += ". keelson backup verify has found that " + a.marked[0]
 		if len(a.marked) > 1 {
-			text += fmt.Sprintf(" (%d places in all)", len(a.marked))
+			text += fmt.Sprintf(" (%d faults in all)", len(a.marked))
 		}
 		back = append(back, a.Remedies.Verify(verify))
 	}

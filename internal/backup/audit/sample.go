@@ -54,10 +54,8 @@ func idOf(name string) fileID { return fileID(xxhash.Sum64String(name)) }
 type file struct {
 	id   fileID
 	size int64
-	// marked is the file's name if keelson backup verify has marked it as damaged.
-	marked string
-	// excused is set if an operator has accepted that damage. The file is then marked too.
-	excused bool
+	// marked is set if keelson backup verify has marked the file as damaged, or an operator has accepted its damage.
+	marked bool
 	// needed is set if a plain restore reads the file.
 	needed bool
 	check  func(ctx context.Context, wholeBytes int64) error
@@ -80,13 +78,9 @@ func (v *inventory) addDamaged(id fileID) {
 // compareSizes takes the files of a listing. A file never changes, so one with a new size is damaged until a read proves it intact.
 func (a *Auditor) compareSizes(files []file) {
 	states := make(map[fileID]*fileState, len(files))
-	a.marked = nil
 	for _, f := range files {
-		if f.marked != "" {
+		if f.marked {
 			a.inventory.addDamaged(f.id)
-		}
-		if f.marked != "" && !f.excused {
-			a.marked = append(a.marked, f.marked)
 		}
 		s := cmp.Or(a.files[f.id], &fileState{size: f.size})
 		if s.size != f.size || f.size == 0 && a.files[f.id] == nil {
@@ -103,7 +97,7 @@ func (a *Auditor) compareSizes(files []file) {
 // It returns an error if a needed file cannot be read. That is errRestive if the file is gone, as after a merge.
 func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed error) {
 	a.samples++
-	files = slices.DeleteFunc(files, func(f file) bool { return f.marked != "" }) // AU7
+	files = slices.DeleteFunc(files, func(f file) bool { return f.marked }) // AU7
 	class := func(f file) int {
 		suspect := a.inventory.Loss != 0 && slices.Contains(a.inventory.Damaged, f.id) // it may have been put back
 		return slices.Index([]bool{f.needed, suspect, true}, true)

@@ -276,6 +276,7 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 		s.marks = marks
 	}
 	var files []file
+	s.marked = nil
 	for _, b := range slices.Backward(l.all) {
 		if !l.owns(b) {
 			continue
@@ -283,8 +284,9 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 		f := file{id: idOf(b.Name()), size: b.Size, needed: b.Name() == l.chosen.Name(), check: func(ctx context.Context, wholeBytes int64) error {
 			return s.check(ctx, b, l, wholeBytes)
 		}}
-		if f.excused = s.marks[source.ExcuseMark(b)]; f.excused || s.marks[source.DamageMark(b)] {
-			f.marked = b.Name()
+		excused := s.marks[source.ExcuseMark(b)]
+		if f.marked = excused || s.marks[source.DamageMark(b)]; f.marked && !excused {
+			s.marked = append(s.marked, b.Name()+" is damaged")
 		}
 		files = append(files, f)
 	}
