@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file knows what the service may do.
@@ -68,7 +70,7 @@ func (a account) give(path string) error {
 
 // These directories follow from ProtectHome, PrivateTmp, PrivateDevices and ProtectSystem in deploy/systemd/keelson.service.
 var (
-	hiddenDirs   = []string{"/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc"}
+	hiddenDirs   = slices.Concat(remedy.HomeDirs, []string{"/tmp", "/var/tmp", "/dev", "/proc"})
 	readOnlyDirs = []string{"/etc", "/usr", "/boot", "/efi"}
 )
 

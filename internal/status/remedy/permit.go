@@ -12,6 +12,9 @@ import (
 // This file has the steps that correct owners and modes. They look at the file system, so the process that was refused must make them.
 // The target of such a step is the path that blocks the access. Its value says all that the server needs.
 
+// HomeDirs are the directories that the unit in deploy/systemd hides from the server with ProtectHome.
+var HomeDirs = []string{"/home", "/root", "/run/user"}
+
 // Access is what a server does with a file.
 type Access string
 

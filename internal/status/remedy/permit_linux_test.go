@@ -54,7 +54,7 @@ func TestPermitNamesTheObstacle(t *testing.T) {
 func TestUnitHidesHome(t *testing.T) {
 	plan := Do(Step{Action: ActionPermit, Target: "/home", Value: "enter /home"})
 	for service, want := range map[string]bool{"keelson": true, "": false} {
-		if text := plan.At(Site{Service: service}).String(); strings.Contains(text, "ProtectHome") != want {
+		if text := plan.At(Site{Service: service}).String(); strings.Contains(text, "ProtectHome") != want || strings.Contains(text, "enter") == want {
 			t.Errorf("with the service %q: got %s", service, text)
 		}
 	}

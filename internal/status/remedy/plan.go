@@ -190,8 +190,10 @@ func (p Plan) At(site Site) Plan {
 		case ActionSet, ActionUnset:
 			s.File = site.File
 		case ActionPermit:
-			if site.Service != "" && (s.Target == "/home" || s.Target == "/root") {
-				s.Note = "The unit hides that directory with ProtectHome, whatever its permissions are. So move those files to another place"
+			if site.Service != "" && slices.Contains(HomeDirs, s.Target) {
+				const note = "The unit hides that directory with ProtectHome, whatever its permissions are. " +
+					"So the files must move to another place, and the server needs a restart"
+				return Correct("each setting that has a path in " + s.Target).On(s.Machines...).Noting(note)
 			}
 		case ActionSetUser:
 			if site.User != "" { // chown comes last, because it does its work and still fails if one path is missing or closed to root
