@@ -26,7 +26,7 @@ func TestUnfitStandby(t *testing.T) {
 		"an unsafe restart": {set: holds(condition.RestartUnsafe), want: Refused},
 		"a later condition": {set: holds("unheard_of"), want: Refused},
 		"what a cutover cures, or cannot make worse": {
-			set: holds(condition.Standby, condition.NoBackup, condition.SourceUnusable, condition.FullSoon, condition.SlowDisk), want: Owner, cuts: 1,
+			set: holds(condition.Standby, condition.NoBackup, condition.SourceUnusable, condition.FullSoon, condition.SlowDisk, condition.ClientsRefused), want: Owner, cuts: 1,
 		},
 		"a small disk": {
 			set:  func(f *fake) { f.servers[0].disk = &usagepb.Disk{FreeBytes: 12e6, TotalBytes: 64e6} },
