@@ -81,10 +81,16 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 	return s
 }
 
-// absence returns the usual words for a machine without a server, unless its package waits to be set up.
+// absence returns the usual words for a machine without a server, unless its package waits to be set up, or its unit is at fault.
 func absence(ctx context.Context, p *command.Program, usual string) string {
-	if s := nextstart.Find(ctx, p); s != nil && s.IsNew() {
+	switch s := nextstart.Find(ctx, p); {
+	case s == nil:
+	case s.IsNew():
 		return setUp
+	case s.PID != 0: // it runs where the command cannot reach it
+		if found := s.Obstacles(ctx, new(nextstart.Running)); len(found) > 0 {
+			return "keelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
+		}
 	}
 	return usual
 }

@@ -87,21 +87,24 @@ func (p *Layout) lacks(path string) bool {
 	return filepath.IsAbs(path) && !strings.Contains(path, "%") && errors.Is(err, fs.ErrNotExist)
 }
 
-// madeDirs has the settings for which systemd creates directories at a start, and their places.
-var madeDirs = map[string]string{
+// dirSettings has the settings for which systemd creates directories at a start, and their places.
+var dirSettings = map[string]string{
 	"RuntimeDirectory": "/run", "StateDirectory": "/var/lib", "CacheDirectory": "/var/cache", "LogsDirectory": "/var/log", "ConfigurationDirectory": "/etc",
+}
+
+// madeDirs returns the directories that a start creates for the server.
+func (u unit) madeDirs() (dirs []string) {
+	for key, place := range dirSettings {
+		for _, name := range splitQuoted(u.one(key)) {
+			dirs = append(dirs, filepath.Join(place, name))
+		}
+	}
+	return dirs
 }
 
 // makes reports whether a start creates a directory.
 func (u unit) makes(dir string) bool {
-	for key, place := range madeDirs {
-		for _, name := range splitQuoted(u.one(key)) {
-			if strings.HasPrefix(filepath.Join(place, name)+"/", filepath.Clean(dir)+"/") {
-				return true
-			}
-		}
-	}
-	return false
+	return slices.ContainsFunc(u.madeDirs(), func(made string) bool { return strings.HasPrefix(made+"/", filepath.Clean(dir)+"/") })
 }
 
 func (p *Layout) lacksUnit(ctx context.Context, name string) bool {

@@ -24,6 +24,8 @@ type Failure struct {
 	At time.Time
 	// Why is the server's last error, or else what systemd says.
 	Why string
+	// Started is set if the server failed only after it had become ready.
+	Started bool
 }
 
 // Failures returns the latest failures since the boot, the oldest first. It returns none if the caller may not read the journal.
@@ -37,6 +39,7 @@ func (p *Layout) Failures(ctx context.Context) (all []Failure) {
 		"--output-fields=MESSAGE,_PID,UNIT_RESULT,EXIT_CODE,JOB_TYPE")
 	var said []string
 	var exit string
+	var started bool
 	for line := range strings.Lines(out) {
 		var e struct {
 			Message string `json:"MESSAGE"`
@@ -62,11 +65,13 @@ func (p *Layout) Failures(ctx context.Context) (all []Failure) {
 			}
 			why := fmt.Sprintf("%.600s", printable.Escape(cmp.Or(lastError(said), exit, text)))
 			if e.Result != "start-limit-hit" && (exit != "" || e.Result != "exit-code") { // systemd repeats the result when it gives up
-				all = append(all, Failure{time.UnixMicro(e.Micros), strings.TrimRight(why, ". ")})
+				all = append(all, Failure{time.UnixMicro(e.Micros), strings.TrimRight(why, ". "), started})
 			}
 			said, exit = nil, ""
 		case strings.HasPrefix(text, "Starting "):
-			said, exit = nil, ""
+			said, exit, started = nil, "", false
+		case strings.HasPrefix(text, "Started "):
+			started = true
 		}
 	}
 	return all

@@ -18,6 +18,7 @@ const (
 	showTimeout = time.Minute
 	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
 		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups," +
+		"ProtectHome,ProtectSystem,PrivateTmp,PrivateNetwork,InaccessiblePaths,ReadOnlyPaths,BindPaths," +
 		"RuntimeDirectory,StateDirectory,CacheDirectory,LogsDirectory,ConfigurationDirectory"
 )
 

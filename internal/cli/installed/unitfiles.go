@@ -106,7 +106,8 @@ func (u unit) assign(text string) {
 func (u unit) set(section, key, value string) {
 	shown := value
 	switch optional := strings.HasPrefix(value, "-"); section + key {
-	case "[Service]User", "[Service]Group", "[Service]WorkingDirectory":
+	case "[Service]User", "[Service]Group", "[Service]WorkingDirectory",
+		"[Service]ProtectHome", "[Service]ProtectSystem", "[Service]PrivateTmp", "[Service]PrivateNetwork":
 		delete(u, key)
 	case "[Service]ExecStart", "[Service]ExecStartPre":
 		line := strings.TrimLeft(value, "-@:+!")
@@ -118,10 +119,11 @@ func (u unit) set(section, key, value string) {
 		host, _ := os.Hostname() // the name then has no value
 		short, _, _ := strings.Cut(host, ".")
 		shown = requote(strings.NewReplacer("%%", "%%", "%H", host, "%l", short).Replace(value))
-	case "[Service]UnsetEnvironment", "[Service]ReadWritePaths", "[Service]SupplementaryGroups", "[Unit]Requires", "[Install]WantedBy":
+	case "[Service]UnsetEnvironment", "[Service]ReadWritePaths", "[Service]SupplementaryGroups", "[Unit]Requires", "[Install]WantedBy",
+		"[Service]InaccessiblePaths", "[Service]ReadOnlyPaths", "[Service]BindPaths":
 		shown = requote(value)
 	default:
-		if madeDirs[key] == "" {
+		if dirSettings[key] == "" {
 			return
 		}
 	}

@@ -87,7 +87,7 @@ func Proof(ctx context.Context, p *command.Program, running Running) condition.P
 		found := slices.DeleteFunc(s.faults(ctx, &running), func(c condition.Condition) bool {
 			return slices.ContainsFunc(harmless, func(old condition.Condition) bool { return old.Text == c.Text })
 		})
-		if found = append(found, s.disabled()...); len(found) > 0 {
+		if found = slices.Concat(found, s.conflictsWithSandbox(ctx), s.disabled()); len(found) > 0 {
 			return condition.KeptUnless(found[0])
 		}
 		if refused, ok := errors.AsType[*fs.PathError](s.Unread); ok && errors.Is(refused, fs.ErrPermission) {
@@ -101,7 +101,7 @@ func Proof(ctx context.Context, p *command.Program, running Running) condition.P
 
 // Obstacles returns the first reason for which the next start would fail, or would not take place. running is nil for a stopped server.
 func (s *Service) Obstacles(ctx context.Context, running *Running) []condition.Condition {
-	found := s.faults(ctx, running)
+	found := append(s.faults(ctx, running), s.conflictsWithSandbox(ctx)...)
 	if len(found) == 0 {
 		found = s.failure(ctx, running)
 	}
@@ -186,6 +186,9 @@ func (s *Service) failure(ctx context.Context, running *Running) []condition.Con
 	}
 	text, all := "keelson.service has failed", s.Failures(ctx)
 	if !failed {
+		if s.State.Active == "active" { // this start has succeeded, so whatever kept earlier ones from that is gone
+			all = slices.DeleteFunc(all, func(f installed.Failure) bool { return !f.Started })
+		}
 		if len(all) < loopFailures || time.Since(all[len(all)-loopFailures].At) > loopTime {
 			return nil
 		}

@@ -117,6 +117,40 @@ func TestServerTestsItsUnit(t *testing.T) {
 	}
 }
 
+// A server starts in spite of these conflicts, so they must count although they are older than its start.
+func TestSandbox(t *testing.T) {
+	for _, c := range []struct{ unit, backup, want string }{
+		{"", "/srv/b", ""},
+		{"", "/var/tmp/b", "PrivateTmp replaces /var/tmp"},
+		{"ReadWritePaths=-/var/tmp/b", "/var/tmp/b", "PrivateTmp replaces /var/tmp"},
+		{"BindPaths=/srv/b:/var/tmp/b", "/var/tmp/b", ""},
+		{"PrivateTmp=false", "/var/tmp/b", ""},
+		{"", "/run/user/b", "ProtectHome"},
+		{"", "/etc/b", "ProtectSystem"},
+		{"ProtectSystem=true", "/etc/b", ""},
+		{"ProtectSystem=strict", "/srv/b", "ProtectSystem"},
+		{"ProtectSystem=strict\nReadWritePaths=-/srv", "/srv/b", ""},
+		{"ProtectSystem=strict\nReadWritePaths=-/mnt", "/link/b", ""},
+		{"ProtectSystem=strict\nProtectHome=no", "/run/user/b", ""},
+		{"ProtectSystem=strict", "/var/lib/keelson/b", ""},
+		{"ReadOnlyPaths=/srv/b\nReadWritePaths=-/srv", "/srv/b", "ReadOnlyPaths"},
+		{"InaccessiblePaths=-/srv", "/srv/b", "InaccessiblePaths"},
+		{"PrivateNetwork=on", "/srv/b", ""},
+		{"PrivateNetwork=on\nEnvironment=ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:0 ETCD_ADVERTISE_CLIENT_URLS=http://a:1", "/srv/b", "PrivateNetwork"},
+	} {
+		r := newRoot(t)
+		r.write("/mnt/file", "")
+		assert.OK(t, os.Symlink("mnt", r.dir+"/link"))
+		r.write(envFile, "KEELSON_BACKUP_CONTINUOUS=5s\nKEELSON_BACKUP_TO="+r.dir+c.backup)
+		r.write(dropIn, "[Service]\n"+c.unit)
+		prove := r.start()
+		found := prove().Against
+		if text := fmt.Sprint(found); (len(found) == 0) != (c.want == "") || !strings.Contains(text, c.want) {
+			t.Errorf("%q with %s: found %s, want %q", c.unit, c.backup, text, c.want)
+		}
+	}
+}
+
 func TestHarmlessChanges(t *testing.T) {
 	r := newRoot(t)
 	r.write("/run/systemd/system/keelson.service.d/hidden.conf", "[Service]\nReadWritePaths=/outside-of-the-sandbox")
@@ -180,6 +214,7 @@ func TestReasonOfTheLastFailure(t *testing.T) {
 			record("1", "keelson.service: Failed with result 'exit-code'.", `,"UNIT_RESULT":"exit-code"`)
 	}
 	const starting, failing = `{"level":"info","msg":"starting"}`, `{"level":"error","msg":"cannot start","error":"nobody foresaw this"}`
+	started := record("1", "Starting keelson.service", "") + record("1", "Started keelson.service", "")
 	for _, c := range []struct {
 		journal, want string
 		running       *Running
@@ -189,14 +224,23 @@ func TestReasonOfTheLastFailure(t *testing.T) {
 		{run("exited", starting, "panic: oops", "goroutine 1", "a", "b", "c"), "keelson.service has failed: panic: oops", nil},
 		{run("exited", "Failed at step EXEC."), "keelson.service has failed: Failed at step EXEC", nil},
 		{run("killed", failing), "keelson.service has failed: Main process exited, code=killed", nil},
-		{strings.Repeat(run("exited", failing), 3), "keelson.service keeps restarting, 7 times so far: nobody foresaw this", new(Running)},
-		{run("exited", failing), "", new(Running)},
+		{strings.Repeat(run("exited", failing), 3), "", new(Running)},
+		{strings.Repeat(started+run("exited", failing), 3), "keelson.service keeps restarting, 7 times so far: nobody foresaw this", new(Running)},
+		{started + run("exited", failing), "", new(Running)},
 	} {
 		m := fakesystemd.New(t, nil)
 		m.Unit["SubState"], m.Unit["NRestarts"] = "auto-restart", "7"
+		systemctl := m.Systemctl
+		if c.running != nil {
+			m.Unit["SubState"] = "running"
+			systemctl = func(ctx context.Context, args ...string) (string, error) {
+				out, err := m.Systemctl(ctx, args...)
+				return strings.Replace(out, "=inactive", "=active", 1), err
+			}
+		}
 		journalctl := func(context.Context, ...string) (string, error) { return c.journal, nil }
 		var got string
-		for _, found := range Find(t.Context(), &command.Program{Root: m.Root, Systemctl: m.Systemctl, Journalctl: journalctl}).Obstacles(t.Context(), c.running) {
+		for _, found := range Find(t.Context(), &command.Program{Root: m.Root, Systemctl: systemctl, Journalctl: journalctl}).Obstacles(t.Context(), c.running) {
 			got += found.Text
 		}
 		assert.Equal(t, got, c.want)

@@ -92,11 +92,16 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
 	path := p.at.Dir()
-	if dir := s.sandboxed(path, hiddenDirs); dir != "" {
-		return fmt.Errorf("the service's sandbox hides %s. %s", dir, elsewhere)
-	}
-	if dir := s.sandboxed(path, readOnlyDirs); dir != "" {
-		return fmt.Errorf("%s is read-only in the service's sandbox. %s", dir, elsewhere)
+	switch b := s.barrierTo(path); {
+	case s.place.UnderSystemd && (within(s.p.Root+"/dev", path) || within(s.p.Root+"/proc", path)):
+		return errors.New("it is not on a disk. " + elsewhere)
+	case b == nil:
+	case b.Hides:
+		return fmt.Errorf("the service's sandbox hides %s. %s", b.Dir, elsewhere)
+	case b.Dir == "/":
+		return fmt.Errorf("the unit's %s makes it read-only. Add ReadWritePaths=-%s to the unit", b.Setting, path)
+	default:
+		return fmt.Errorf("%s is read-only in the service's sandbox. %s", b.Dir, elsewhere)
 	}
 	if within(s.place.DataDir, path) || within(s.place.PKIDir, path) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)

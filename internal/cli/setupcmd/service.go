@@ -6,12 +6,12 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 )
 
 // This file knows what the service may do.
@@ -68,26 +68,15 @@ func (a account) give(path string) error {
 	return os.Lchown(path, a.uid, a.gid)
 }
 
-// These directories follow from ProtectHome, PrivateTmp, PrivateDevices and ProtectSystem in deploy/systemd/keelson.service.
-var (
-	hiddenDirs   = slices.Concat(remedy.HomeDirs, []string{"/tmp", "/var/tmp", "/dev", "/proc"})
-	readOnlyDirs = []string{"/etc", "/usr", "/boot", "/efi"}
-)
-
-// sandboxed returns the one of dirs that has a path, or that its links lead to. It returns "" with --dir, where no sandbox exists.
-func (s *setup) sandboxed(path string, dirs []string) string {
-	if !s.place.UnderSystemd {
-		return ""
+// barrierTo returns what the service's sandbox puts before a path, or before the one that its links lead to. It returns nil with --dir.
+func (s *setup) barrierTo(path string) *installed.Barrier {
+	if b := s.sandbox.BarrierTo(mounts.Resolve(path)); b != nil {
+		return b
 	}
-	target, _ := filepath.EvalSymlinks(nearestExisting(path)) // the caller's next step reports the error
-	i := slices.IndexFunc(dirs, func(dir string) bool {
-		dir = filepath.Join(s.p.Root, dir)
-		return within(dir, path) || within(dir, target)
-	})
-	if i < 0 {
-		return ""
+	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides { // the server can follow a link that it cannot change
+		return b
 	}
-	return dirs[i]
+	return nil
 }
 
 func within(dir, path string) bool { return strings.HasPrefix(path+"/", dir+"/") }
@@ -105,7 +94,10 @@ func nearestExisting(path string) string {
 // serviceCanRead reports whether the service can read a file for as long as it runs.
 func (s *setup) serviceCanRead(path string) bool {
 	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() || within("/dev", path) || within("/proc", path) || s.sandboxed(path, hiddenDirs) != "" {
+	if err != nil || !info.Mode().IsRegular() || within("/dev", path) || within("/proc", path) {
+		return false
+	}
+	if b := s.barrierTo(path); b != nil && b.Hides {
 		return false
 	}
 	return s.service.act(func() error {

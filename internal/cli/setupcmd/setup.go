@@ -49,6 +49,7 @@ type setup struct {
 	place   *installed.Layout
 	launch  installed.Launch // before this run has changed it
 	service account
+	sandbox installed.Sandbox
 	self    pki.Self
 	at      address
 
@@ -86,6 +87,7 @@ func begin(ctx context.Context, p *command.Program, tools Tools, flags machineFl
 	if me := os.Geteuid(); me != 0 && me != s.service.uid {
 		return nil, fmt.Errorf("the server will run as %v, so only root can set it up: use sudo, or give --dir with a directory of your own", s.service)
 	}
+	s.sandbox = s.place.Sandbox(ctx)
 	warnOfVariables(p)
 	if err := installed.CheckLinks(s.place.DataDir, s.place.PKIDir); err != nil {
 		return nil, err

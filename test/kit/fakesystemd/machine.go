@@ -53,6 +53,9 @@ func New(t testing.TB, serve func(ctx context.Context, args, environ []string) i
 		"Group":            strconv.Itoa(os.Getegid()),
 		"Environment":      "ETCD_NAME=" + Hostname + " ETCD_DATA_DIR=" + m.Root + "/var/lib/keelson/data",
 		"EnvironmentFiles": m.Root + "/etc/keelson/keelson.env (ignore_errors=yes)",
+		"ProtectHome":      "yes",
+		"ProtectSystem":    "full",
+		"PrivateTmp":       "yes",
 	}
 	m.SetExecStart("/usr/bin/keelson")
 	t.Cleanup(m.stop)
