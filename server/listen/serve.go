@@ -110,6 +110,9 @@ func NewServer(o ServerOptions) *Server {
 	return s
 }
 
+// AtLimit reports whether the server has as many connections as it may. New ones then wait.
+func (s *Server) AtLimit() bool { return len(s.slots) == cap(s.slots) }
+
 // maxSlots caps the default connection limit. A large limit costs no memory, because Server.slots holds empty structs.
 const maxSlots = 1 << 20
 

@@ -12,8 +12,11 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -37,6 +40,32 @@ func socketDeleted(t *testing.T) situation {
 func wrongPortAdvertised(t *testing.T) situation {
 	return situation{server: serve(t, "--advertise-client-urls=http://"+ports.Address(t))}
 }
+
+var _ = followed(map[string]func(*testing.T){
+	"a client holds all connections that the limit of open files allows": func(t *testing.T) {
+		s := newServer(t)
+		s.Wrapper = []string{"prlimit", "--nofile=170"}
+		s.start().ready().put("before", 1)
+		var held []*grpc.ClientConn
+		for i := range 30 {
+			held = append(held, s.Dial(t))
+			held[i].Connect()
+		}
+		s.await("the server to notice", func(ctx context.Context) error { // its regular check would take half a minute
+			o, err := usagepb.NewUsageClient(s.conn).Overview(ctx, &usagepb.OverviewRequest{ProveMs: 3000})
+			if !strings.Contains(o.String(), "its limit of open files") {
+				return fmt.Errorf("got %v and %v", o.GetConditions(), err)
+			}
+			return nil
+		})
+		s.operate().with(remedy.ActionStopOther, func(remedy.Step, string) {
+			for _, conn := range held {
+				conn.Close()
+			}
+		}).takes(condition.URLUnusable, "stop those clients")
+		s.isWellWith("before")
+	},
+})
 
 // leased is a server on a machine with a network of its own, whose address the test changes.
 type leased struct {

@@ -44,6 +44,7 @@ const (
 var (
 	errNotGRPC = errors.New("the response is not gRPC")
 	errStarved = errors.New("this machine is too busy")
+	errAtLimit = errors.New("the server has as many connections as its limit of open files allows")
 
 	knocksCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not finished in time"}
 )
@@ -207,7 +208,7 @@ func timedOut(err error) bool {
 }
 
 func outOfFiles(err error) bool {
-	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, errAtLimit)
 }
 
 // describeKnock returns the cause of a failed knock. It omits the source port, because a condition is logged whenever its text changes.

@@ -54,6 +54,8 @@ type clientProof struct {
 	own         *ownAddresses
 	// members returns the number of the store's servers.
 	members func() int
+	// atLimit reports whether the server takes no further connection.
+	atLimit func() bool
 	// worked has the targets that have ever answered, slow those whose last knock was late, and mute those that were late at a long knock too.
 	worked, slow, mute map[clientTarget]bool
 }
@@ -85,6 +87,7 @@ func (t clientTarget) ip(err error) netip.Addr {
 func (a *assembly) proveClientURLs() condition.Proof {
 	p := newClientProof(clientURLSettingsOf(&a.opts, a.host), func() (endpoints, bool) { return a.front.endpoints, a.front.accepting.Load() })
 	p.members = func() int { return len(a.group.Members()) }
+	p.atLimit = func() bool { return a.front.accepting.Load() && a.front.clients.AtLimit() }
 	return p.proof()
 }
 
@@ -103,12 +106,14 @@ func (h *Hosting) ServingProof() condition.Proof {
 func newClientProof(s clientURLSettings, bound func() (endpoints, bool)) *clientProof {
 	return &clientProof{
 		clientURLSettings: s, bound: bound, inContainer: s.machine.Network == nil && inContainer(),
-		own: newOwnAddresses(s.machine), members: func() int { return 1 },
+		own: newOwnAddresses(s.machine), members: func() int { return 1 }, atLimit: func() bool { return false },
 		worked: map[clientTarget]bool{}, slow: map[clientTarget]bool{}, mute: map[clientTarget]bool{},
 	}
 }
 
-func (p *clientProof) proof() condition.Proof { return sparingly(p.prove, p.own.refresh) }
+func (p *clientProof) proof() condition.Proof {
+	return sparingly(p.prove, func() string { return fmt.Sprint(p.own.refresh(), p.atLimit()) })
+}
 
 func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 	sockets, accepting := p.bound()
@@ -148,6 +153,8 @@ func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 func (p *clientProof) judge(ctx context.Context, t clientTarget, err error) condition.Evidence {
 	ip := t.ip(err)
 	switch {
+	case late(err) && p.atLimit():
+		return condition.KeptUnless(urlUnusable(t.url, errAtLimit, nil))
 	case p.hasLost(ip, t) && (failedDial(err) != nil || !late(err)) && !outOfFiles(err):
 		return condition.KeptUnless(p.lostAddress(ip, t))
 	case t.advertised && !p.worked[t] && p.mayBeTranslated(err) && (p.inContainer || !p.own.isNear(ip)):
