@@ -107,3 +107,16 @@ func TestNoSpaceNamesBothSteps(t *testing.T) {
 		}
 	}
 }
+
+func TestNoSpaceFollowsTheSmallestQuota(t *testing.T) {
+	for quota, want := range map[int64]string{1e6: "--quota-backend-bytes=600000000", 8: "means 8 bytes"} {
+		a, b := well("a"), well("b")
+		b.QuotaBytes = quota
+		for _, o := range []overview{a, b} {
+			o.Alarms, o.LiveBytes = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}, 200e6
+		}
+		if first := Join(a, b)[0].Plan[:1].String(); !strings.Contains(first, want) {
+			t.Errorf("got %s, want %s", first, want)
+		}
+	}
+}

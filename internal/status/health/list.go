@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -64,7 +65,11 @@ func FromEtcdAPI(o *usagepb.OverviewResponse) bool {
 // Join returns the conditions of all these servers, the most urgent first. What several of them report stands once.
 func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 	all := []Entry{}
-	for _, o := range overviews {
+	// A condition of the whole store gets the words of the first server. If space is short, the smallest quota decides.
+	byQuota := func(a, b *usagepb.OverviewResponse) int {
+		return cmp.Compare(cmp.Or(a.QuotaBytes, math.MaxInt64), cmp.Or(b.QuotaBytes, math.MaxInt64))
+	}
+	for _, o := range slices.SortedStableFunc(slices.Values(overviews), byQuota) {
 		listed := o.Conditions
 		if !o.HasConditions {
 			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup && FromEtcdAPI(o) })
