@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -10,6 +11,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
@@ -87,6 +89,24 @@ func namesNoFile(t TLS) bool {
 	return reflect.ValueOf(t).IsZero()
 }
 
+// flagOf returns the first flag that keeps pkiDefaults from filling in the settings of a port, or "".
+func flagOf(given TLS, prefix string) string {
+	for field, value := range reflect.ValueOf(given).Fields() {
+		name := field.Tag.Get("json")
+		if name == "client-cert-auth" || value.IsZero() {
+			continue
+		}
+		switch {
+		case strings.HasPrefix(name, "allowed-"):
+			return "--" + cmp.Or(prefix, "client-") + "cert-" + name
+		case name == "crl-file":
+			return "--" + cmp.Or(prefix, "client-") + name
+		}
+		return "--" + prefix + name
+	}
+	return ""
+}
+
 // nextPort returns the peer URLs that "keelson init" would choose for the client URLs with https.
 func nextPort(clients URLs) (peers URLs) {
 	for _, u := range clients {
@@ -103,7 +123,8 @@ func (o *Options) validatePKI() error {
 	}
 	switch client, peer := o.pkiTLS(); {
 	case !reflect.DeepEqual(o.ClientTLS, client) || !reflect.DeepEqual(o.PeerTLS, peer):
-		return errors.New("--pki-dir has the certificates of both ports, so other settings for TLS files would have no effect: remove them, or remove --pki-dir")
+		given := cmp.Or(flagOf(o.ClientTLS, ""), flagOf(o.PeerTLS, "peer-"))
+		return errors.New(given + " would have no effect, because --pki-dir has the certificates of both ports: remove it")
 	case o.Peers != o.pkiPeers() || o.InitialSize != 0:
 		return errors.New("--pki-dir has the list of machines, so --peers and --initial-size would have no effect: remove them. Add machines with keelson member invite")
 	case o.InMemory():
