@@ -252,6 +252,7 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 	n.log.background.Go(func() {
 		n.logger.Info("this member is far behind; fetching a copy of the database", "from", fmt.Sprintf("%x", from))
 		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap, &f.vetting)
+		n.log.copyTooLarge.Store(errors.Is(err, drivers.ErrNoSpace))
 		if err != nil {
 			n.logger.Warn("copying the database was interrupted", "from", fmt.Sprintf("%x", from), "error", err)
 		}
@@ -264,6 +265,9 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 		})
 	})
 }
+
+// CopyTooLarge reports whether the last attempt to fetch a copy of the database has filled the disk.
+func (l *Log) CopyTooLarge() bool { return l.copyTooLarge.Load() }
 
 // giveCopy tells Raft about a copy that has been fetched completely. It passes the copy's marker to Raft in a MsgSnap, as if the
 // current leader had sent the message. While no leader is known, the marker is held back. giveCopy fails if the copy has another history.

@@ -78,6 +78,7 @@ type Log struct {
 	saveRequests      chan struct{}
 	raftLog, database diskState
 	inReserve         atomic.Bool // see room.go
+	copyTooLarge      atomic.Bool
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies

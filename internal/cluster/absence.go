@@ -42,6 +42,10 @@ func (c *Cluster) Absence() store.Absence {
 			}
 		}
 	}
+	if len(away) == 0 && c.log.CopyTooLarge() {
+		a.WhyNoLeader = "this member needs a copy of the database, which does not fit on its disk"
+		a.OfLeader = remedy.Do(remedy.FreeSpace(c.flags.DataDir).Noting("The member then tries again by itself"))
+	}
 	return a
 }
 

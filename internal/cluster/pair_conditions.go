@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -74,9 +75,13 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 			text += ": " + f.pact.Error()
 		}
 		both := p.memberPeers(0).Names()
-		add(condition.NoFailover, text, remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
+		plan := remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
 			OrIf("the members do not have the same witness", shareWitness(both)...).
-			OrIf("a member cannot use the witness", remedy.Follow(condition.WitnessFailing)))
+			OrIf("a member cannot use the witness", remedy.Follow(condition.WitnessFailing))
+		if dir := fmt.Sprint(p.place); filepath.IsAbs(dir) {
+			plan = plan.OrIf("the witness is on a share that one member has not mounted", remedy.MountShare(dir).On("that member"))
+		}
+		add(condition.NoFailover, text, plan)
 	}
 	return all
 }

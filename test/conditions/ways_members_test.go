@@ -2,15 +2,20 @@ package conditions
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/operator"
 )
@@ -140,6 +145,32 @@ var _ = followed(map[string]func(*testing.T){
 		all[2].startAs(all[2].Syntax, append(slices.Clone(all[2].Flags), "--election-timeout=50000", "--heartbeat-interval=5000")...).ready()
 		all[0].operate().takes(condition.NoFailover, "--election-timeout=1000 on n2")
 		all[0].isWellWith("before")
+	},
+	"one member takes larger requests": func(t *testing.T) {
+		all := cluster(t, 2)
+		all[0].put("before", 1)
+		all[1].startAs(all[1].Syntax, append(slices.Clone(all[1].Flags), "--max-request-bytes=4000000")...).ready()
+		all[0].operate().takes(condition.NoFailover, "--max-request-bytes=4000000 on n0")
+		all[0].isWellWith("before")
+	},
+	"the store does not fit on a new member's disk": func(t *testing.T) {
+		s, learner := cluster(t, 1)[0], newServer(t)
+		s.put("before", 1)
+		for i := range 8 {
+			_, err := pb.NewKVClient(s.conn).Put(await.Context(t), &pb.PutRequest{Key: fmt.Append(nil, "large/", i), Value: make([]byte, 1<<20)})
+			assert.OK(t, err)
+		}
+		_, err := pb.NewClusterClient(s.conn).MemberAdd(await.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.PeerURL}, IsLearner: true})
+		assert.OK(t, err)
+		learner.Name = "n1"
+		learner.Wrapper = []string{"unshare", "--map-root-user", "--mount", "sh", "-c", `mount -t tmpfs -o size=6m,mode=700 disk "$0" && exec "$@"`, learner.DataDir}
+		learner.start("--initial-cluster-state=existing", "--initial-cluster=n0="+s.PeerURL+",n1="+learner.PeerURL)
+		learner.operate().with(remedy.ActionFreeSpace, func(step remedy.Step, _ string) {
+			enlarge := exec.Command("nsenter", fmt.Sprint("--target=", learner.Pid()), "--user", "--mount", "--preserve-credentials", "mount", "-o", "remount,size=200m", step.Target)
+			assert.OK(t, enlarge.Run())
+		}).takes(condition.NoLeader, "enlarge that disk")
+		s.awaitStatus(status.sound)
+		assert.Equal(t, learner.revisions()["large/7"], s.revisions()["large/7"])
 	},
 	"the writes of a diverged member are not needed": func(t *testing.T) {
 		s := diverged(t)[0]

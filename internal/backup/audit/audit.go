@@ -363,6 +363,6 @@ func (a *Auditor) Apart() remedy.Plan {
 	case a.Dir == "":
 		return remedy.Do(remedy.Set("backup-s3-endpoint", "URL").Noting("URL is that of the leader"), remedy.Restart())
 	}
-	return remedy.If("the leader's directory is on a share", remedy.Mount("that share", absolute(a.Dir))).
+	return remedy.If("the leader's directory is on a share", remedy.MountShare(absolute(a.Dir))).
 		OrIf("it is on the leader's own disk", a.Remedies.Elsewhere()...)
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -135,7 +136,7 @@ func (s *setup) checkMachine(ctx context.Context) error {
 		return err
 	}
 	for _, dir := range []string{s.place.SettingsDir, s.place.StateDir} {
-		if err := mayCreateIn(nearestExisting(dir), nil); err != nil {
+		if err := mayCreateIn(mounts.NearestExisting(dir), nil); err != nil {
 			return fmt.Errorf("%s cannot be written: %w", dir, err)
 		}
 	}

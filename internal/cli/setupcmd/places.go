@@ -44,7 +44,7 @@ func (p place) String() string {
 // isMissing reports whether there is no destination, or a directory that does not exist.
 func (p place) isMissing() bool {
 	dir := p.at.Dir()
-	return !p.at.IsSet() || dir != "" && nearestExisting(dir) != dir
+	return !p.at.IsSet() || dir != "" && mounts.NearestExisting(dir) != dir
 }
 
 func (s *setup) backupPlace() place { return place{at: s.opts.BackupDestination()} }
@@ -107,10 +107,10 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
 	var probe func(dir string) error
-	existing := nearestExisting(path)
+	existing := mounts.NearestExisting(path)
 	if p.witness {
 		probe = func(dir string) error { return witness.Probe(ctx, witness.NewDir(dir)) }
-		if s.place.UnderSystemd && !mounts.Differ(existing, nearestExisting(s.place.StateDir)) {
+		if s.place.UnderSystemd && !mounts.Differ(existing, mounts.NearestExisting(s.place.StateDir)) {
 			s.p.Warn(path, "the witness is on the disk of the data. It belongs on a share that both machines mount")
 		}
 	}
@@ -140,7 +140,7 @@ func (s *setup) warnOfBackupDisk() {
 
 // checkReach proves that the service can enter a directory, or its nearest parent that exists.
 func (s *setup) checkReach(dir string) error {
-	dir = nearestExisting(dir)
+	dir = mounts.NearestExisting(dir)
 	err := s.service.act(func() error {
 		_, err := os.Stat(dir + "/.")
 		return err

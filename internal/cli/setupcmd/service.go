@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/user"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -80,16 +79,6 @@ func (s *setup) barrierTo(path string) *installed.Barrier {
 }
 
 func within(dir, path string) bool { return strings.HasPrefix(path+"/", dir+"/") }
-
-// nearestExisting returns an absolute path, or its nearest parent that is not missing.
-func nearestExisting(path string) string {
-	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
-		if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
-			break
-		}
-	}
-	return path
-}
 
 // serviceCanRead reports whether the service can read a file for as long as it runs.
 func (s *setup) serviceCanRead(path string) bool {

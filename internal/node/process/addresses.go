@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -143,11 +145,22 @@ func (p *clientProof) regain(old netip.Addr, t clientTarget) remedy.Plan {
 		return plan
 	case !t.hasIP():
 		return plan.OrIf(keeps, remedy.Resolve(t.host(), next.String()))
-	case p.peers == "" && p.members() > 1 && usesHost(p.advertisePeerURLs, old):
+	case p.bySetUp && p.isMemberAt(next): // the record of machines refuses that address
+		return plan.Noting("The cluster knows another machine by " + next.String() + `. "Change an address" in docs/every-day/members.md says how to swap two`)
+	case p.peers == "" && len(p.members()) > 1 && usesHost(p.advertisePeerURLs, old):
 		assign.Note += ". The other members know this one by that address, and docs/advanced/members-by-hand.md says how to change it"
 		return remedy.Do(assign)
 	}
 	return plan.OrIf(keeps, p.move(old, next, t)...)
+}
+
+func (p *clientProof) isMemberAt(ip netip.Addr) bool {
+	return slices.ContainsFunc(p.members(), func(m *pb.Member) bool {
+		return slices.ContainsFunc(m.PeerURLs, func(text string) bool {
+			u, err := url.Parse(text)
+			return err == nil && ipOf(u.Hostname()) == ip
+		})
+	})
 }
 
 func usesHost(urls config.URLs, ip netip.Addr) bool {
@@ -192,7 +205,7 @@ func (p *clientProof) move(old, next netip.Addr, t clientTarget) (steps []remedy
 	case p.bySetUp: // the server tells the other machines
 	case p.peers == "":
 		set("initial-cluster", p.initialCluster)
-	case p.members() > 1 && moved(p.peers) != p.peers:
+	case len(p.members()) > 1 && moved(p.peers) != p.peers:
 		set("peers", p.peers, remedy.AllServers)
 		restart = restart.On(remedy.AllServers).Noting("the server with the new address must be the last")
 	default:

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
@@ -52,8 +54,8 @@ type clientProof struct {
 	bound       func() (endpoints, bool)
 	inContainer bool
 	own         *ownAddresses
-	// members returns the number of the store's servers.
-	members func() int
+	// members returns the store's servers.
+	members func() []*pb.Member
 	// atLimit reports whether the server takes no further connection.
 	atLimit func() bool
 	// worked has the targets that have ever answered, slow those whose last knock was late, and mute those that were late at a long knock too.
@@ -86,7 +88,7 @@ func (t clientTarget) ip(err error) netip.Addr {
 
 func (a *assembly) proveClientURLs() condition.Proof {
 	p := newClientProof(clientURLSettingsOf(&a.opts, a.host), func() (endpoints, bool) { return a.front.endpoints, a.front.accepting.Load() })
-	p.members = func() int { return len(a.group.Members()) }
+	p.members = func() []*pb.Member { return a.group.Members() }
 	p.atLimit = func() bool { return a.front.accepting.Load() && a.front.clients.AtLimit() }
 	return p.proof()
 }
@@ -106,7 +108,7 @@ func (h *Hosting) ServingProof() condition.Proof {
 func newClientProof(s clientURLSettings, bound func() (endpoints, bool)) *clientProof {
 	return &clientProof{
 		clientURLSettings: s, bound: bound, inContainer: s.machine.Network == nil && inContainer(),
-		own: newOwnAddresses(s.machine), members: func() int { return 1 }, atLimit: func() bool { return false },
+		own: newOwnAddresses(s.machine), members: func() []*pb.Member { return nil }, atLimit: func() bool { return false },
 		worked: map[clientTarget]bool{}, slow: map[clientTarget]bool{}, mute: map[clientTarget]bool{},
 	}
 }

@@ -2,10 +2,7 @@ package process
 
 import (
 	"context"
-	"errors"
 	"io/fs"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -116,10 +113,7 @@ func (p *Process) proveRoom(settings *settingsProof) condition.Evidence {
 		if dir == "" {
 			continue
 		}
-		there := dir
-		for _, err := os.Stat(there); errors.Is(err, fs.ErrNotExist); _, err = os.Stat(there) {
-			there = filepath.Dir(there)
-		}
+		there := mounts.NearestExisting(dir)
 		if err := unix.Access(there, unix.W_OK|unix.X_OK); err != nil {
 			return condition.KeptUnless(store.Obstacle(&fs.PathError{Op: "write to", Path: there, Err: err}, []string{dir})...)
 		}
@@ -130,4 +124,14 @@ func (p *Process) proveRoom(settings *settingsProof) condition.Evidence {
 		}
 	}
 	return condition.KeptUnless()
+}
+
+// spareRoom measures the disk for the data. Only the picture knows how large the store is.
+func (p *Process) spareRoom() *picture.Room {
+	if p.given.Machine.Network != nil { // the simulator's disks are not the machine's
+		return nil
+	}
+	dir := absoluteIfSet(p.given.DataDir)
+	space := mounts.SpaceOf(mounts.NearestExisting(dir))
+	return &picture.Room{Dir: dir, Free: space.Free, Total: space.Total}
 }

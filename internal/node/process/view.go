@@ -36,9 +36,10 @@ const (
 func (p *Process) ownDescription() *picture.Self {
 	o := &p.given
 	s := &picture.Self{Now: o.Machine.Now(), Addresses: look.Addresses(o.Machine), Site: p.conditions.Site()}
+	s.Settings = &picture.Settings{MaxRequestBytes: o.MaxRequestBytes, MaxTxnOps: o.MaxTxnOps, Founds: o.Peers != "", RestoreIfEmpty: o.RestoreIfEmpty}
 	if hasFiles(o) {
-		s.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
-		s.Heartbeat = time.Duration(o.HeartbeatInterval) * time.Millisecond
+		s.Settings.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
+		s.Settings.Heartbeat = time.Duration(o.HeartbeatInterval) * time.Millisecond
 	}
 	if o.PKIDir != "" {
 		if chain := readCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {
@@ -63,6 +64,7 @@ func (p *Process) describe(ctx context.Context, q pki.Question) pki.Description 
 	self := p.ownDescription()
 	if self.Spare {
 		self.NoBackup = p.askSpare(ctx, condition.Question{Effort: condition.Full, Within: spareAnswerTime})
+		self.Room = p.spareRoom()
 	}
 	self.Conditions = shownConditions(p.conditions.All())
 	d := pki.Description{View: picture.View{Observer: p.given.Name, Self: self}.Encode()}

@@ -159,8 +159,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning, Breaks: []Promise{Failover},
-		Meaning: "If one member fails, the others may stop serving. The members of a two-member cluster have not agreed on their witness, the shared directory or bucket that decides a failover. Or a member has an election timeout of 10 seconds or more, and another has a shorter one",
-		Cure:    "[Give both members the same `--witness`](../set-up/two-machines.md#the-witness), and check that both can write to it. Give all members the same `--election-timeout`",
+		Meaning: "If one member fails, the others may stop serving. The members of a two-member cluster have not agreed on their witness, the shared directory or bucket that decides a failover. Or a member has an election timeout of 10 seconds or more, and another has a shorter one. Or one server takes larger requests than another",
+		Cure:    "[Give both members the same `--witness`](../set-up/two-machines.md#the-witness), and check that both can write to it. Give all servers the same value of the setting that the message names",
 	},
 	{
 		Name: NoReplacement, Severity: Warning,
@@ -249,8 +249,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: RestartUnsafe, Severity: Warning, Breaks: []Promise{Restart},
-		Meaning: "A file that the server reads at startup is missing, invalid or inaccessible. After a restart, the server would fail to start, or would serve different data",
-		Cure:    "Fix the file that the message names before you restart the server",
+		Meaning: "A file that the server reads at startup is missing, invalid or inaccessible. After a restart, the server would fail to start, or would serve different data. Or the members disagree on `--restore-if-empty`",
+		Cure:    "Fix the file or the setting that the message names before you restart the server",
 	},
 	{
 		Name: CheckHangs, Severity: Warning,

@@ -17,37 +17,35 @@ const slowFailover = 10 * time.Second
 // A timeout that all voters have is the operator's choice, however long it is.
 func (j *judge) judgeElectionTimeouts() {
 	voters := slices.DeleteFunc(slices.Clone(j.Machines), func(m *Machine) bool { return m.Role != Leader && m.Role != Voter })
-	if slices.ContainsFunc(voters, func(m *Machine) bool { return m.State() < Runs || j.causes[m.Name] != "" }) {
-		return // that fault comes first, because the restart of another voter could end the quorum
-	}
+	timeout := func(m *Machine) time.Duration { return m.Self.Settings.ElectionTimeout }
 	// A voter of 0.5 does not report its timeout, and counts as quick.
-	known := slices.DeleteFunc(slices.Clone(voters), func(m *Machine) bool { return m.Self == nil || m.Self.ElectionTimeout <= 0 })
-	slices.SortStableFunc(known, func(a, b *Machine) int { return cmp.Compare(a.Self.ElectionTimeout, b.Self.ElectionTimeout) })
+	known := slices.DeleteFunc(slices.Clone(voters), func(m *Machine) bool { return m.Self == nil || m.Self.Settings == nil })
+	slices.SortStableFunc(known, func(a, b *Machine) int { return cmp.Compare(timeout(a), timeout(b)) })
 	// At worst the quickest voter fails. The vote of the one that then completes the quorum is the last that counts.
 	needed := min(len(voters)/2+1, len(voters)-1) - (len(voters) - len(known))
-	if needed <= 0 || known[needed].Self.ElectionTimeout == known[0].Self.ElectionTimeout {
+	if needed <= 0 || timeout(known[needed]) == timeout(known[0]) {
 		return
 	}
 	quickest, last := known[0], known[needed]
 	var slow, values, otherHeartbeat []string
 	for _, m := range known {
-		if m.Self.ElectionTimeout == quickest.Self.ElectionTimeout {
+		if timeout(m) == timeout(quickest) {
 			continue
 		}
-		slow, values = append(slow, m.Name), append(values, fmt.Sprint(m.Self.ElectionTimeout, " on ", m.Name))
-		if m.Self.Heartbeat != quickest.Self.Heartbeat {
+		slow, values = append(slow, m.Name), append(values, fmt.Sprint(timeout(m), " on ", m.Name))
+		if m.Self.Settings.Heartbeat != quickest.Self.Settings.Heartbeat {
 			otherHeartbeat = append(otherHeartbeat, m.Name)
 		}
 	}
 	text := fmt.Sprintf("election-timeout is %v on %s, but %s. So a failover can take %v",
-		quickest.Self.ElectionTimeout, quickest.Name, remedy.List(values), last.Self.ElectionTimeout)
-	if last.Self.ElectionTimeout < slowFailover {
+		timeout(quickest), quickest.Name, remedy.List(values), timeout(last))
+	if timeout(last) < slowFailover {
 		j.Notes = append(j.Notes, "The "+text+". Set the same on all machines.")
 		return
 	}
-	steps := []remedy.Step{remedy.Set("election-timeout", fmt.Sprint(quickest.Self.ElectionTimeout.Milliseconds())).On(slow...)}
+	steps := []remedy.Step{remedy.Set("election-timeout", fmt.Sprint(timeout(quickest).Milliseconds())).On(slow...)}
 	if otherHeartbeat != nil { // a server refuses to start unless five heartbeats fit into its timeout
-		steps = append(steps, remedy.Set("heartbeat-interval", fmt.Sprint(quickest.Self.Heartbeat.Milliseconds())).On(otherHeartbeat...))
+		steps = append(steps, remedy.Set("heartbeat-interval", fmt.Sprint(quickest.Self.Settings.Heartbeat.Milliseconds())).On(otherHeartbeat...))
 	}
 	j.add(last, condition.NoFailover, text, remedy.Do(append(steps, remedy.Restart().On(slow...))...))
 }

@@ -51,10 +51,11 @@ func (p *Picture) Judge() Verdict {
 		j.judgeDatabase(m)
 		j.judgeCopy(m)
 		j.judgeSpareBackup(m)
+		j.judgeSpareRoom(m)
 		j.noteSlowness(m)
 	}
-	j.judgeElectionTimeouts()
 	j.judgeAbsences()
+	j.judgeSettings()
 	j.correctPlans()
 	j.blameDNS()
 	j.guardQuorum()

@@ -77,7 +77,8 @@ type node struct {
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
 	seesNoBackup                 bool
-	blackHole                    bool
+	blackHole, smallDisk         bool
+	largeRequests, neverRestores bool
 	election                     time.Duration
 	waitsFor                     condition.Name
 	closed                       []string
@@ -121,6 +122,12 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.hangs = true
 		case "drops-large-packets":
 			n.blackHole = true
+		case "small-disk":
+			n.smallDisk = true
+		case "large-requests":
+			n.largeRequests = true
+		case "never-restores":
+			n.neverRestores = true
 		case "slow-election":
 			n.election = 50 * time.Second
 		case "patient-election":
@@ -197,8 +204,14 @@ func (n *node) self() *Self {
 	now := noon.Add(-n.behind)
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
-	s.ElectionTimeout = cmp.Or(n.election, time.Second)
-	s.Heartbeat = s.ElectionTimeout / 10
+	election := cmp.Or(n.election, time.Second)
+	s.Settings = &Settings{ElectionTimeout: election, Heartbeat: election / 10, MaxRequestBytes: 1e6, Founds: !n.onPostgres, RestoreIfEmpty: !n.neverRestores}
+	if n.largeRequests {
+		s.Settings.MaxRequestBytes *= 10
+	}
+	if s.Room = (&Room{Dir: "/data", Free: 9e9, Total: 10e9}); n.smallDisk {
+		s.Room.Free, s.Room.Total = 6e6, 6e6
+	}
 	if n.onPostgres {
 		s.Database = map[bool]string{true: "other:5432/db", false: "pg:5432/db"}[n.otherDatabase]
 	}
@@ -286,6 +299,7 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 		own = append(own, condition.Condition{Name: condition.NoLeader, Text: "it has no leader", Plan: plan[:1].
 			OrIf("they are running", remedy.Open("the peer port", "the other members").On(away...)).OrIf("they are lost", remedy.Run("recover", "keelson", "recover")).Losing("writes")})
 	}
+	o.SizeInUseBytes = 8e6
 	if o.QuotaBytes = 2e9; n.smallQuota {
 		o.QuotaBytes = 1e6
 		raise := remedy.Do(remedy.Set("quota-backend-bytes", "2000000").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers))

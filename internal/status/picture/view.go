@@ -30,10 +30,8 @@ type Self struct {
 	CertificateEnds time.Time   `json:"certificate_ends,omitzero"`
 	Site            remedy.Site `json:"site,omitzero"`
 	// Database names the database and the schema with which a server on Postgres works now.
-	Database string `json:"database,omitempty"`
-	// ElectionTimeout and Heartbeat are set for a server that may be a member of a Raft cluster.
-	ElectionTimeout time.Duration `json:"election_timeout,omitempty"`
-	Heartbeat       time.Duration `json:"heartbeat,omitempty"`
+	Database string    `json:"database,omitempty"`
+	Settings *Settings `json:"settings,omitempty"`
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.
@@ -41,6 +39,27 @@ type Self struct {
 	Conditions []nameplate.Condition `json:"conditions,omitempty"`
 	// NoBackup is set if a spare has looked for a backup, and has found none.
 	NoBackup *NoBackup `json:"no_backup,omitempty"`
+	// Room is set for a spare.
+	Room *Room `json:"room,omitempty"`
+}
+
+// Settings has those of a server's settings that should be the same on all servers of a store.
+type Settings struct {
+	// ElectionTimeout and Heartbeat are set for a server that may be a member of a Raft cluster.
+	ElectionTimeout time.Duration `json:"election_timeout,omitempty"`
+	Heartbeat       time.Duration `json:"heartbeat,omitempty"`
+	MaxRequestBytes uint          `json:"max_request_bytes,omitempty"`
+	MaxTxnOps       uint          `json:"max_txn_ops,omitempty"`
+	// Founds is set if the server has peers, with which it would found a cluster.
+	Founds         bool `json:"founds,omitempty"`
+	RestoreIfEmpty bool `json:"restore_if_empty,omitempty"`
+}
+
+// Room describes the disk on which a spare would keep its data.
+type Room struct {
+	Dir   string `json:"dir"`
+	Free  int64  `json:"free"`
+	Total int64  `json:"total"`
 }
 
 // NoBackup says where a spare has looked.

@@ -173,6 +173,11 @@ func FasterDisk(path string) Step { return Step{Action: ActionFasterDisk, Target
 // Mount returns a step that mounts something at a path, such as "the shared directory".
 func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
 
+// MountShare returns a step that gives a server a directory which another one has on a share.
+func MountShare(dir string) Step {
+	return Mount("that share", dir).Noting("If the other server has it further up in that path, mount it there instead")
+}
+
 // Remount returns a step for a path whose mount is read-only or stale.
 func Remount(path string) Step { return Step{Action: ActionRemount, Target: path} }
 
