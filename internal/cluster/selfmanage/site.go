@@ -288,7 +288,7 @@ type Choice struct {
 // Choose returns the plan of a superseded server. Its ways keep the other history, or this one.
 func (s Site) Choose(c Choice) (plan remedy.Plan) {
 	self := Survey{{Peer: Peer{Name: s.Name}, State: c.Own}}
-	members, silent := c.Survey.where(Answer.isMember), c.Survey.Silent()
+	silent := c.Survey.Silent()
 	var steps []remedy.Step
 	if led, _ := c.Survey.Led(); led == nil {
 		if len(silent) > 0 {
@@ -310,13 +310,28 @@ func (s Site) Choose(c Choice) (plan remedy.Plan) {
 		plan = remedy.If("you keep the other history", steps...).Losing(OnlyOn(s.Name))
 	}
 	newest := c.Survey.newestKept(c.Own, s.Name)
-	revive := s.Recover(newest, "--accept-loss")
-	steps = []remedy.Step{revive}
-	if names := members.Names(); len(names) > 0 {
-		steps = []remedy.Step{remedy.Stop().On(names...), remedy.MoveAway(remedy.DataDirectory).On(names...), revive, remedy.Start().On(names...)}
+	return plan.Or(remedy.If("you keep the data of "+s.Name, s.revive(newest, c.Survey)...).
+		Noting("With a continuous backup, the status may then report backup_rival for some minutes").
+		Losing("the writes that only the other history has, and any writes of this history that had not reached " + newest))
+}
+
+// revive returns the steps that continue with the data of one superseded server, and let all other servers copy it.
+func (s Site) revive(server string, survey Survey) []remedy.Step {
+	steps := []remedy.Step{s.Recover(server, "--accept-loss")}
+	// Another superseded server waits until the revived one has more writes than it has (H6). That may never happen.
+	waiting := survey.where(func(a Answer) bool { return a.isSuperseded() && a.Name != server }).Names()
+	if len(waiting) > 0 {
+		steps = append(steps, remedy.Wait(server+" serves"))
 	}
-	return plan.OrIf("you keep the data of "+s.Name, steps...).
-		Losing("the writes that only the other history has, and any writes of this history that had not reached " + newest)
+	for _, name := range waiting {
+		steps = append(steps, s.Accept(name).Noting("The command changes nothing if "+name+" has already rejoined by itself"))
+	}
+	members := survey.where(Answer.isMember).Names()
+	if len(members) == 0 {
+		return steps
+	}
+	vacate := []remedy.Step{remedy.Stop().On(members...), remedy.MoveAway(remedy.DataDirectory).On(members...)}
+	return slices.Concat(vacate, steps, []remedy.Step{remedy.Start().On(members...)})
 }
 
 // newestKept returns the name of the server that may revive the history of own. name is that of own.

@@ -35,12 +35,41 @@ func TestPlansAfterRestore(t *testing.T) {
 		"b, with flags":          {onB(Installation{}), "run b: keelson member accept --data-dir=/data; "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := ""
-			for _, step := range c.plan[0].Steps {
-				got += string(step.Action) + " " + remedy.Words(step.Machines).String() + ": " + step.Words.String() + "; "
-			}
-			assert.Equal(t, got, c.want)
+			assert.Equal(t, outline(c.plan[0]), c.want)
 			assert.Equal(t, c.plan[0].Loses != "", true)
 		})
 	}
+}
+
+// A superseded server does not join a revived one that has the same writes, so the plan must tell it to.
+func TestRevivalBringsInAllSupersededServers(t *testing.T) {
+	kept := func(member, index uint64) *peerspb.State {
+		return with(at(original, memberOf("abc", 1, index)), func(s *peerspb.State) { s.Phase, s.Member = peerspb.State_SUPERSEDED, member })
+	}
+	const (
+		before = "stop a: ; move_away a: ; "
+		after  = "start a: ; "
+	)
+	for name, c := range map[string]struct {
+		c    *peerspb.State
+		want string
+	}{
+		"c is silent": {nil, "run b: keelson member recover --accept-loss --data-dir=/data; "},
+		"c is older":  {kept('c', 4), "run b: keelson member recover --accept-loss --data-dir=/data; wait : ; run c: keelson member accept --local; "},
+		"c is newer":  {kept('c', 6), "run c: keelson member recover --accept-loss --local; wait : ; run b: keelson member accept --data-dir=/data; "},
+	} {
+		t.Run(name, func(t *testing.T) {
+			survey := surveyOf(at(restored, foreign(led("a", 3))), kept('b', 5), c.c)
+			plan := Site{Name: "b", DataDir: "/data"}.Choose(Choice{Own: survey[1].State, Survey: survey, Restored: true})
+			assert.Equal(t, outline(plan[1]), before+c.want+after)
+		})
+	}
+}
+
+// outline returns the action, the machines and the command of each step.
+func outline(way remedy.Way) (text string) {
+	for _, step := range way.Steps {
+		text += string(step.Action) + " " + remedy.Words(step.Machines).String() + ": " + step.Words.String() + "; "
+	}
+	return text
 }
