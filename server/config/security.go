@@ -118,10 +118,13 @@ func lastWins(key string) bool {
 // find returns the path of the first key, at any depth, that is set and is spelt like a key about security. It also returns the latter.
 func (c securityCheck) find(items yaml.MapSlice) (path, meant string) {
 	for _, item := range items {
+		if !isSet(item.Value) { // the comparison of spellings is costly
+			continue
+		}
 		key := fmt.Sprint(item.Key)
 		name := key[strings.LastIndexByte(key, '.')+1:] // a path such as "section.key" is no key, but people write it
 		name = strings.TrimPrefix(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix), ownPrefix)
-		if meant := cmp.Or(c.meant(name), c.meant(key)); meant != "" && isSet(item.Value) {
+		if meant := cmp.Or(c.meant(name), c.meant(key)); meant != "" {
 			return key, meant
 		}
 		for _, inner := range settingsIn(item.Value) { // with the whole path as its key, "backup: {to: …}" resembles backup-to
