@@ -49,6 +49,8 @@ type Machine struct {
 	Clock     Clock
 	Scheduler Scheduler
 	Observer  Observer
+	// Unit names the program's service in systemd, for a test that stands in for systemd. If it is empty, the kernel knows the service.
+	Unit string
 	// Shrink divides the results of Size, if it is above 1.
 	Shrink int
 }

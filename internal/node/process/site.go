@@ -20,7 +20,8 @@ const packagedService = "keelson"
 // siteOf says how the server is run, so that a remedy can name its file of settings and its service.
 func siteOf(o *config.Options, host Host) remedy.Site {
 	site := remedy.Site{Name: o.Name, File: absoluteIfSet(o.ConfigFile), Spellings: host.Spellings}
-	if host.OwnsProcess && o.Machine.Network == nil && RunsAsService() {
+	isService := o.Machine.Unit == packagedService || o.Machine.Network == nil && RunsAsService()
+	if host.OwnsProcess && isService {
 		site.Service = packagedService
 		site.Alike = o.PKIDir != ""
 		if u, err := user.Current(); err == nil && u.Uid != "0" {
