@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
 	"github.com/keelson-io/keelson/test/kit/fakesystemd"
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
@@ -37,7 +38,7 @@ type machine struct {
 	stop            func() // stops the last server of serve
 	// prepare changes the Program of each command. Optional.
 	prepare func(*command.Program)
-	// system is the server's network and clock. Optional.
+	// system is the server's network and clock.
 	system platform.Machine
 }
 
@@ -59,7 +60,7 @@ func freeAddress(t *testing.T) (client, peer string) {
 }
 
 func newMachine(t *testing.T, name string) *machine {
-	m := &machine{t: t, name: name}
+	m := &machine{t: t, name: name, system: bubble.Machine(t)}
 	m.address, _ = freeAddress(t)
 	t.Cleanup(func() {
 		if text := m.log.text.String(); t.Failed() {
@@ -112,7 +113,7 @@ type output struct {
 
 func (m *machine) run(args ...string) output {
 	var stdout, stderr strings.Builder
-	p := &command.Program{Args: args, Environ: m.environ, Stdin: strings.NewReader(m.stdin), Stdout: &stdout, Stderr: &stderr}
+	p := &command.Program{Args: args, Environ: m.environ, Stdin: strings.NewReader(m.stdin), Stdout: &stdout, Stderr: &stderr, Machine: bubble.Machine(m.t)}
 	if m.systemd != nil {
 		p.Root, p.Systemctl = m.systemd.Root, m.systemd.Systemctl
 	}

@@ -4,14 +4,17 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -35,37 +38,50 @@ func newPair(t *testing.T) machines {
 	return machines{a, b}
 }
 
-// take waits until the first machine's status has a way whose "if" has the words, and follows it.
-func (all machines) take(name condition.Name, words string) {
-	t := all[0].t
-	t.Helper()
-	var way remedy.Way
-	await.Success(t, "the way for the case that "+words, func(context.Context) error {
-		var status struct {
-			Conditions []struct {
-				Name condition.Name
-				Plan remedy.Plan
-			}
-		}
-		out := all[0].call("status", "--json").stdout
-		_ = json.Unmarshal([]byte(out), &status) // the error below has the text
+// way waits until the machine's status has a way whose text has all the phrases.
+func (m *machine) way(name condition.Name, phrases ...string) (way remedy.Way) {
+	m.t.Helper()
+	fits := func(w remedy.Way) bool {
+		text := remedy.Plan{w}.String()
+		return !slices.ContainsFunc(phrases, func(phrase string) bool { return !strings.Contains(text, phrase) })
+	}
+	await.Success(m.t, fmt.Sprintf("a way of %s with %q", name, phrases), func(context.Context) error {
+		var status struct{ Conditions []health.Entry }
+		out := m.call("status", "--json")
+		_ = json.Unmarshal([]byte(out.stdout), &status) // the error below has the text
 		for _, c := range status.Conditions {
-			if i := slices.IndexFunc(c.Plan, func(w remedy.Way) bool { return strings.Contains(w.If, words) }); c.Name == name && i >= 0 {
+			if i := slices.IndexFunc(c.Plan, fits); c.Name == name && i >= 0 {
 				way = c.Plan[i]
 				return nil
 			}
 		}
-		return errors.New(out)
+		time.Sleep(statusPause)
+		return errors.New(out.stdout + out.stderr)
 	})
-	named := func(name string) *machine {
-		return all[slices.IndexFunc(all, func(m *machine) bool { return m.name == name || name == "" })]
+	return way
+}
+
+// statusPause slows the polling of keelson status, which opens many connections.
+const statusPause = 500 * time.Millisecond
+
+func (all machines) named(name string) *machine {
+	i := slices.IndexFunc(all, func(m *machine) bool { return m.name == name || name == "" })
+	if i < 0 {
+		all[0].t.Fatalf("the plan names the machine %q, which does not exist", name)
 	}
+	return all[i]
+}
+
+// take follows the way of the first machine's status that has the words.
+func (all machines) take(name condition.Name, words string) {
+	t := all[0].t
+	t.Helper()
 	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
-	operator.Follow(t, name, way, operator.Hands{
-		remedy.ActionStop:  func(_ remedy.Step, on string) { named(on).stop() },
-		remedy.ActionStart: func(_ remedy.Step, on string) { named(on).serve() },
+	operator.Follow(t, name, all[0].way(name, words), operator.Hands{
+		remedy.ActionStop:  func(_ remedy.Step, on string) { all.named(on).stop() },
+		remedy.ActionStart: func(_ remedy.Step, on string) { all.named(on).serve() },
 		remedy.ActionRun: func(step remedy.Step, on string) {
-			m := named(on)
+			m := all.named(on)
 			args := strings.Fields(strings.NewReplacer("=DIR", "="+m.settings, "snapshot.db", snapshot).Replace(step.Words[1:].String()))
 			if args[len(args)-1] == "--local" { // all servers of the test share one process
 				m.client(args[:len(args)-1]...)
