@@ -119,7 +119,7 @@ func removeMember(id uint64) remedy.Step {
 // planForMissing returns the plan for the members that are away, and for the wanted peers that are no members.
 func (m *manager) planForMissing(away selfmanage.Peers) remedy.Plan {
 	ix, peers, site := m.store.Index(), m.flags.Peers(), m.flags.Site()
-	wanted := m.wantedMembers()
+	wanted := cmp.Or(m.wantedMembers(), m.flags.initialSize()) // the first leader has yet to record the size
 	missing := slices.Clone(away)
 	for _, p := range peers[:min(wanted, len(peers))] {
 		if len(ix.Members()) < wanted && p.Name != m.flags.Name && !hasMember(ix, p.Name) {
