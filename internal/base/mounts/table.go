@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 )
 
 // Mount is a line of /proc/self/mountinfo.
@@ -85,6 +87,32 @@ func Resolve(path string) string {
 		return filepath.Join(Resolve(parent), filepath.Base(path))
 	}
 	return path
+}
+
+// resolving has the paths for which a call of ResolveBriefly still waits. So a share that hangs holds only one thread for each.
+var resolving sync.Map
+
+// ResolveBriefly is like Resolve, but returns the path as it is if the file system does not respond within a second.
+func ResolveBriefly(path string) string {
+	type attempt struct {
+		done     chan struct{}
+		resolved string
+	}
+	found, running := resolving.LoadOrStore(path, &attempt{done: make(chan struct{})})
+	a := found.(*attempt)
+	if !running {
+		go func() {
+			a.resolved = Resolve(path)
+			resolving.Delete(path)
+			close(a.done)
+		}()
+	}
+	select {
+	case <-a.done:
+		return a.resolved
+	case <-time.After(time.Second):
+		return filepath.Clean(path)
+	}
 }
 
 // NearestExisting returns an absolute path, or its nearest parent that is not missing.

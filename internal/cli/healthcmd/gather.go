@@ -81,7 +81,7 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 	return s
 }
 
-// absence returns the usual words for a machine without a server, unless its package waits to be set up, or its unit is at fault.
+// absence returns the usual words for a machine without a server, unless its package waits to be set up. It adds a fault of the unit.
 func absence(ctx context.Context, p *command.Program, usual string) string {
 	switch s := nextstart.Find(ctx, p); {
 	case s == nil:
@@ -89,7 +89,7 @@ func absence(ctx context.Context, p *command.Program, usual string) string {
 		return setUp
 	case s.PID != 0: // it runs where the command cannot reach it
 		if found := s.Obstacles(ctx, new(nextstart.Running)); len(found) > 0 {
-			return "keelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
+			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
 		}
 	}
 	return usual

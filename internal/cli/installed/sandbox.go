@@ -34,25 +34,37 @@ func (p *Layout) Sandbox(ctx context.Context) Sandbox {
 }
 
 // HasPrivateNetwork reports whether the server has only a loopback device of its own.
-func (s Sandbox) HasPrivateNetwork() bool { return s.isOn("PrivateNetwork") }
+func (s Sandbox) HasPrivateNetwork() bool {
+	return s.isOn("PrivateNetwork") && s.unit.one("NetworkNamespacePath")+s.unit.one("JoinsNamespaceOf") == ""
+}
 
 func (s Sandbox) isOn(setting string) bool {
 	return !slices.Contains([]string{"", "no", "n", "false", "f", "off", "0"}, strings.ToLower(s.unit.one(setting)))
 }
 
-// BarrierTo returns what keeps the server from writing to an absolute path, or nil. It does not follow links.
+// BarrierTo returns what keeps the server from writing to an absolute path, or nil.
 func (s Sandbox) BarrierTo(path string) *Barrier {
-	for _, b := range s.barriers() {
-		opens := func(dir string) bool { return s.has(dir, path) && mounts.Within(dir, b.Dir) }
-		if s.has(b.Dir, path) && !slices.ContainsFunc(s.openings(b), opens) {
+	barriers := s.barriers()
+	if len(barriers) == 0 {
+		return nil
+	}
+	target := mounts.ResolveBriefly(path)
+	for _, b := range barriers {
+		dir := filepath.Join(s.root, b.Dir)
+		// The server can follow a link that it cannot change.
+		if !mounts.Within(target, dir) && !(b.Hides && mounts.Within(filepath.Clean(path), dir)) {
+			continue
+		}
+		opens := func(entry string) bool {
+			open := mounts.ResolveBriefly(filepath.Join(s.root, entry))
+			// Only systemd knows the value of a specifier. For one and the same path the barrier wins.
+			return strings.Contains(entry, "%") || mounts.Within(target, open) && mounts.Within(open, dir) && (open != dir || b.Setting != "ReadOnlyPaths")
+		}
+		if !slices.ContainsFunc(s.openings(b), opens) {
 			return &b
 		}
 	}
 	return nil
-}
-
-func (s Sandbox) has(dir, path string) bool {
-	return mounts.Within(filepath.Clean(path), filepath.Join(s.root, dir))
 }
 
 // barriers returns those that hide first.

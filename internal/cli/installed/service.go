@@ -18,7 +18,7 @@ const (
 	showTimeout = time.Minute
 	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
 		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups," +
-		"ProtectHome,ProtectSystem,PrivateTmp,PrivateNetwork,InaccessiblePaths,ReadOnlyPaths,BindPaths," +
+		"ProtectHome,ProtectSystem,PrivateTmp,PrivateNetwork,NetworkNamespacePath,JoinsNamespaceOf,InaccessiblePaths,ReadOnlyPaths,BindPaths," +
 		"RuntimeDirectory,StateDirectory,CacheDirectory,LogsDirectory,ConfigurationDirectory"
 )
 

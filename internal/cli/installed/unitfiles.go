@@ -104,10 +104,13 @@ func (u unit) assign(text string) {
 }
 
 func (u unit) set(section, key, value string) {
+	if kind, isOld := strings.CutSuffix(key, "Directories"); isOld { // as in ReadWriteDirectories
+		key = kind + "Paths"
+	}
 	shown := value
 	switch optional := strings.HasPrefix(value, "-"); section + key {
 	case "[Service]User", "[Service]Group", "[Service]WorkingDirectory",
-		"[Service]ProtectHome", "[Service]ProtectSystem", "[Service]PrivateTmp", "[Service]PrivateNetwork":
+		"[Service]ProtectHome", "[Service]ProtectSystem", "[Service]PrivateTmp", "[Service]PrivateNetwork", "[Service]NetworkNamespacePath":
 		delete(u, key)
 	case "[Service]ExecStart", "[Service]ExecStartPre":
 		line := strings.TrimLeft(value, "-@:+!")
@@ -120,7 +123,7 @@ func (u unit) set(section, key, value string) {
 		short, _, _ := strings.Cut(host, ".")
 		shown = requote(strings.NewReplacer("%%", "%%", "%H", host, "%l", short).Replace(value))
 	case "[Service]UnsetEnvironment", "[Service]ReadWritePaths", "[Service]SupplementaryGroups", "[Unit]Requires", "[Install]WantedBy",
-		"[Service]InaccessiblePaths", "[Service]ReadOnlyPaths", "[Service]BindPaths":
+		"[Service]InaccessiblePaths", "[Service]ReadOnlyPaths", "[Service]BindPaths", "[Unit]JoinsNamespaceOf":
 		shown = requote(value)
 	default:
 		if dirSettings[key] == "" {

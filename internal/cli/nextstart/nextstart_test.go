@@ -119,6 +119,7 @@ func TestServerTestsItsUnit(t *testing.T) {
 
 // A server starts in spite of these conflicts, so they must count although they are older than its start.
 func TestSandbox(t *testing.T) {
+	const public = "Environment=ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:0 ETCD_ADVERTISE_CLIENT_URLS=http://a:1"
 	for _, c := range []struct{ unit, backup, want string }{
 		{"", "/srv/b", ""},
 		{"", "/var/tmp/b", "PrivateTmp replaces /var/tmp"},
@@ -135,12 +136,20 @@ func TestSandbox(t *testing.T) {
 		{"ProtectSystem=strict", "/var/lib/keelson/b", ""},
 		{"ReadOnlyPaths=/srv/b\nReadWritePaths=-/srv", "/srv/b", "ReadOnlyPaths"},
 		{"InaccessiblePaths=-/srv", "/srv/b", "InaccessiblePaths"},
+		{"", "/scratch/b", "PrivateTmp replaces /var/tmp"},
+		{"ProtectSystem=strict\nReadWritePaths=/link", "/link/b", ""},
+		{"ProtectSystem=strict\nReadWritePaths=/srv/%N", "/srv/keelson/b", ""},
+		{"ProtectSystem=strict\nReadWriteDirectories=/mnt", "/mnt/b", ""},
+		{"ReadOnlyPaths=/mnt\nReadWritePaths=/mnt", "/mnt/b", "ReadOnlyPaths"},
+		{"PrivateNetwork=on\nNetworkNamespacePath=/run/netns/a\n" + public, "/srv/b", ""},
 		{"PrivateNetwork=on", "/srv/b", ""},
-		{"PrivateNetwork=on\nEnvironment=ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:0 ETCD_ADVERTISE_CLIENT_URLS=http://a:1", "/srv/b", "PrivateNetwork"},
+		{"PrivateNetwork=on\n" + public, "/srv/b", "PrivateNetwork"},
 	} {
 		r := newRoot(t)
 		r.write("/mnt/file", "")
 		assert.OK(t, os.Symlink("mnt", r.dir+"/link"))
+		r.write("/var/tmp/file", "")
+		assert.OK(t, os.Symlink("var/tmp", r.dir+"/scratch"))
 		r.write(envFile, "KEELSON_BACKUP_CONTINUOUS=5s\nKEELSON_BACKUP_TO="+r.dir+c.backup)
 		r.write(dropIn, "[Service]\n"+c.unit)
 		prove := r.start()

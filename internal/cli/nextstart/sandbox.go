@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -37,11 +36,10 @@ func (s *Service) conflictsWithSandbox(ctx context.Context) []condition.Conditio
 		places = append([]place{{"the data", o.DataDir, nil}, {"the Raft log", o.WALDir, nil}}, places...)
 	}
 	for _, p := range places {
-		// A share may hang, so links are followed only on the way to an alarm.
-		if !filepath.IsAbs(p.dir) || sandbox.BarrierTo(p.dir) == nil {
+		if !filepath.IsAbs(p.dir) {
 			continue
 		}
-		if b := sandbox.BarrierTo(mounts.Resolve(p.dir)); b != nil {
+		if b := sandbox.BarrierTo(p.dir); b != nil {
 			found := s.barred(p.what, p.dir, b)
 			found[0].Causes = p.causes
 			return found
@@ -57,8 +55,9 @@ func (s *Service) barred(what, dir string, b *installed.Barrier) []condition.Con
 			remedy.Do(elsewhere, remedy.Restart()).Losing("what the server has written there, unless keelson snapshot save copies the store first"))
 	}
 	open := installed.CorrectUnit()
-	if open[0].Note = "It needs the line ReadWritePaths=-" + dir; b.Hides {
-		open[0].Note = "Its " + b.Setting + " must not hide " + b.Dir
+	open[0].Note = "Its " + b.Setting + " must not cover " + b.Dir
+	if b.Setting == "ProtectSystem" {
+		open[0].Note = "It needs the line ReadWritePaths=-" + dir + ". That directory must exist at each start, and belong to the server's user"
 	}
 	return unsafeRestart("the unit's "+b.Setting+" keeps the server from writing "+what+" to "+dir,
 		remedy.If("that is the right directory", append(open, remedy.Restart())...).OrIf("it is the wrong one", remedy.Correct(s.SettingsFile()), remedy.Restart()))

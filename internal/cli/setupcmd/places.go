@@ -92,7 +92,7 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
 	path := p.at.Dir()
-	switch b := s.barrierTo(path); {
+	switch b := s.sandbox.BarrierTo(path); {
 	case s.place.UnderSystemd && (within(s.p.Root+"/dev", path) || within(s.p.Root+"/proc", path)):
 		return errors.New("it is not on a disk. " + elsewhere)
 	case b == nil:

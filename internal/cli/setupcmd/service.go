@@ -8,9 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/cli/installed"
 )
 
 // This file knows what the service may do.
@@ -67,17 +64,6 @@ func (a account) give(path string) error {
 	return os.Lchown(path, a.uid, a.gid)
 }
 
-// barrierTo returns what the service's sandbox puts before a path, or before the one that its links lead to. It returns nil with --dir.
-func (s *setup) barrierTo(path string) *installed.Barrier {
-	if b := s.sandbox.BarrierTo(mounts.Resolve(path)); b != nil {
-		return b
-	}
-	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides { // the server can follow a link that it cannot change
-		return b
-	}
-	return nil
-}
-
 func within(dir, path string) bool { return strings.HasPrefix(path+"/", dir+"/") }
 
 // serviceCanRead reports whether the service can read a file for as long as it runs.
@@ -86,7 +72,7 @@ func (s *setup) serviceCanRead(path string) bool {
 	if err != nil || !info.Mode().IsRegular() || within("/dev", path) || within("/proc", path) {
 		return false
 	}
-	if b := s.barrierTo(path); b != nil && b.Hides {
+	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides {
 		return false
 	}
 	return s.service.act(func() error {
