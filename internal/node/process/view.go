@@ -36,7 +36,10 @@ const (
 func (p *Process) ownDescription() *picture.Self {
 	o := &p.given
 	s := &picture.Self{Now: o.Machine.Now(), Addresses: look.Addresses(o.Machine), Site: p.conditions.Site()}
-	s.Settings = &picture.Settings{MaxRequestBytes: o.MaxRequestBytes, MaxTxnOps: o.MaxTxnOps, Founds: o.Peers != "", RestoreIfEmpty: o.RestoreIfEmpty}
+	s.Settings = &picture.Settings{
+		MaxRequestBytes: o.MaxRequestBytes, MaxTxnOps: o.MaxTxnOps, Founds: o.Peers != "", RestoreIfEmpty: o.RestoreIfEmpty,
+		LacksBackupKey: len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "",
+	}
 	if hasFiles(o) {
 		s.Settings.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
 		s.Settings.Heartbeat = time.Duration(o.HeartbeatInterval) * time.Millisecond

@@ -69,8 +69,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: DiskLow, Severity: Warning,
-		Meaning: "The disk has less than 10% and less than 1 GB free",
-		Cure:    "Free up space on that disk, or run `keelson reclaim`",
+		Meaning: "The disk has less than 10% and less than 1 GB free. For a spare, the store that it would get counts as well",
+		Cure:    "Free up space on that disk, or make the store smaller with `keelson reclaim`",
 	},
 	{
 		Name: SlowDisk, Severity: Warning,

@@ -119,7 +119,7 @@ func (j *judge) alarmed(kind string) bool {
 func (j *judge) raiseQuota() []remedy.Step {
 	if j.QuotaBytes > 0 && j.QuotaBytes < 1024 { // not even an empty store fits
 		note := fmt.Sprintf("The present value means %d bytes, because it has no unit", j.QuotaBytes)
-		return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(int64(2<<30))).Noting(note))
+		return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(max(2<<30, 2*j.SizeBytes))).Noting(note))
 	}
 	return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(2*max(j.QuotaBytes, j.SizeBytes))))
 }

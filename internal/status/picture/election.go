@@ -27,25 +27,22 @@ func (j *judge) judgeElectionTimeouts() {
 		return
 	}
 	quickest, last := known[0], known[needed]
-	var slow, values, otherHeartbeat []string
+	var values []string
 	for _, m := range known {
-		if timeout(m) == timeout(quickest) {
-			continue
-		}
-		slow, values = append(slow, m.Name), append(values, fmt.Sprint(timeout(m), " on ", m.Name))
-		if m.Self.Settings.Heartbeat != quickest.Self.Settings.Heartbeat {
-			otherHeartbeat = append(otherHeartbeat, m.Name)
+		if timeout(m) != timeout(quickest) {
+			values = append(values, fmt.Sprint(timeout(m), " on ", m.Name))
 		}
 	}
-	text := fmt.Sprintf("election-timeout is %v on %s, but %s. So a failover can take %v",
-		timeout(quickest), quickest.Name, remedy.List(values), timeout(last))
+	text := fmt.Sprintf("election-timeout is %v on %s, but %s. So a failover can take %v", timeout(quickest), quickest.Name, remedy.List(values), timeout(last))
 	if timeout(last) < slowFailover {
 		j.Notes = append(j.Notes, "The "+text+". Set the same on all machines.")
 		return
 	}
-	steps := []remedy.Step{remedy.Set("election-timeout", fmt.Sprint(timeout(quickest).Milliseconds())).On(slow...)}
-	if otherHeartbeat != nil { // a server refuses to start unless five heartbeats fit into its timeout
-		steps = append(steps, remedy.Set("heartbeat-interval", fmt.Sprint(quickest.Self.Settings.Heartbeat.Milliseconds())).On(otherHeartbeat...))
+	// A server refuses to start unless five heartbeats fit into its timeout.
+	both := []setting{
+		{"election-timeout", func(s *Settings) int64 { return s.ElectionTimeout.Milliseconds() }},
+		{"heartbeat-interval", func(s *Settings) int64 { return s.Heartbeat.Milliseconds() }},
 	}
-	j.add(last, condition.NoFailover, text, remedy.Do(append(steps, remedy.Restart().On(slow...))...))
+	j.add(last, condition.NoFailover, text, remedy.If("the shorter timeout is right", j.copySettings(quickest, known, both...)...).
+		OrIf("the longer one is right, and clients can wait that long", j.copySettings(last, known, both...)...))
 }

@@ -206,6 +206,7 @@ func (n *node) self() *Self {
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
 	election := cmp.Or(n.election, time.Second)
 	s.Settings = &Settings{ElectionTimeout: election, Heartbeat: election / 10, MaxRequestBytes: 1e6, Founds: !n.onPostgres, RestoreIfEmpty: !n.neverRestores}
+	s.Settings.LacksBackupKey = n.neverRestores && n.name == "c"
 	if n.largeRequests {
 		s.Settings.MaxRequestBytes *= 10
 	}

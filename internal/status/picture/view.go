@@ -53,6 +53,8 @@ type Settings struct {
 	// Founds is set if the server has peers, with which it would found a cluster.
 	Founds         bool `json:"founds,omitempty"`
 	RestoreIfEmpty bool `json:"restore_if_empty,omitempty"`
+	// LacksBackupKey is set if the server encrypts its backup, and cannot decrypt it.
+	LacksBackupKey bool `json:"lacks_backup_key,omitempty"`
 }
 
 // Room describes the disk on which a spare would keep its data.
