@@ -1,6 +1,7 @@
 package process
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/x509"
@@ -107,11 +108,33 @@ func (c certificateFiles) deciding() map[*x509.Certificate]string {
 		}
 		cert := slices.MinFunc(all, byEnd)
 		if i >= len(c.chains) {
+			if c.kept { // the clients get this file, and most follow a CA up to its root
+				all = firstToExpire(all)
+			}
 			cert = slices.MaxFunc(all, byEnd) // after a rotation, the old authority stays in the file
 		}
 		paths[cert] = path
 	}
 	return paths
+}
+
+// firstToExpire replaces each CA by the certificate that ends its validity. That may be one of its issuers in the same list.
+func firstToExpire(all []*x509.Certificate) []*x509.Certificate {
+	ends := slices.Clone(all)
+	for range all { // each round goes up one level
+		for i, ca := range all {
+			var last *x509.Certificate // a root may have been renewed
+			for j, issuer := range all {
+				if bytes.Equal(ca.RawIssuer, issuer.RawSubject) && ca.CheckSignatureFrom(issuer) == nil && (last == nil || ends[j].NotAfter.After(last.NotAfter)) {
+					last = ends[j]
+				}
+			}
+			if last != nil && last.NotAfter.Before(ends[i].NotAfter) {
+				ends[i] = last
+			}
+		}
+	}
+	return ends
 }
 
 func (c certificateFiles) anyInvalid() bool {
