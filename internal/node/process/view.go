@@ -44,6 +44,11 @@ func (p *Process) ownDescription() *picture.Self {
 		s.Settings.ElectionTimeout = time.Duration(o.ElectionTimeout) * time.Millisecond
 		s.Settings.Heartbeat = time.Duration(o.HeartbeatInterval) * time.Millisecond
 	}
+	for _, u := range o.ListenPeerURLs {
+		if port := u.Port(); port != "" && port != "0" {
+			s.PeerPorts = append(s.PeerPorts, port)
+		}
+	}
 	if o.PKIDir != "" {
 		if chain := readCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {
 			s.CertificateEnds = chain[0].NotAfter

@@ -77,7 +77,8 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 		}
 		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
 			e := entryOf(m)
-			if leaders := selfNamedLeaders(overviews); e.Name == condition.NoLeader && len(leaders) > 0 { // a member that is cut off would advise a recovery
+			isCutOff := e.Name == condition.NoLeader || e.Name == condition.AwaitsPartner
+			if leaders := selfNamedLeaders(overviews); isCutOff && len(leaders) > 0 { // such a member would advise a recovery
 				e.SetPlan(besideLeader(e.Plan, leaders[0]))
 			}
 			all = add(all, responder(o), e)

@@ -46,6 +46,7 @@ func dial(ctx context.Context, from machine.Machine, network, address string) pi
 	}
 	switch took := time.Since(began); {
 	case err == nil:
+		port.IP, _, _ = net.SplitHostPort(conn.RemoteAddr().String()) // a socket's path has none
 		conn.Close()
 		port.Reach = picture.Open
 	case isLookup && !lookup.IsTimeout && bounded.Err() == nil:

@@ -57,7 +57,13 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 	if len(from) == 1 {
 		plan[0].Steps[0].Note = "The firewall of " + from[0] + " may block them too"
 	}
-	host, _, _ := net.SplitHostPort(failed.Address)
+	host, number, _ := net.SplitHostPort(failed.Address)
+	isPeerPort := m.anySighting(func(s Sighting) bool { return s.Peer.Address == failed.Address })
+	if m.Self != nil && isPeerPort && len(m.Self.PeerPorts) > 0 && !slices.Contains(m.Self.PeerPorts, number) {
+		text += ". " + m.Name + " listens for members on port " + remedy.List(m.Self.PeerPorts)
+		listen := remedy.Correct("the setting listen-peer-urls").On(m.Name).Noting("It must have the port " + number)
+		plan = remedy.Do(listen, remedy.Restart().On(m.Name)).OrIf("a router or a proxy forwards "+number+" to that port", plan[0].Steps...)
+	}
 	if failed.Reach == NoName {
 		plan = remedy.Do(remedy.Resolve(host, "the address of "+m.Name))
 	} else if failed.IP != "" && net.ParseIP(host) == nil && !slices.Contains(m.addresses(), failed.IP) {

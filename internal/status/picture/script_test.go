@@ -79,6 +79,7 @@ type node struct {
 	seesNoBackup                 bool
 	blackHole, smallDisk         bool
 	largeRequests, neverRestores bool
+	otherPeerPort                bool
 	election                     time.Duration
 	waitsFor                     condition.Name
 	closed                       []string
@@ -122,6 +123,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.hangs = true
 		case "drops-large-packets":
 			n.blackHole = true
+		case "other-peer-port":
+			n.otherPeerPort, n.closed = true, append(n.closed, "2380")
 		case "small-disk":
 			n.smallDisk = true
 		case "large-requests":
@@ -207,6 +210,9 @@ func (n *node) self() *Self {
 	election := cmp.Or(n.election, time.Second)
 	s.Settings = &Settings{ElectionTimeout: election, Heartbeat: election / 10, MaxRequestBytes: 1e6, Founds: !n.onPostgres, RestoreIfEmpty: !n.neverRestores}
 	s.Settings.LacksBackupKey = n.neverRestores && n.name == "c"
+	if s.PeerPorts = []string{"2380"}; n.otherPeerPort {
+		s.PeerPorts[0] = "2390"
+	}
 	if n.largeRequests {
 		s.Settings.MaxRequestBytes *= 10
 	}

@@ -32,6 +32,8 @@ type Self struct {
 	// Database names the database and the schema with which a server on Postgres works now.
 	Database string    `json:"database,omitempty"`
 	Settings *Settings `json:"settings,omitempty"`
+	// PeerPorts are the ports on which the server listens for members.
+	PeerPorts []string `json:"peer_ports,omitempty"`
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.
@@ -100,7 +102,7 @@ type Port struct {
 	// Address is a host and a port.
 	Address string `json:"address,omitempty"`
 	Reach   Reach  `json:"reach,omitempty"`
-	// IP is the address that the host stands for, if the connection has failed.
+	// IP is the address that the host stands for, if that is known.
 	IP string `json:"ip,omitempty"`
 }
 
