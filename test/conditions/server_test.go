@@ -66,8 +66,19 @@ func clusterOf(t *testing.T, binaries ...string) (all []*server) {
 		s.fellows = all
 		s.start("--initial-cluster=" + strings.Join(peers, ","))
 	}
+	return settled(all)
+}
+
+// settled waits for the writes in which members publish their URLs. A member that has lost a file exits at the next write.
+func settled(all []*server) []*server {
 	for _, s := range all {
-		s.ready()
+		s.ready().await("the URLs of all members", func(ctx context.Context) error {
+			list, err := pb.NewClusterClient(s.conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+			if slices.ContainsFunc(list.GetMembers(), func(m *pb.Member) bool { return len(m.ClientURLs) == 0 }) {
+				return fmt.Errorf("got %v", list.Members)
+			}
+			return err
+		})
 	}
 	return all
 }

@@ -45,8 +45,8 @@ func grown(t *testing.T) []*server {
 	first.mustRun("member", "add", "n1", "--peer-urls="+second.PeerURL)
 	second.Name, first.fellows = "n1", []*server{first, second}
 	second.fellows = first.fellows
-	second.start("--initial-cluster-state=existing", "--initial-cluster=n0="+first.PeerURL+",n1="+second.PeerURL).ready()
-	return first.fellows
+	second.start("--initial-cluster-state=existing", "--initial-cluster=n0="+first.PeerURL+",n1="+second.PeerURL)
+	return settled(first.fellows)
 }
 
 // noMemberIsHealthy deletes the database of each member.
