@@ -174,6 +174,14 @@ func (p *settingsProof) untestable(next *config.Options) string {
 	if quota := next.QuotaBackendBytes; quota > 0 && (quota < now.QuotaBackendBytes || now.QuotaBackendBytes <= 0) {
 		return "quota-backend-bytes"
 	}
+	switch {
+	case next.MaxRequestBytes < now.MaxRequestBytes:
+		return "max-request-bytes"
+	case next.MaxTxnOps < now.MaxTxnOps:
+		return "max-txn-ops"
+	case next.BackupStore != "" && next.BackupStore != now.BackupStore:
+		return "backup-store"
+	}
 	was := now.Settings()
 	for i, s := range next.Settings() {
 		if reachFlags.MatchString(s.Flag) && fmt.Sprint(s.Value) != fmt.Sprint(was[i].Value) {
