@@ -45,7 +45,7 @@ func (c Client) planFor(f pgclient.Fault) remedy.Plan {
 	execute := remedy.Execute(f.Statement)
 	switch f.Kind {
 	case pgclient.WrongPassword:
-		const note = "Postgres gives the same answer if the role was dropped"
+		const note = "Postgres gives the same answer if the role was dropped, or its VALID UNTIL has passed. Its own log has the reason"
 		if c.PasswordFile != "" {
 			return remedy.Do(remedy.Correct(c.PasswordFile).Noting(note))
 		}

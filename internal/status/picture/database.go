@@ -41,6 +41,11 @@ func (j *judge) judgeDatabase(m *Machine) {
 	}
 	plan := remedy.If("the data of "+remedy.List(names)+" is the right one", steps...).
 		Losing("the writes that " + m.Name + " has taken since, although its present database keeps them")
+	for i, e := range j.Findings { // both sides write to one backup. The plans for that would stop a server, and so hide the cause
+		if e.Name == condition.BackupRival || e.Name == condition.BuriedWrites {
+			j.Findings[i].SetPlan(remedy.Do(remedy.Follow(condition.RivalCluster)))
+		}
+	}
 	j.add(m, condition.RivalCluster, text, plan)
 	j.causes[m.Name] = condition.RivalCluster
 	for _, name := range names { // seen from this machine, it is the others that are missing

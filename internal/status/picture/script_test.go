@@ -312,6 +312,9 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 		raise := remedy.Do(remedy.Set("quota-backend-bytes", "2000000").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers))
 		own = append(own, condition.Condition{Name: condition.NearlyFull, Text: "it is nearly full", Plan: raise})
 	}
+	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.otherDatabase }) {
+		own = append(own, condition.Condition{Name: condition.BackupRival, Text: "another server writes to its backup", Plan: remedy.Do(remedy.Stop())})
+	}
 	if w.leaderless {
 		own = append(own, condition.Condition{Name: condition.NoLeader, Text: "it has no leader", Plan: remedy.Do(remedy.Wait("the election has ended"))})
 	}
