@@ -541,6 +541,25 @@ func TestSnapshotDatedAhead(t *testing.T) {
 	})
 }
 
+// An upload has failed, but has arrived. The request that discards it may arrive after the next snapshot.
+func TestSnapshotDiscardedLate(t *testing.T) {
+	for pause, want := range map[time.Duration]string{10 * time.Second: "kept", 5 * time.Minute: "backup_lost"} {
+		bubble.Run(t, want, func(t *testing.T) {
+			s := newSite(t, 1, scheduled)
+			s.want("kept")
+			path := s.files("*.db")[0]
+			b, _ := backup.Parse(filepath.Base(path))
+			b.Time = b.Time.Add(-time.Second)
+			failed := filepath.Join(s.dir, b.Name())
+			assert.OK(t, os.Link(path, failed))
+			time.Sleep(pause)
+			s.want("kept")
+			assert.OK(t, os.Remove(failed))
+			s.want(want)
+		})
+	}
+}
+
 func TestCause(t *testing.T) {
 	for text, want := range map[string]string{
 		`Put "https://me:secret@s3/b?X-Amz-Signature=1": read tcp 10.0.0.1:5012->10.0.0.2:443: reset`: `Put "https://s3/b": read tcp 10.0.0.2:443: reset`,

@@ -333,8 +333,7 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 	}
 	var present []moment
 	for _, b := range l.all {
-		verified := !b.Time.After(l.last.Time) || slices.Contains(had.Snapshots, momentOf(b)) // its maker may still discard a later one
-		if l.owns(b) && verified && !had.damaged(b.Name()) {
+		if l.owns(b) && (slices.Contains(had.Snapshots, momentOf(b)) || l.stays(b, s.Now())) && !had.damaged(b.Name()) {
 			present = append(present, momentOf(b))
 		}
 	}
@@ -342,6 +341,16 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 	had.KeepCount, had.KeepFor = s.Keep.Count, s.Keep.For
 	had.Snapshots = bothEnds(present)
 	return nil
+}
+
+// lateRemoval is how long after its failure a request to remove a file may still take effect.
+const lateRemoval = time.Minute
+
+// stays reports whether a snapshot's maker can no longer discard it. A maker discards a failed one before it begins the next.
+func (l listing) stays(b backup.Backup, now time.Time) bool {
+	return b.Name() == l.last.Name() || b.Time.Before(l.last.Time) && slices.ContainsFunc(l.all, func(next backup.Backup) bool {
+		return next.Time.After(b.Time) && now.Sub(next.Time) >= lateRemoval
+	})
 }
 
 // byLifecycle reports whether a bucket's own rule explains a loss. Such a rule counts in days, and removes the oldest snapshots.
