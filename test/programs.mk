@@ -116,7 +116,7 @@ system-sqlite: tools ## Install SQLite's headers if they are missing, and compil
 	$(EXPORT) -tags $(TAGS),libsqlite3 ./drivers/sqlite
 
 .PHONY: node
-node: ## Install node and npm for the test of a JavaScript client, if they are missing.
+node: ## Install the packages of the JavaScript client for test-javascript. Needs Node.js 26 or later.
 	@test/tools/node $(BIN)/../node
 
 .PHONY: chromium

@@ -143,12 +143,11 @@ test-cluster: build clock-server ## Run short drills on clusters of real process
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
 	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
-GO38 := go1.27.3
-APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain $(GO38)
-BUILD_CACHER_BENCH = cd test/apiserver38 && GOTOOLCHAIN=$(GO38) $(GO) build -tags apiserver38 -o $(BIN)/cacher-bench ../kube/cmd/cacher-bench/main.go ../kube/cmd/cacher-bench/storage38.go
+APISERVER38 = ./upstream -versions ../../apiserver38
+BUILD_CACHER_BENCH = cd test/apiserver38 && $(GO) build -tags apiserver38 -o $(BIN)/cacher-bench ../kube/cmd/cacher-bench/main.go ../kube/cmd/cacher-bench/storage38.go
 
 .PHONY: compile-apiserver38
-test-apiserver38: build ## Run the storage tests of Kubernetes 1.38. They need Go 1.27, which the go command fetches for them.
+test-apiserver38: build ## Run the storage tests of Kubernetes 1.38.
 	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -run '^TestUpstreamPackages$$' $(APISERVER38)
 compile-apiserver38: tools ## Compile those tests ahead of test-apiserver38, and the benchmark's program for that version.
 	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -run '^TestCompile$$' $(APISERVER38)

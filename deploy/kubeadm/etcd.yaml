@@ -37,7 +37,7 @@ spec:
     - --backup-continuous=5s
     - --backup-keep-for=30d
     - --restore-if-empty=true
-    image: localhost/keelson/etcd:3.7.4-0
+    image: localhost/keelson/etcd:3.7.5-0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 8

@@ -7,7 +7,7 @@ etcd:
   local:
     dataDir: /var/lib/etcd
     imageRepository: localhost/keelson
-    imageTag: 3.7.4-0
+    imageTag: 3.7.5-0
     extraArgs:
     - {name: backup-to, value: /mnt/backup/keelson/prod}
     - {name: backup-continuous, value: 5s}

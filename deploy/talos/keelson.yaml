@@ -2,7 +2,7 @@
 # For Amazon S3, remove backup-s3-endpoint.
 cluster:
   etcd:
-    image: registry.example/keelson/etcd:v3.7.4-0
+    image: registry.example/keelson/etcd:v3.7.5-0
     extraArgs:
       backup-to: s3://backups/prod
       backup-s3-endpoint: https://s3.example

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// An answer holds an invalid command line, with the exit code and message of etcd 3.7.4. peers_test.go checks each against a real etcd.
+// An answer holds an invalid command line, with the exit code and message of etcd 3.7.5. peers_test.go checks each against a real etcd.
 type answer struct {
 	args string
 	exit int

@@ -99,7 +99,7 @@ func TestKubeadm(t *testing.T) {
 func TestEnvironment(t *testing.T) {
 	o, warnings := load(t, Input{
 		Args:    []string{"-name=here"},
-		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
+		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_HOST=10.0.0.1", "ETCD_VERSION=v3.7.5", "ETCD_METRICS=", "PATH=/bin"},
 	})
 	if o.Name != "here" || o.DataDir != "/there" || o.PreVote || o.Metrics != MetricsBasic {
 		t.Errorf("the options do not match the flags and variables: %+v", o)
@@ -422,7 +422,7 @@ func TestVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(text.String(), "\n")
-	if lines[0] != "etcd Version: 3.7.4" || !strings.HasPrefix(lines[1], "Git SHA: ") ||
+	if lines[0] != "etcd Version: 3.7.5" || !strings.HasPrefix(lines[1], "Git SHA: ") ||
 		!strings.HasPrefix(lines[2], "Go Version: go1.") || !strings.HasPrefix(lines[3], "Go OS/Arch: ") || lines[4] != "Keelson Version: 0.1.0" {
 		t.Errorf("want etcd's four version lines and then Keelson's, got:\n%s", text)
 	}

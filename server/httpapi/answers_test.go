@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// question holds a request, and the response that etcd 3.7.4 gives. peers_test.go checks the questions against a real etcd.
+// question holds a request, and the response that etcd 3.7.5 gives. peers_test.go checks the questions against a real etcd.
 type question struct {
 	url    string // "client", "metrics" or "peer"
 	method string
@@ -58,7 +58,7 @@ func questions() []question {
 		{"client", "GET", "/readyz/non_learner?verbose=", "", nil, 200, text, "[+]non_learner ok\nok\n"},
 		{"client", "GET", "/readyz/nope", "", nil, 404, text, notFound},
 		{"client", "POST", "/readyz", "", nil, 405, text, notAllowed},
-		{"client", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`},
+		{"client", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`},
 		{"client", "POST", "/version", "", nil, 405, text, notAllowed},
 		{"client", "GET", "/debug/vars", "", nil, 200, "application/json; charset=utf-8", "*"},
 		{"client", "POST", "/debug/vars", "", nil, 405, text, notAllowed},
@@ -89,7 +89,7 @@ func questions() []question {
 		{"metrics", "GET", "/debug/vars", "", nil, 404, text, notFound},
 		{"metrics", "GET", "/v3/", "", nil, 404, text, notFound},
 
-		{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`},
+		{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`},
 		{"peer", "GET", "/members", "", nil, 200, plain, "*"},
 		{"peer", "POST", "/members", "", nil, 405, text, notAllowed},
 		{"peer", "GET", "/health", "", nil, 404, text, notFound},
@@ -193,7 +193,7 @@ func TestUnhealthyAnswers(t *testing.T) {
 		{"reads hang", func(s *server) { s.hanging = true }, question{"client", "GET", "/livez", "", nil, 200, text, "ok\n"}},
 		{"learner", func(s *server) { s.learner = true }, question{"client", "GET", "/readyz/non_learner", "", nil, 503, text, "[-]non_learner failed: not supported for learner\n\n"}},
 		{"an alarm to come", func(s *server) { s.alarms = []pb.AlarmType{99} }, question{"client", "GET", "/health", "", nil, 503, text, `{"health":"false","reason":"ALARM UNKNOWN"}` + "\n"}},
-		{"versions not known", func(s *server) { s.unversioned = true }, question{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}`}},
+		{"versions not known", func(s *server) { s.unversioned = true }, question{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}`}},
 	} {
 		s := newServer(t, nil)
 		c.change(s)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// founding is an initial cluster with the IDs that etcd 3.7.4 computes. peers_test.go checks them against a real etcd.
+// founding is an initial cluster with the IDs that etcd 3.7.5 computes. peers_test.go checks them against a real etcd.
 type founding struct {
 	name    string // the member that is started
 	cluster string

@@ -29,7 +29,7 @@ func TestSBOM(t *testing.T) {
 	for _, c := range bom.Components {
 		components = append(components, c.Name+" "+c.Version)
 	}
-	for _, want := range []string{"keelson " + fakeVersion, "etcdctl v3.7.4", "sqlite 3.51.1", "stdlib v1.26.6", "example.com/new v2.0.0"} {
+	for _, want := range []string{"keelson " + fakeVersion, "etcdctl v3.7.4", "sqlite 3.51.1", "stdlib v1.27.4", "example.com/new v2.0.0"} {
 		if !slices.Contains(components, want) {
 			t.Errorf("%s is missing in %q", want, components)
 		}
@@ -41,8 +41,8 @@ func TestSBOM(t *testing.T) {
 	}
 	const shared = "pkg:golang/example.com/shared@v1.0.0%2Bincompatible pkg:golang/example.com/new@v2.0.0 "
 	assert.Equal(t, parts["release"], "keelson keelson-kube etcdctl etcdutl")
-	assert.Equal(t, parts["keelson"], shared+"pkg:golang/example.com/keelson@v3.7.4 pkg:golang/stdlib@v1.26.6 pkg:generic/sqlite@3.51.1")
-	assert.Equal(t, parts["etcdutl"], shared+"pkg:golang/example.com/etcdutl@v3.7.4 pkg:golang/stdlib@v1.26.6")
+	assert.Equal(t, parts["keelson"], shared+"pkg:golang/example.com/keelson@v3.7.4 pkg:golang/stdlib@v1.27.4 pkg:generic/sqlite@3.51.1")
+	assert.Equal(t, parts["etcdutl"], shared+"pkg:golang/example.com/etcdutl@v3.7.4 pkg:golang/stdlib@v1.27.4")
 }
 
 // The commands that verify are those of docs/set-up/install.md.
@@ -66,13 +66,13 @@ func TestSignature(t *testing.T) {
 
 func TestOldGoIsRefused(t *testing.T) {
 	clone := fakeClone(t)
-	for _, version := range []string{"go1.25.12", "go1.26.0", "go1.26.5", "go1.27rc1", "devel go1.28-abcdef"} {
-		contains(t, shell(t, clone, "! FAKE_VERSION='"+version+"' ./release amd64 && test ! -e .build"), "security advisories", "This is "+version)
+	for _, version := range []string{"go1.26.12", "go1.27.0", "go1.27.3", "go1.28rc1", "devel go1.28-abcdef"} {
+		contains(t, shell(t, clone, "! FAKE_VERSION='"+version+"' ./release amd64 && test ! -e .build"), "lack fixes", "This is "+version)
 	}
-	for _, version := range []string{"go1.26.10 X:nodwarf5", "go1.27.3"} {
+	for _, version := range []string{"go1.27.10 X:nodwarf5", "go1.28.3"} {
 		shell(t, clone, "FAKE_VERSION='"+version+"' ./release amd64")
 	}
-	contains(t, shell(t, clone, "! FAKE_VERSION=go1.26.5 ./release --package && test ! -e .build/package"), "security advisories")
+	contains(t, shell(t, clone, "! FAKE_VERSION=go1.27.3 ./release --package && test ! -e .build/package"), "lack fixes")
 }
 
 func TestOnlyThePackage(t *testing.T) {

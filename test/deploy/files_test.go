@@ -35,10 +35,10 @@ build)
 	mkdir -p "${2%/*}" && echo "${2##*/} $GOARCH" >"$2" && chmod +x "$2" ;;
 version)
 	for f in "${@:3}"; do
-		printf '%s: go1.26.6\n\tmod\texample.com/%s\tv3.7.4\th1:a\n\tdep\texample.com/shared\tv1.0.0+incompatible\th1:b\n' "$f" "$f"
+		printf '%s: go1.27.4\n\tmod\texample.com/%s\tv3.7.4\th1:a\n\tdep\texample.com/shared\tv1.0.0+incompatible\th1:b\n' "$f" "$f"
 		printf '\tdep\texample.com/old\tv1.0.0\n\t=>\texample.com/new\tv2.0.0\th1:c\n\t\n\tbuild\tfile="%s"\n' "$(cat "$f")"
 	done ;;
-env) case $2 in GOVERSION) echo "${FAKE_VERSION:-go1.26.6}" ;; GOHOSTARCH) echo arm ;; esac ;;
+env) case $2 in GOVERSION) echo "${FAKE_VERSION:-go1.27.4}" ;; GOHOSTARCH) echo arm ;; esac ;;
 list) mkdir -p .build && echo '#define SQLITE_VERSION   "3.51.1"' >.build/sqlite3-binding.h && echo .build ;;
 run) mkdir -p "$5" && for f in 1 bash zsh fish; do echo text >"$5/keelson.$f"; done ;;
 esac

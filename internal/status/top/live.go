@@ -7,8 +7,10 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
-	"github.com/gdamore/tcell/v2"
+	"github.com/gdamore/tcell/v3"
+	"github.com/gdamore/tcell/v3/color"
 )
 
 // ErrNoTerminal means that the live view cannot use the terminal. Nothing has been drawn then.
@@ -67,14 +69,13 @@ func (l screenLoop) run(ctx context.Context) error {
 	defer l.screen.Fini()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	events, updates := make(chan tcell.Event), make(chan func())
+	updates := make(chan func())
 	send := func(update func()) {
 		select {
 		case updates <- update:
 		case <-ctx.Done():
 		}
 	}
-	wg.Go(func() { l.screen.ChannelEvents(events, ctx.Done()) })
 	wg.Go(func() { l.fetch(ctx, send) })
 	for {
 		l.draw()
@@ -83,7 +84,7 @@ func (l screenLoop) run(ctx context.Context) error {
 			return nil
 		case update := <-updates:
 			update()
-		case event := <-events:
+		case event := <-l.screen.EventQ():
 			switch event := event.(type) {
 			case *tcell.EventError:
 				return fmt.Errorf("read the terminal: %w", event)
@@ -93,7 +94,7 @@ func (l screenLoop) run(ctx context.Context) error {
 				var r rune
 				key := event.Key()
 				if key == tcell.KeyRune {
-					r = event.Rune()
+					r, _ = utf8.DecodeRuneInString(event.Str())
 				}
 				switch {
 				case r == 'q', r == 'Q', key == tcell.KeyCtrlC:
@@ -157,7 +158,7 @@ func press(screen tcell.Screen, v *view, key tcell.Key, r rune) {
 		v.show(v.tab - 1)
 	case r == ' ', r == 'l', key == tcell.KeyEnter, key == tcell.KeyRight:
 		v.open()
-	case r == 'h', key == tcell.KeyLeft, key == tcell.KeyEscape, key == tcell.KeyBackspace, key == tcell.KeyBackspace2:
+	case r == 'h', key == tcell.KeyLeft, key == tcell.KeyEscape, key == tcell.KeyBackspace:
 		v.back()
 	case r == 'k', key == tcell.KeyUp:
 		v.move(-1)
@@ -174,21 +175,21 @@ func (l screenLoop) draw() {
 	width, height := l.screen.Size()
 	l.screen.Clear()
 	for y, line := range l.lines(Window{width, height}) {
-		style, color := tcell.StyleDefault, tcell.ColorDefault
+		style, ink := tcell.StyleDefault, color.Default
 		switch line.role {
 		case roleHeading:
 			style, line.text = style.Reverse(true), line.text+strings.Repeat(" ", width)
 		case roleProblem:
-			style, color = style.Bold(true), tcell.ColorMaroon
+			style, ink = style.Bold(true), color.Maroon
 		case roleNote:
-			color = tcell.ColorOlive
+			ink = color.Olive
 		case roleCommand:
 			style = style.Bold(true)
 		case roleSelected:
-			style, color = style.Bold(true), tcell.ColorTeal
+			style, ink = style.Bold(true), color.Teal
 		}
 		if !l.noColor {
-			style = style.Foreground(color)
+			style = style.Foreground(ink)
 		}
 		l.screen.PutStrStyled(0, y, line.text, style)
 	}

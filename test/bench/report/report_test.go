@@ -42,10 +42,10 @@ func TestMarkdown(t *testing.T) {
 	got := results(t).Markdown()
 	for _, want := range []string{
 		"Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (a 4 KiB append with fsync takes 0.25 ms).\n",
-		"\n| | etcd 3.7.4 | kine 0.17.6, FULL | kine 0.17.6, defaults | Keelson | stores nothing | Keelson ÷ etcd | floor |\n",
+		"\n| | etcd 3.7.5 | kine 0.18.0, FULL | kine 0.18.0, defaults | Keelson | stores nothing | Keelson ÷ etcd | floor |\n",
 		"\n|---|---:|---:|---:|---:|---:|---:|---|\n",
 		"\n| write throughput (creates), 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
-			" ✓ ≥ 1.5 × etcd, ✓ ≥ 10 × kine 0.17.6, FULL: 19.38 (17.23–21.54) |\n",
+			" ✓ ≥ 1.5 × etcd, ✓ ≥ 10 × kine 0.18.0, FULL: 19.38 (17.23–21.54) |\n",
 		"\n| p99 latency of these creates | 18.0 ms | 1.03 s | failed | 18.0 ms | — | 1.00 (1.00–1.00) | ✗ < etcd |\n",
 		"\n| read throughput (gets), 100 clients | — | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
 		"\nFloors met: 2. Not met: create-100.p99 against etcd. Not measured in this run: create-1.rate against etcd,",
@@ -61,7 +61,7 @@ func TestMarkdown(t *testing.T) {
 func TestExcerpt(t *testing.T) {
 	r := results(t)
 	r.Table.Excerpt = Excerpt{Servers: []string{server.Keelson, server.Etcd}, Measures: []string{"create-100.rate"}}
-	const want = `| | etcd 3.7.4 | Keelson | Keelson ÷ etcd |
+	const want = `| | etcd 3.7.5 | Keelson | Keelson ÷ etcd |
 |---|---:|---:|---:|
 | write throughput (creates), 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |
 
@@ -159,9 +159,9 @@ func TestPostgresMarkdown(t *testing.T) {
 	got := r.Markdown()
 	for _, want := range []string{
 		"\n\nPostgreSQL of some version.\n\n",
-		"\n| | kine 0.17.6, defaults | kine 0.17.6, 120 connections | Keelson | Keelson, two servers | Keelson ÷ kine with 120 connections | floor |\n",
-		"| 1,000/s | 2,600/s | 13,000/s | 7,900/s | 5.00 | ✓ ≥ 12 × kine 0.17.6, defaults: 13.00, ✗ ≥ 8 × kine 0.17.6, defaults (Keelson, two servers): 7.90 |\n",
-		"| 700 ms | 140 ms | 70.0 ms | 100 ms | 0.50 | ✓ ≤ 0.2 × kine 0.17.6, defaults: 0.10 |\n",
+		"\n| | kine 0.18.0, defaults | kine 0.18.0, 120 connections | Keelson | Keelson, two servers | Keelson ÷ kine with 120 connections | floor |\n",
+		"| 1,000/s | 2,600/s | 13,000/s | 7,900/s | 5.00 | ✓ ≥ 12 × kine 0.18.0, defaults: 13.00, ✗ ≥ 8 × kine 0.18.0, defaults (Keelson, two servers): 7.90 |\n",
+		"| 700 ms | 140 ms | 70.0 ms | 100 ms | 0.50 | ✓ ≤ 0.2 × kine 0.18.0, defaults: 0.10 |\n",
 		"| — | — | — | 34.0 % | — | ✓ ≥ 33.3 % (Keelson, two servers) |\n",
 		"| 120 | 100 | 7 | 9 | 0.07 | ✓ ≤ 8, ✗ ≤ 8 (Keelson, two servers) |\n",
 		" With two servers, each has half of the clients.",
@@ -191,7 +191,7 @@ func TestRaftMarkdown(t *testing.T) {
 	}
 	got := r.Markdown()
 	for _, want := range []string{
-		"\n| | etcd 3.7.4 | Keelson 20a2900 | Keelson | Keelson ÷ etcd | floor |\n",
+		"\n| | etcd 3.7.5 | Keelson 20a2900 | Keelson | Keelson ÷ etcd | floor |\n",
 		"\n| failover time: pause in writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
 		"\n| write throughput (creates), 1 client at the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
 		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | — | ? ≤ 1.6 × etcd |\n",
@@ -229,7 +229,7 @@ func TestTableWithoutReferenceHasNoRatio(t *testing.T) {
 	r.Add(table.Loads[0], server.KeelsonFromEtcd, load.Figures{"move.pause": 0.05})
 	r.Add(table.Loads[0], server.KeelsonToPostgres, load.Figures{"move.pause": 2})
 	got := r.Excerpt()
-	for _, want := range []string{"| | etcd 3.7.4 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " cutover, at 1,000 writes per second | 50.0 ms | 2.00 s |\n"} {
+	for _, want := range []string{"| | etcd 3.7.5 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " cutover, at 1,000 writes per second | 50.0 ms | 2.00 s |\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
 		}

@@ -32,7 +32,7 @@ func FarPostgresSpecs(bin string) []Spec {
 		return append(kinePostgresArgs(p, o), "--datastore-max-idle-connections=30")
 	}
 	return []Spec{
-		{Name: KinePostgresKept, Title: "kine 0.17.6, 30 idle connections", Binary: filepath.Join(bin, "kine"), Postgres: true, args: kept},
+		{Name: KinePostgresKept, Title: "kine 0.18.0, 30 idle connections", Binary: filepath.Join(bin, "kine"), Postgres: true, args: kept},
 		{Name: KeelsonPostgres, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", Postgres: true, args: keelsonPostgresArgs},
 	}
 }

@@ -21,7 +21,7 @@ const (
 func HostSpecs(bin string) []Spec {
 	etcd, keelson := filepath.Join(bin, "etcd"), filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4, one process per store", Binary: etcd, args: secured(etcdArgs)},
+		{Name: Etcd, Title: "etcd 3.7.5, one process per store", Binary: etcd, args: secured(etcdArgs)},
 		{Name: Keelson, Title: "plain Keelson", Binary: keelson, args: secured(etcdArgs)},
 		{Name: Host, Title: "Keelson host", Binary: keelson, Host: true, args: secured(hostArgs)},
 		{Name: KeelsonPostgres, Title: "plain Keelson on Postgres", Binary: keelson, Postgres: true, args: secured(keelsonPostgresArgs)},

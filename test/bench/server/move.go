@@ -12,7 +12,7 @@ func MoveSpecs(bin string) []Spec {
 	cluster.Name, cluster.Binary = KeelsonRaft, filepath.Join(bin, "keelson")
 
 	toCluster := cluster
-	toCluster.Name, toCluster.Title, toCluster.Source = KeelsonFromEtcd, "etcd 3.7.4 to Keelson", &etcd
+	toCluster.Name, toCluster.Title, toCluster.Source = KeelsonFromEtcd, "etcd 3.7.5 to Keelson", &etcd
 	toPostgres := Spec{
 		Name: KeelsonToPostgres, Title: "Keelson to Postgres", Source: &cluster,
 		Binary: cluster.Binary, Postgres: true, Processes: 2, args: keelsonPostgresArgs,

@@ -99,9 +99,9 @@ type ports struct {
 // self is the benchmark's executable, which acts as the null server when its first argument is "null".
 func Specs(bin, self string) []Spec {
 	return []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: etcdArgs},
-		{Name: KineFull, Title: "kine 0.17.6, FULL", Binary: filepath.Join(bin, "kine"), args: kineFullArgs},
-		{Name: Kine, Title: "kine 0.17.6, defaults", Binary: filepath.Join(bin, "kine"), args: kineArgs},
+		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: etcdArgs},
+		{Name: KineFull, Title: "kine 0.18.0, FULL", Binary: filepath.Join(bin, "kine"), args: kineFullArgs},
+		{Name: Kine, Title: "kine 0.18.0, defaults", Binary: filepath.Join(bin, "kine"), args: kineArgs},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: etcdArgs},
 		{Name: Null, Title: "stores nothing", Binary: self, args: nullArgs},
 	}
@@ -140,7 +140,7 @@ const largeQuota = "--quota-backend-bytes=17179869184"
 func LargeSpecs(bin string) []Spec {
 	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), largeQuota) }
 	return withReleased(Before, []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
+		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: args},
 	})
 }
@@ -158,7 +158,7 @@ func GrowthSpecs(bin string) []Spec {
 // KubeSpecs lists the servers that are measured under a Kubernetes control plane. The program test/kube/cmd/kube-bench starts them.
 func KubeSpecs(bin string) []Spec {
 	return withReleased(Before, []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
+		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd")},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson")},
 	})
 }
@@ -167,8 +167,8 @@ func KubeSpecs(bin string) []Spec {
 func FlashSpecs(bin string) []Spec {
 	keelson := filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
-		{Name: Kine, Title: "kine 0.17.6", Binary: filepath.Join(bin, "kine")},
+		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd")},
+		{Name: Kine, Title: "kine 0.18.0", Binary: filepath.Join(bin, "kine")},
 		{Name: Keelson, Title: "Keelson strict", Binary: keelson},
 		{Name: KeelsonRelaxed, Title: "Keelson relaxed", Binary: keelson, Relaxed: true},
 	}
@@ -178,7 +178,7 @@ func FlashSpecs(bin string) []Spec {
 func FlashKineSpecs(bin string) []Spec {
 	keelson := filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: Kine, Title: "kine 0.17.6", Binary: filepath.Join(bin, "kine")},
+		{Name: Kine, Title: "kine 0.18.0", Binary: filepath.Join(bin, "kine")},
 		{Name: KeelsonKine, Title: "keelson kine", Binary: keelson, AsKine: true},
 		{Name: KeelsonKineRelaxed, Title: "keelson kine, relaxed", Binary: keelson, AsKine: true, Relaxed: true},
 		{Name: KeelsonRelaxed, Title: "Keelson relaxed, without the file", Binary: keelson, Relaxed: true},
@@ -189,9 +189,9 @@ func FlashKineSpecs(bin string) []Spec {
 func StartSpecs(bin string) []Spec {
 	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), args: etcdArgs},
-		{Name: Kine, Title: "kine 0.17.6", Binary: kine, args: kineArgs},
-		{Name: KineMemory, Title: "kine 0.17.6 in memory", Binary: kine, args: kineMemoryArgs},
+		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd"), args: etcdArgs},
+		{Name: Kine, Title: "kine 0.18.0", Binary: kine, args: kineArgs},
+		{Name: KineMemory, Title: "kine 0.18.0 in memory", Binary: kine, args: kineMemoryArgs},
 		{Name: Keelson, Title: "Keelson", Binary: keelson, args: etcdArgs},
 		// Use an environment variable instead of a flag, because envtest builds the command line itself.
 		{Name: KeelsonMemory, Title: "Keelson in memory", Binary: keelson, Env: []string{"KEELSON_DATASTORE=memory:"}, args: etcdArgs},
@@ -222,8 +222,8 @@ func nullArgs(p ports, _ Options) []string {
 func PostgresSpecs(bin string) []Spec {
 	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: KinePostgres, Title: "kine 0.17.6, defaults", Binary: kine, Postgres: true, args: kinePostgresArgs},
-		{Name: KinePostgresTuned, Title: "kine 0.17.6, 120 connections", Binary: kine, Postgres: true, args: kineTunedArgs},
+		{Name: KinePostgres, Title: "kine 0.18.0, defaults", Binary: kine, Postgres: true, args: kinePostgresArgs},
+		{Name: KinePostgresTuned, Title: "kine 0.18.0, 120 connections", Binary: kine, Postgres: true, args: kineTunedArgs},
 		{Name: KeelsonPostgres, Title: "Keelson", Binary: keelson, Pprof: "--enable-pprof", Postgres: true, args: keelsonPostgresArgs},
 		{Name: KeelsonPostgresTwo, Title: "Keelson, two servers", Binary: keelson, Pprof: "--enable-pprof", Postgres: true, Processes: 2, args: keelsonPostgresArgs},
 	}
@@ -241,7 +241,7 @@ const kineAtMost = 400
 // kinePostgresArgs keeps the defaults of kine's connection pool: no limit on open connections, but at most 20 idle ones.
 // With 100 clients, kine therefore closes and reopens connections all the time.
 func kinePostgresArgs(p ports, o Options) []string {
-	return append(kineArgs(p, o), "--endpoint="+o.Database)
+	return append(kineArgs(p, o), "--endpoint="+launch.KineEndpoint(o.Database))
 }
 
 // kineConnections is the connection limit that kineTunedArgs sets. With 100 clients, kine is fastest with 110 to 150 connections.
@@ -261,7 +261,7 @@ const members = 3
 func RaftSpecs(bin string) []Spec {
 	etcd, keelson := filepath.Join(bin, "etcd"), filepath.Join(bin, "keelson")
 	return withReleased(BeforeRaft, []Spec{
-		{Name: EtcdRaft, Title: "etcd 3.7.4", Binary: etcd, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
+		{Name: EtcdRaft, Title: "etcd 3.7.5", Binary: etcd, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
 		{Name: KeelsonRaft, Title: "Keelson", Binary: keelson, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
 	})
 }

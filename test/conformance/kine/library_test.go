@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/embed/kine/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
@@ -46,8 +47,7 @@ func switchedModule(t *testing.T) string {
 	assert.OK(t, err)
 	directives := regexp.MustCompile(`(?m)^replace .* => \.\./keelson.*\n`).FindAll(read(t, root+"/docs/advanced/embed.md"), -1)
 	assert.Equal(t, len(directives), 2)
-	// The real kine 0.18 needs a newer Go than Keelson. A replaced module's requirements do not count.
-	goMod := "module example.com/distro\ngo 1.26.0\nrequire github.com/k3s-io/kine v0.18.0\n" + string(bytes.Join(directives, nil))
+	goMod := "module example.com/distro\ngo 1.27.0\nrequire github.com/k3s-io/kine v0.18.0\n" + string(bytes.Join(directives, nil))
 	goMod = strings.ReplaceAll(goMod, "../keelson", checkout)
 	assert.OK(t, os.WriteFile(dir+"/go.mod", []byte(goMod), 0o600))
 	assert.OK(t, os.WriteFile(dir+"/go.sum", read(t, root+"/go.sum"), 0o600))
@@ -71,7 +71,7 @@ func TestOnlyGoModChanges(t *testing.T) {
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		dir := shortdir.New(t)
 		for i, program := range []string{kine, keelson, keelson} {
-			args := []string{dir, d.URL, cert, key}
+			args := []string{dir, launch.KineEndpoint(d.URL), cert, key}
 			if program == kine {
 				args = append(args, "wait") // if kine's first server stops late, it removes the socket of the second
 			}

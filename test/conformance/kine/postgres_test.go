@@ -21,7 +21,7 @@ func TestToolsOnPostgres(t *testing.T) {
 	admin.Query(t, "CREATE ROLE tenant")
 	admin.Query(t, "ALTER DATABASE postgres OWNER TO tenant")
 	tenant := kinetest.Database{URL: admin.URL + "&role=tenant"}
-	endpoint := "--endpoint=" + tenant.URL
+	endpoint := "--endpoint=" + tenant.Endpoint()
 	wantSealed := func() {
 		t.Helper()
 		admin.WantNoCopy(t)

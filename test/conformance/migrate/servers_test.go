@@ -78,7 +78,7 @@ func start(t *testing.T, name, dir string, flags ...string) *server {
 
 func startKine(t *testing.T, endpoint string) *server {
 	t.Helper()
-	flags := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
+	flags := []string{"--endpoint=" + launch.KineEndpoint(endpoint), "--compact-min-retain=0"}
 	s := connect(t, launch.Run(t, launch.Options{Binary: "kine", Syntax: launch.Kine, Flags: flags, StopTimeout: await.Limit}))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/shortdir"
 	"github.com/keelson-io/keelson/test/kit/testcert"
@@ -35,7 +36,7 @@ func Each(t *testing.T, test func(*testing.T, Database)) {
 // Endpoint returns the value for --endpoint.
 func (d Database) Endpoint() string {
 	if d.File == "" {
-		return d.URL
+		return launch.KineEndpoint(d.URL)
 	}
 	return "sqlite://" + d.File + "?_journal=WAL&_busy_timeout=30000&_txlock=immediate"
 }

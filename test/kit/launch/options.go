@@ -2,6 +2,7 @@ package launch
 
 import (
 	"cmp"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -93,6 +94,20 @@ func (o *Options) Args() []string {
 		generated = []string{"--listen-address=tcp://" + o.Endpoint, "--metrics-bind-address=0"}
 	}
 	return slices.Concat(generated, o.Flags)
+}
+
+// KineEndpoint returns an endpoint that means the same to kine and to Keelson. kine 0.18 decodes a Postgres URL twice, so a slash in
+// the password would end the host. The password therefore moves into the query.
+func KineEndpoint(endpoint string) string {
+	u, err := url.Parse(endpoint)
+	if err != nil || u.Scheme != "postgres" {
+		return endpoint
+	}
+	if password, ok := u.User.Password(); ok {
+		u.User = url.User(u.User.Username())
+		u.RawQuery = strings.TrimPrefix(u.RawQuery+"&password="+url.QueryEscape(password), "&")
+	}
+	return u.String()
 }
 
 // RestoreFlags returns the flags that make "snapshot restore" write to this server's storage. They say where the data is, and which

@@ -33,7 +33,8 @@ func startKine(t *testing.T, h *harness, database string) *launch.Server {
 }
 
 func kineOptions(h *harness, database string) launch.Options {
-	return launch.Options{Binary: "kine", Syntax: launch.Kine, Dir: h.dir, Flags: []string{"--endpoint=" + database}, StopTimeout: time.Minute}
+	flags := []string{"--endpoint=" + launch.KineEndpoint(database)}
+	return launch.Options{Binary: "kine", Syntax: launch.Kine, Dir: h.dir, Flags: flags, StopTimeout: time.Minute}
 }
 
 // TestInPlaceOfKine runs kube-apiserver on kine, then on Keelson with the same command line, and then on kine again.

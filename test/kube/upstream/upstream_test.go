@@ -36,12 +36,6 @@ var groups = []struct {
 	{[]string{storagePath + "storagebackend/factory"}, 5},
 }
 
-// TestMain lets the go commands of these tests use another version of Go.
-func TestMain(m *testing.M) {
-	flag.Func("toolchain", "the value of GOTOOLCHAIN for upstream's tests", func(name string) error { return os.Setenv("GOTOOLCHAIN", name) })
-	m.Run()
-}
-
 func TestUpstreamPackages(t *testing.T) {
 	binary, err := storage.Binary()
 	if err != nil {
