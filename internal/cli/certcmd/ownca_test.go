@@ -2,6 +2,7 @@ package certcmd
 
 import (
 	"context"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -32,6 +33,7 @@ func TestEveryClientTakesTheCertificates(t *testing.T) {
 		"an issuing CA before its root":  func(t *testing.T) { issuingCA(t, false) },
 		"an issuing CA after its root":   func(t *testing.T) { issuingCA(t, true) },
 		"no room for another CA":         limitedPath,
+		"a CA with an ML-DSA key":        postQuantumCA,
 		"name constraints":               constrainedNames,
 		"a CA from 0.5 only for clients": clientsOnlyCA,
 	})
@@ -133,6 +135,19 @@ func issuingCA(t *testing.T, rootFirst bool) {
 	time.Sleep(time.Minute)
 	assert.Equal(t, a.condition(condition.CertificateExpiring), "") // the old CA has expired
 	assert.OK(t, a.try(a.issue("app", a.path("app"))))
+}
+
+// The kubeadm of Kubernetes 1.38 can make such a CA for etcd.
+func postQuantumCA(t *testing.T) {
+	ca := testcert.Root("root", longLived, testcert.Key(nodetest.Must[*mldsa.PrivateKey](t)(mldsa.GenerateKey(mldsa.MLDSA87()))))
+	s := newSite(t, "")
+	a, b := s.machine("a").foundWith(ca, ca), s.machine("b")
+	b.join(a)
+	kept, revoked := a.issue("kept", a.path("kept")), a.issue("revoked", a.path("revoked"))
+	a.must(CertRevoke, "revoked")
+	a.must(CertRotateCA)
+	assert.OK(t, b.try(kept))
+	a.refuses("a revoked client", revoked)
 }
 
 func limitedPath(t *testing.T) {

@@ -2,6 +2,7 @@ package trust
 
 import (
 	"crypto"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/json"
@@ -97,6 +98,10 @@ func (e *Excerpt) ID() string { return Fingerprint(e.encode()) }
 
 func signedExcerptText(facts []byte) []byte { return append([]byte("keelson excerpt "), facts...) }
 
+var mldsaAlgorithms = map[mldsa.Parameters]x509.SignatureAlgorithm{
+	mldsa.MLDSA44(): x509.MLDSA44, mldsa.MLDSA65(): x509.MLDSA65, mldsa.MLDSA87(): x509.MLDSA87,
+}
+
 // signatureScheme returns how a CA with that kind of key signs an excerpt.
 func signatureScheme(ca *x509.Certificate) (x509.SignatureAlgorithm, crypto.Hash) {
 	switch ca.PublicKeyAlgorithm {
@@ -104,6 +109,8 @@ func signatureScheme(ca *x509.Certificate) (x509.SignatureAlgorithm, crypto.Hash
 		return x509.SHA256WithRSA, crypto.SHA256
 	case x509.Ed25519:
 		return x509.PureEd25519, 0
+	case x509.MLDSA:
+		return mldsaAlgorithms[ca.PublicKey.(*mldsa.PublicKey).Parameters()], 0
 	}
 	return x509.ECDSAWithSHA256, crypto.SHA256
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto"
 	"crypto/ed25519"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/rsa"
 	"slices"
@@ -36,7 +37,11 @@ func clusterWith(ca *Signer) cluster {
 func TestExcerptOfEachKindOfKey(t *testing.T) {
 	_, edwards, err := ed25519.GenerateKey(rand.Reader)
 	assert.OK(t, err)
-	for _, key := range []crypto.Signer{must(NewKey()), edwards, must(rsa.GenerateKey(rand.Reader, 1024))} {
+	keys := []crypto.Signer{must(NewKey()), edwards, must(rsa.GenerateKey(rand.Reader, 1024))}
+	for _, size := range []mldsa.Parameters{mldsa.MLDSA44(), mldsa.MLDSA65(), mldsa.MLDSA87()} {
+		keys = append(keys, must(mldsa.GenerateKey(size)))
+	}
+	for _, key := range keys {
 		ca := must(SignerOf([][]byte{testcert.Root("corp", testcert.Key(key)).Raw}, key))
 		old, next := clusterWith(ca), clusterWith(ca)
 		serial := old.revokeNew("alice")

@@ -3,6 +3,7 @@ package catalog
 import (
 	"crypto/ecdsa"
 	"crypto/ed25519"
+	"crypto/mldsa"
 	"crypto/rsa"
 	"crypto/x509"
 	"errors"
@@ -100,7 +101,7 @@ func checkClients(s *Store, t Trust) error {
 			return fmt.Errorf("--client-ca: %q is not a CA: give the certificate that signs the clients' certificates", a.Subject)
 		}
 		if !usableKey(a.PublicKey) {
-			return fmt.Errorf("--client-ca: the key of %q must be ECDSA, Ed25519, or RSA of 1024 to %d bits", a.Subject, maxRSABits)
+			return fmt.Errorf("--client-ca: the key of %q must be ECDSA, Ed25519, ML-DSA, or RSA of 1024 to %d bits", a.Subject, maxRSABits)
 		}
 	}
 	return nil
@@ -110,7 +111,7 @@ func usableKey(key any) bool {
 	switch key := key.(type) {
 	case *rsa.PublicKey:
 		return key.N.BitLen() >= 1024 && key.N.BitLen() <= maxRSABits
-	case *ecdsa.PublicKey, ed25519.PublicKey:
+	case *ecdsa.PublicKey, ed25519.PublicKey, *mldsa.PublicKey:
 		return true
 	}
 	return false

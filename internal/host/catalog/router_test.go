@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"crypto/mldsa"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -181,6 +182,10 @@ func TestCheck(t *testing.T) {
 		entry("low", top.Authority("low")), with(entry("gone", gone), func(s *Store) { s.State = Deleted }), entry("legacy", admin))
 	server := func(name string) *Store { return serving(entry("x", free), free.Server(name), name) }
 	plus := func(s *Store, text string) *Store { return with(s, func(s *Store) { s.ClientCA += text }) }
+	lattice, err := mldsa.GenerateKey(mldsa.MLDSA65())
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, c := range []struct {
 		store *Store
 		want  string
@@ -217,6 +222,7 @@ func TestCheck(t *testing.T) {
 		{entry("x", blue.Authority("blue")), `for the store "blue"`},
 		{entry("x", top), `"low" could reach`},
 		{entry("x", free.Client("c")), "not a CA"},
+		{entry("x", testcert.Root("post-quantum", testcert.Key(lattice))), ""},
 		{plus(entry("x", free), free.KeyPEM()), "only certificates"},
 		{plus(entry("x", free), free.PEM()[:100]), "damaged"},
 		{plus(entry("x", free), strings.Repeat(free.PEM(), 16)), "at most 16"},
