@@ -2,6 +2,7 @@ package backup
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -15,7 +16,7 @@ func TestEachBootIn1970MakesABackup(t *testing.T) {
 			o.Now = func() time.Time { return time.Unix(0, 0).Add(time.Since(boot)) }
 		})
 		defer b.stop()
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		b.expect(t, "01 00:00", "01 00:05")
 	})
 }

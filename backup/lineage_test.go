@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -108,7 +109,7 @@ func TestRetentionByLineage(t *testing.T) {
 					o.Lineage = func() *lineage.Lineage { return c.store.Lineage }
 				})
 				defer runner.stop()
-				after(25 * time.Minute)
+				synctest.Sleep(25 * time.Minute)
 				if kept := 2 - f.missing([]string{first.Name(), last.Name()}); kept != c.kept || runner.Stats().Successes < 2 {
 					t.Errorf("the target has %q, want new snapshots and %d old ones", f.has(), c.kept)
 				}

@@ -93,22 +93,22 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 				before := f.has()
 				s := goBack(t, f)
 				s.revision.Store(200)
-				after(2 * day)
+				synctest.Sleep(2 * day)
 				s.wantBuried(t, 100)
 				s.stop()
 
 				s = runGuarded(t, f, 300, nil)
 				defer s.stop()
-				after(day)
+				synctest.Sleep(day)
 				if f.missing(before) > 0 || s.Stats().Last.Revision != 300 {
 					t.Errorf("the target has %q, want the old backups and new ones", f.has())
 				}
 				if err := PutMark(t.Context(), f, s.wantBuried(t, 100), Accepted); err != nil {
 					t.Fatal(err)
 				}
-				after(time.Minute)
+				synctest.Sleep(time.Minute)
 				s.wantBuried(t, 0)
-				if after(day); len(f.has()) != 1 {
+				if synctest.Sleep(day); len(f.has()) != 1 {
 					t.Errorf("the target has %q, want one backup and no mark", f.has())
 				}
 			})
@@ -123,7 +123,7 @@ func TestMarkThatCannotBeWritten(t *testing.T) {
 		s := runGuarded(t, f, 99, nil)
 		defer s.stop()
 		for _, want := range []bool{true, false} {
-			if after(time.Hour); s.found.Load().Unmarked != want {
+			if synctest.Sleep(time.Hour); s.found.Load().Unmarked != want {
 				t.Errorf("the findings are %+v, want Unmarked %v", s.found.Load(), want)
 			}
 		}
@@ -150,7 +150,7 @@ func TestNewLeaderFindsNothingBuried(t *testing.T) {
 		s.revision.Store(200)
 		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
 		leads.Store(true)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.wantBuried(t, 0)
 	})
 }
@@ -165,9 +165,9 @@ func TestStartingFollowerBuriesNothing(t *testing.T) {
 		defer s.stop()
 		s.revision.Store(200)
 		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		leads.Store(true)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.wantBuried(t, 0)
 	})
 }
@@ -180,7 +180,7 @@ func TestCloneRemovesNothing(t *testing.T) {
 			before := f.has()
 			clone := runGuarded(t, f, revision, nil)
 			defer clone.stop()
-			if after(3 * day); f.missing(before) > 0 || clone.Stats().Successes < 3 {
+			if synctest.Sleep(3 * day); f.missing(before) > 0 || clone.Stats().Successes < 3 {
 				t.Errorf("a clone at revision %d leaves %q", revision, f.has())
 			}
 		})
@@ -195,7 +195,7 @@ func TestCloneKeepsSchedule(t *testing.T) {
 		defer clone.stop()
 		production := runGuarded(t, f, 200, nil)
 		defer production.stop()
-		after(6 * time.Hour)
+		synctest.Sleep(6 * time.Hour)
 		if n := production.Stats().Successes; n > 2 {
 			t.Errorf("a daily schedule has made %d backups in six hours", n)
 		}
@@ -213,7 +213,7 @@ func TestWrongClockRemovesNothing(t *testing.T) {
 				s := runGuarded(t, f, revision, func(o *Options) {
 					o.Keep, o.Now = Keep{For: 10 * day}, func() time.Time { return time.Now().Add(off) }
 				})
-				after(d)
+				synctest.Sleep(d)
 				s.stop()
 			}
 			runFor(day, jump, 200)
@@ -238,7 +238,7 @@ func TestSlowerScheduleStillExpires(t *testing.T) {
 		before := f.has()
 		s := runGuarded(t, f, 100, func(o *Options) { o.Keep = Keep{For: 2 * day} })
 		defer s.stop()
-		if after((pausesInPeriod + 2) * day); f.missing(before) != len(before) {
+		if synctest.Sleep((pausesInPeriod + 2) * day); f.missing(before) != len(before) {
 			t.Errorf("the target has %q", f.has())
 		}
 	})
@@ -257,7 +257,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 			f := &fake{files: map[string][]byte{last.Name(): nil}}
 			for i, c := range []struct{ keep, refused bool }{{true, true}, {false, false}, {true, false}} {
 				s := runGuarded(t, f, 200, func(o *Options) { o.KeepEncrypted = c.keep })
-				after(day)
+				synctest.Sleep(day)
 				if s.found.Load().Unencrypted != c.refused || (s.Stats().Successes == 0) != c.refused {
 					t.Errorf("%s, start %d: %+v, and the target has %q", name, i, s.found.Load(), f.has())
 				}
@@ -274,7 +274,7 @@ func TestOldImageKeepsEncryption(t *testing.T) {
 		f.files[Backup{Cluster: 7, Time: at("1999-12-31T03:00:00Z"), Revision: 500, Encrypted: true}.Name()] = nil
 		s := runGuarded(t, f, 100, nil)
 		defer s.stop()
-		if after(day); !s.found.Load().Unencrypted || s.Stats().Successes > 0 {
+		if synctest.Sleep(day); !s.found.Load().Unencrypted || s.Stats().Successes > 0 {
 			t.Errorf("the target has %q, want no new backup", f.has())
 		}
 	})

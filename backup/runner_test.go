@@ -60,12 +60,6 @@ func run(t *testing.T, target *fake, set func(*Options)) *bench {
 	return b
 }
 
-// after advances the fake clock by d and waits until all other goroutines are blocked.
-func after(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 // times returns the day and time of each backup in the target.
 func (b *bench) times() (times []string) {
 	for _, name := range b.target.has() {
@@ -88,11 +82,11 @@ func TestRunner(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) { o.Keep = Keep{Count: 2} })
 		synctest.Wait()
 		b.expect(t, "01 00:00")
-		after(2*time.Hour - time.Second)
+		synctest.Sleep(2*time.Hour - time.Second)
 		b.expect(t, "01 00:00")
-		after(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		b.expect(t, "01 00:00", "01 02:00")
-		after(24 * time.Hour)
+		synctest.Sleep(24 * time.Hour)
 		b.expect(t, "01 02:00", "02 02:00")
 		s := b.Stats()
 		if s.Successes != 3 || s.Failures != 0 || s.Failed || s.Running || s.Last.Revision != 3 || s.Last.Size != 9 {
@@ -111,12 +105,12 @@ func TestMissedBackup(t *testing.T) {
 		b.stop()
 
 		b = run(t, (&fake{}).with(7, "1999-12-31T02:00:01Z"), nil)
-		after(2*time.Hour - time.Second)
+		synctest.Sleep(2*time.Hour - time.Second)
 		b.expect(t, "31 02:00")
 		if s := b.Stats(); s.Last.Time.Format("02 15:04") != "31 02:00" || !s.Tried.IsZero() {
 			t.Errorf("unexpected stats: %+v", s)
 		}
-		after(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		b.expect(t, "31 02:00", "01 02:00")
 		b.stop()
 	})
@@ -126,11 +120,11 @@ func TestMissedBackup(t *testing.T) {
 func TestSkipsBackupMadeByAnotherServer(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), nil)
-		after(2*time.Hour - time.Second)
+		synctest.Sleep(2*time.Hour - time.Second)
 		b.target.mu.Lock()
 		b.target.with(7, "2000-01-01T02:00:00Z")
 		b.target.mu.Unlock()
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		b.expect(t, "31 02:00", "01 02:00")
 		if n := b.asked.Load(); n > 0 {
 			t.Errorf("%d snapshots were taken", n)
@@ -179,7 +173,7 @@ func TestVerificationIsRetried(t *testing.T) {
 			t.Errorf("got %d snapshots and stats %+v, want no snapshot and no last backup", b.asked.Load(), s)
 		}
 		away.Store(false)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		if s := b.Stats(); b.asked.Load() != 0 || s.Last.Time.IsZero() {
 			t.Errorf("got %d snapshots and stats %+v, want no snapshot and the stored backup as Last", b.asked.Load(), s)
 		}
@@ -200,14 +194,14 @@ func TestLeaderChange(t *testing.T) {
 		}
 		a, b := run(t, target, nil), run(t, target, nil)
 		b.follows.Store(true)
-		after(2*time.Hour + time.Second)
+		synctest.Sleep(2*time.Hour + time.Second)
 		if a.asked.Load() != 1 || b.asked.Load() != 0 {
 			t.Errorf("the servers took %d and %d snapshots, want 1 and 0", a.asked.Load(), b.asked.Load())
 		}
 		a.follows.Store(true)
 		fast.Store(true)
 		b.follows.Store(false)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		a.expect(t, "31 02:00", "01 02:00")
 		if a.asked.Load() != 1 || b.asked.Load() != 1 {
 			t.Errorf("the servers took %d and %d snapshots, want 1 each", a.asked.Load(), b.asked.Load())
@@ -218,7 +212,7 @@ func TestLeaderChange(t *testing.T) {
 		// The first server becomes the leader again. It must not repeat the backup that the other server has made.
 		a.follows.Store(false)
 		b.follows.Store(true)
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		a.expect(t, "31 02:00", "01 02:00")
 		a.stop()
 		b.stop()
@@ -245,17 +239,17 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 		next.Store(true)
 		a, b := run(t, target, trust), run(t, target, trust)
 		b.follows.Store(true)
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		next.Store(false)
-		after(time.Hour + time.Second)
+		synctest.Sleep(time.Hour + time.Second)
 		a.expect(t, "31 02:00", "01 02:00")
 		a.follows.Store(true)
-		after(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		next.Store(true)
 		b.follows.Store(false)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		close(counted)
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		a.expect(t, "31 02:00", "01 02:00")
 		if last := b.Stats().Last.Time; a.asked.Load() != 1 || b.asked.Load() != 0 || !last.Equal(at("2000-01-01T02:00:00Z")) {
 			t.Errorf("snapshots: %d, %d; the last backup is of %v", a.asked.Load(), b.asked.Load(), last)
@@ -280,7 +274,7 @@ func TestSweepBeforeSpaceCheck(t *testing.T) {
 				return nil
 			}
 		})
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		if s := b.Stats(); s.Successes != 1 || s.Failures > 0 {
 			t.Errorf("unexpected stats: %+v", s)
 		}
@@ -297,25 +291,25 @@ func TestOtherClusters(t *testing.T) {
 		logged := func(of string) int {
 			return strings.Count(log.String(), "backups of other clusters are here; they are not removed\" target=fake/ backups="+of)
 		}
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		if got := collected(t, b.Runner); logged("") != 0 || got["keelson_backup_others"] != 0 {
 			t.Errorf("want no backups of other clusters; got metrics %v, log:\n%s", got, log.String())
 		}
 		target.mu.Lock()
 		target.with(8, "1999-12-31T02:00:00Z", "1999-12-30T02:00:00Z").with(9, "1999-12-31T02:00:00Z")
 		target.mu.Unlock()
-		after(2 * time.Hour)
+		synctest.Sleep(2 * time.Hour)
 		got := collected(t, b.Runner)
 		if logged("3 total-bytes=9") != 1 || got["keelson_backup_others"] != 3 || got["keelson_backup_others_size_bytes"] != 9 || len(target.has()) != 4 {
 			t.Errorf("want 3 backups of other clusters kept, counted and logged once; got metrics %v, files %q, log:\n%s", got, target.has(), log.String())
 		}
 		b.follows.Store(true)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		if v, ok := collected(t, b.Runner)["keelson_backup_others"]; ok {
 			t.Errorf("a follower exports %v, want no value", v)
 		}
 		b.follows.Store(false)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		if logged("3 total-bytes=9") != 2 {
 			t.Errorf("other backups were not logged after regaining leadership\n%s", log.String())
 		}
@@ -337,7 +331,7 @@ func TestRetry(t *testing.T) {
 			return errors.New("refused")
 		}
 		b := run(t, &fake{put: fail}, func(o *Options) { o.Schedule = schedule(t, "@every 1h") })
-		after(90 * time.Second)
+		synctest.Sleep(90 * time.Second)
 		want := []time.Duration{0, 5 * time.Second, 15 * time.Second, 35 * time.Second, 75 * time.Second}
 		if !slices.Equal(tries, want) {
 			t.Errorf("tries at %v, want %v", tries, want)
@@ -346,7 +340,7 @@ func TestRetry(t *testing.T) {
 			t.Errorf("unexpected stats: %+v", s)
 		}
 		works.Store(true)
-		after(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		b.expect(t, "01 00:02")
 		if s := b.Stats(); s.Failed || s.Successes != 1 {
 			t.Errorf("unexpected stats: %+v", s)
@@ -360,7 +354,7 @@ func TestRetry(t *testing.T) {
 			return errors.New("no such bucket")
 		}
 		b := run(t, &fake{list: fail}, func(o *Options) { o.Schedule = schedule(t, "CRON_TZ=UTC * * * * *") })
-		after(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		// Expect four attempts in each minute: after 0, 5, 15 and 35 seconds.
 		if tries < 40 || tries > 44 {
 			t.Errorf("got %d attempts, want 40 to 44", tries)
@@ -377,22 +371,22 @@ func TestRetry(t *testing.T) {
 func TestClockJumps(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), func(o *Options) { o.Keep = Keep{Count: 3} })
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		const years = 10 * 365 * 24 * time.Hour
 		b.shift.Store(int64(years))
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		b.expect(t, "31 02:00", "29 00:01")
 		b.shift.Store(0)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		b.expect(t, "31 02:00", "29 00:01")
-		after(2 * time.Hour)
+		synctest.Sleep(2 * time.Hour)
 		b.expect(t, "31 02:00", "01 02:00", "29 00:01")
-		after(24 * time.Hour)
+		synctest.Sleep(24 * time.Hour)
 		b.expect(t, "31 02:00", "01 02:00", "02 02:00", "29 00:01")
 		// After a small jump back, the newest backup is still used for scheduling, so no extra backup is made.
-		after(30 * time.Second)
+		synctest.Sleep(30 * time.Second)
 		b.shift.Store(int64(-10 * time.Minute))
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		b.expect(t, "31 02:00", "01 02:00", "02 02:00", "29 00:01")
 		b.stop()
 	})
@@ -404,7 +398,7 @@ func TestMissingDir(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")
 		dir := NewWriteDir(filepath.Join(above, "backups"))
 		b := run(t, &fake{}, func(o *Options) { o.Target = dir })
-		after(time.Second)
+		synctest.Sleep(time.Second)
 		if s := b.Stats(); s.Failures != 1 || !s.Failed {
 			t.Errorf("unexpected stats: %+v", s)
 		}
@@ -414,7 +408,7 @@ func TestMissingDir(t *testing.T) {
 		if err := os.Mkdir(above, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		if all, err := dir.List(t.Context()); err != nil || len(all) != 1 || b.Stats().Successes != 1 {
 			t.Errorf("List() = %v, %v, with stats %+v; want one backup and one success", all, err, b.Stats())
 		}
@@ -435,7 +429,7 @@ func TestFollowerLogs(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
 			go func() { done <- b.Run(ctx) }()
-			after(time.Hour)
+			synctest.Sleep(time.Hour)
 			cancel()
 			if err := <-done; err != nil {
 				t.Error(err)
@@ -467,12 +461,12 @@ func TestNotReady(t *testing.T) {
 				return nil
 			}
 		})
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		if n := b.asked.Load(); n > 0 || b.Stats().Failures == 0 {
 			t.Errorf("%d snapshots were made, %+v", n, b.Stats())
 		}
 		full.Store(false)
-		after(time.Hour)
+		synctest.Sleep(time.Hour)
 		if b.Stats().Successes != 1 {
 			t.Errorf("unexpected stats: %+v", b.Stats())
 		}
@@ -484,7 +478,7 @@ func TestNotReady(t *testing.T) {
 func TestFollowerMetrics(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, nil)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		b.follows.Store(true)
 		got := collected(t, b.Runner)
 		if v, ok := got["keelson_backup_last_result"]; ok {
@@ -506,7 +500,7 @@ func TestMetrics(t *testing.T) {
 			}
 		}
 		b := run(t, &fake{}, nil)
-		after(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		got := collected(t, b.Runner)
 		for name, want := range map[string]float64{
 			"keelson_backup_last_success_timestamp_seconds": 946684800, "keelson_backup_last_success_age_seconds": 600,
@@ -527,10 +521,10 @@ func TestFailedListingEndsBeforeTheNextBackup(t *testing.T) {
 		simtime.Test(t, func(t *testing.T) {
 			b := run(t, (&fake{list: failsFor(outage)}).with(7, "1999-12-31T02:00:01Z"), nil)
 			defer b.stop()
-			if after(0); !b.Stats().Failed {
+			if synctest.Sleep(0); !b.Stats().Failed {
 				t.Error("the listing has not failed")
 			}
-			if after(outage + 2*backupBackoff.Max); b.Stats().Failed || b.Stats().Successes > 0 {
+			if synctest.Sleep(outage + 2*backupBackoff.Max); b.Stats().Failed || b.Stats().Successes > 0 {
 				t.Errorf("after an outage of %v: %+v", outage, b.Stats())
 			}
 		})
@@ -553,7 +547,7 @@ func TestLateRemovalTakesNoCountedBackup(t *testing.T) {
 		synctest.Wait()
 		discarded := b.target.has()
 		away.Store(false)
-		after(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.OK(t, b.target.Remove(t.Context(), discarded[0]))
 		if len(b.target.has()) == 0 {
 			t.Error("no backup is left")

@@ -8,6 +8,7 @@ import (
 	"io"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -31,20 +32,20 @@ func TestHanging(t *testing.T) {
 					return nil
 				}}
 				b := run(t, f, func(o *Options) { o.Stall = time.Minute })
-				after(30 * time.Second)
+				synctest.Sleep(30 * time.Second)
 				if s := b.Stats(); !s.Running || s.Failures > 0 {
 					t.Errorf("unexpected stats: %+v", s)
 				}
-				after(time.Minute)
+				synctest.Sleep(time.Minute)
 				if s := b.Stats(); deaf && (s.Failures == 0 || puts.Load() != 1) || !deaf && s.Failures != 1 {
 					t.Errorf("got stats %+v and %d puts, want a failure and no second Put while the first one runs", s, puts.Load())
 				}
 				if deaf {
-					after(time.Hour)
+					synctest.Sleep(time.Hour)
 					b.expect(t)
 					close(free)
 				}
-				after(11 * time.Minute)
+				synctest.Sleep(11 * time.Minute)
 				if got := b.times(); len(got) != 1 {
 					t.Errorf("got backups %q, want one", got)
 				}
@@ -93,11 +94,11 @@ func TestSlowTransfer(t *testing.T) {
 					return &Snapshot{ReadCloser: io.NopCloser(zeros(size)), Size: size, Revision: 1}, nil
 				}
 			})
-			after(time.Minute + size/minRate*time.Second)
+			synctest.Sleep(time.Minute + size/minRate*time.Second)
 			if s := b.Stats(); !s.Running && c.successes == 0 || s.Failures > 0 || s.Successes != c.successes {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
-			after(time.Minute + size/minRate*time.Second)
+			synctest.Sleep(time.Minute + size/minRate*time.Second)
 			if s := b.Stats(); s.Successes != c.successes || s.Failures != 1-c.successes || s.Failed != (c.successes == 0) {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
@@ -133,7 +134,7 @@ func TestStopWhileHanging(t *testing.T) {
 			<-free
 			return nil
 		}}, nil)
-		after(time.Second)
+		synctest.Sleep(time.Second)
 		start := time.Now()
 		b.stop()
 		if took := time.Since(start); took > grace {
@@ -156,7 +157,7 @@ func TestSlowSnapshot(t *testing.T) {
 				return source(ctx)
 			}
 		})
-		after(time.Hour + time.Second)
+		synctest.Sleep(time.Hour + time.Second)
 		b.expect(t, "01 01:00")
 		b.stop()
 	})

@@ -210,8 +210,7 @@ func TestRevisionModeTriesAgain(t *testing.T) {
 			t.Fatal("nothing was tried")
 		}
 		s.refuseWith(nil)
-		time.Sleep(5 * time.Minute)
-		synctest.Wait()
+		synctest.Sleep(5 * time.Minute)
 		if c := s.Index().Compact; c != 21 {
 			t.Errorf("compacted to %d, want 21", c)
 		}

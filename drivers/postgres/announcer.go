@@ -42,7 +42,7 @@ func (l *Log) announceTogether(ctx context.Context, self drivers.Server, stateme
 		return nil, false, nil
 	}
 	last := t.announced.Swap(&says)
-	a := &announcement{share: share{statements: statements}, urgent: self.Leaving || last == nil || *last != says, done: make(chan struct{})}
+	a := &announcement{statements: statements, urgent: self.Leaving || last == nil || *last != says, done: make(chan struct{})}
 	if err := l.db.enqueue(a); err != nil {
 		return nil, true, err
 	}

@@ -51,8 +51,7 @@ func TestSaveDelays(t *testing.T) {
 		c.found(1)
 		c.put(10)
 		savedAfter := func(d time.Duration) drivers.End {
-			time.Sleep(d)
-			synctest.Wait()
+			synctest.Sleep(d)
 			end, _ := c.log(1).saved()
 			return end
 		}

@@ -18,7 +18,7 @@ func TestPKIDirNeedsAnyClientURLWithTLS(t *testing.T) {
 }
 
 func TestPKIDirNamesTheOtherSetting(t *testing.T) {
-	for _, flag := range strings.Fields(`cert-file=a key-file=a auto-tls trusted-ca-file=a client-crl-file=a client-cert-allowed-hostname=a client-cert-file=a
+	for flag := range strings.FieldsSeq(`cert-file=a key-file=a auto-tls trusted-ca-file=a client-crl-file=a client-cert-allowed-hostname=a client-cert-file=a
 		peer-cert-file=a peer-auto-tls peer-crl-file=a peer-cert-allowed-cn=a peer-cert-allowed-hostname=a peer-skip-client-san-verification peer-client-key-file=a`) {
 		const url = "https://10.0.0.1:2379"
 		_, _, err := Load(Input{Args: []string{"--name=a", "--pki-dir=/pki", "--listen-client-urls=" + url, "--advertise-client-urls=" + url, "--" + flag}})

@@ -165,8 +165,7 @@ func TestRequestsOfEarlierTerm(t *testing.T) {
 			}
 			return nil
 		})
-		time.Sleep(4 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(4 * time.Second)
 		go s.lessor.Stop(t.Context()) // Stop sends a checkpoint of lease 1
 		synctest.Wait()
 		if n := late.Load(); n != 2 {

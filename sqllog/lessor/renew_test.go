@@ -42,8 +42,7 @@ func expire(t *testing.T) (e *expiry, stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- e.lessor.Run(ctx) }()
-	time.Sleep(10 * time.Second)
-	synctest.Wait()
+	synctest.Sleep(10 * time.Second)
 	renewing, giveUp := context.WithCancel(context.Background())
 	e.giveUp = giveUp
 	go func() {

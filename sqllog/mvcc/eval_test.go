@@ -79,10 +79,8 @@ func TestUnreadableValue(t *testing.T) {
 	calls := 0
 	env := Env{Values: func(positions []int64) ([][]byte, error) {
 		calls++
-		for _, p := range positions {
-			if p == 1 {
-				return nil, unreadable
-			}
+		if slices.Contains(positions, 1) {
+			return nil, unreadable
 		}
 		return l.values(positions)
 	}}

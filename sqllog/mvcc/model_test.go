@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sort"
@@ -560,9 +561,7 @@ func crashAndPrune(t *testing.T, r *rand.Rand, m *model, l *testLog, ix *Index) 
 	compare(t, r, pruned, m, l.values)
 	crashed := newTestLog()
 	crashed.end = l.end
-	for p, e := range l.entries {
-		crashed.entries[p] = e
-	}
+	maps.Copy(crashed.entries, l.entries)
 	crashed.scrub(freed[:r.IntN(len(freed)+1)])
 	l.scrub(freed)
 	compare(t, r, pruned, m, l.values)

@@ -77,7 +77,7 @@ func TestRenderCopies(t *testing.T) {
 			if o.Kind != "Service" && o.Kind != "PodDisruptionBudget" {
 				continue
 			}
-			for _, store := range strings.Fields(c.stores) {
+			for store := range strings.FieldsSeq(c.stores) {
 				if got := o.selects(all.find(t, "^(StatefulSet|Deployment)/"+store+"$")); got != (strings.TrimSuffix(o.Metadata.Name, "-headless") == store) {
 					t.Errorf("%s: %s selects the pods of %s: %t", values, id, store, got)
 				}

@@ -102,7 +102,7 @@ func (r *release) remove() {
 	if r.t.Failed() {
 		long := regexp.MustCompile(`(?m)^(.{700}).+`)
 		r.t.Log(kubectl("get", "pods,pvc", "-owide"))
-		for _, pod := range strings.Fields(kubectl("get", "pods", "-oname")) {
+		for pod := range strings.FieldsSeq(kubectl("get", "pods", "-oname")) {
 			r.t.Logf("the log of %s ends:\n%s", pod, long.ReplaceAllString(kubectl("logs", pod, "--tail=30"), "$1…"))
 		}
 	}
@@ -389,7 +389,7 @@ func (r *release) missing(pod string, keys []string) []string {
 	has := map[string]bool{}
 	r.until("the keys of "+pod, func() error {
 		out, err := r.exec(pod, "keelson", "get", prefix, "--prefix", "--keys-only", "--user=root", "--password="+password)
-		for _, key := range strings.Fields(out) {
+		for key := range strings.FieldsSeq(out) {
 			has[key] = true
 		}
 		return err

@@ -63,7 +63,7 @@ func renderChart(t *testing.T, chart, release, values string) (all objects) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, text := range strings.Split(out, "\n---\n") {
+	for text := range strings.SplitSeq(out, "\n---\n") {
 		o := object{text: text}
 		if _, err := yaml.YAMLToJSONStrict([]byte(text)); err != nil {
 			t.Fatalf("%v in\n%s", err, text)

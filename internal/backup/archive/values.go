@@ -240,7 +240,7 @@ func (v *View) decode(ctx context.Context, piece int) (*decoded, error) {
 	if err != nil {
 		return nil, v.explain(err)
 	}
-	return &decoded{piece: piece, contents: contents{offsets: c.offsets}, values: values}, nil
+	return &decoded{piece: piece, offsets: c.offsets, values: values}, nil
 }
 
 // add ends the fetch of a piece. d is nil if the fetch failed. add returns the blocks that must leave to make room.

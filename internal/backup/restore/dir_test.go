@@ -218,7 +218,7 @@ func TestDirPlaces(t *testing.T) {
 	} {
 		base := t.TempDir()
 		t.Chdir(base)
-		for _, dir := range strings.Fields(c.made) {
+		for dir := range strings.FieldsSeq(c.made) {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}

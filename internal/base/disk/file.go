@@ -130,5 +130,5 @@ func (f *File) Datasync() error {
 func (f *File) Uncache() { uncache(f.file) }
 
 func (f *File) onDevice(kind Kind, size int64) error {
-	return f.device.Do(Call{Op: Op{Kind: kind, Path: f.file.Name(), Size: size}, File: f.file})
+	return f.device.Do(Call{Kind: kind, Path: f.file.Name(), Size: size, File: f.file})
 }

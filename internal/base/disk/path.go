@@ -33,7 +33,7 @@ func SyncBy(path string, library func() error) error { return onPath(Sync, path,
 
 func onPath(kind Kind, path string, run func() error) error {
 	if device := At(path); device != nil {
-		return device.Do(Call{Op: Op{Kind: kind, Path: path}, Run: run})
+		return device.Do(Call{Kind: kind, Path: path, Run: run})
 	}
 	return run()
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
 
@@ -111,7 +110,7 @@ func (s *hostStatus) String() string {
 	sum := storeStatus{Well: s.Well}
 	for _, group := range grouped(s.Conditions) {
 		c := group[0]
-		line := conditionLine{Entry: health.Entry{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text}}
+		line := conditionLine{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text}
 		sum.Conditions = append(sum.Conditions, line)
 		where := ""
 		if c.Store != "" {

@@ -53,8 +53,8 @@ func (c *historyOutput) show(ctx context.Context, item history.Item) error {
 func (c *historyOutput) describeDeletion(oldest *historypb.Change, d *history.Deletion) (keys, how string) {
 	keys = fmt.Sprintf("%d keys", d.Keys)
 	prefix := d.Prefix
-	if n := strings.LastIndexByte(prefix, '/'); n >= 0 {
-		prefix = prefix[:n+1]
+	if folder, _, ok := strings.CutLast(prefix, "/"); ok {
+		prefix = folder + "/"
 	}
 	switch {
 	case d.Namespace != "":

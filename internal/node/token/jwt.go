@@ -133,7 +133,7 @@ func (j *jwts) Issue(ix *mvcc.Index, u *mvcc.User) (string, error) {
 	}
 	return jwt.NewWithClaims(j.method, claims{
 		Username: string(u.Name), Revision: &ix.AuthRev, Store: j.store,
-		RegisteredClaims: jwt.RegisteredClaims{ExpiresAt: jwt.NewNumericDate(j.machine.Now().Add(j.ttl))},
+		ExpiresAt: jwt.NewNumericDate(j.machine.Now().Add(j.ttl)),
 	}).SignedString(j.sign)
 }
 

@@ -1,6 +1,7 @@
 package tracing
 
 import (
+	"slices"
 	"strconv"
 	"unicode/utf8"
 
@@ -61,8 +62,8 @@ func txnAttributes(r *pb.TxnRequest) []attribute.KeyValue {
 	if len(r.Compare) > 0 {
 		compared = r.Compare[0].GetKey()
 	}
-	for i := len(r.Success) - 1; i >= 0; i-- { // backwards, so that the first operation wins
-		switch op := r.Success[i].GetRequest().(type) {
+	for _, request := range slices.Backward(r.Success) { // backwards, so that the first operation wins
+		switch op := request.GetRequest().(type) {
 		case *pb.RequestOp_RequestPut:
 			kind, key, lease = "put", op.RequestPut.GetKey(), op.RequestPut.GetLease()
 		case *pb.RequestOp_RequestRange:

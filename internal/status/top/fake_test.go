@@ -109,7 +109,7 @@ func healthy(id, members uint64) *fakeServer {
 	for i := range members {
 		s.overview.Servers = append(s.overview.Servers, &usagepb.Server{MemberId: i + 1, Name: fmt.Sprint("n", i+1), ClientUrls: []string{fmt.Sprint("s", i+1)}, Leader: i == 0})
 	}
-	for _, resource := range strings.Fields("pods events nodes leases replicasets deployments services endpoints") {
+	for resource := range strings.FieldsSeq("pods events nodes leases replicasets deployments services endpoints") {
 		group := kubeGroup("/registry/" + resource + "/")
 		s.space[""].Rows = append(s.space[""].Rows, &usagepb.SpaceRow{Group: group, Amount: &usagepb.Amount{Keys: 1000, Bytes: 5e6}})
 		s.writes(group.Prefix, "kube-controller-manager", 900, 600)

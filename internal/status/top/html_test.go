@@ -45,8 +45,8 @@ func reportOf(text string) *Report {
 		case v.CanFloat():
 			v.SetFloat(100)
 		case v.Kind() == reflect.Struct:
-			for i := range v.NumField() {
-				fill(v.Field(i), depth)
+			for _, field := range v.Fields() {
+				fill(field, depth)
 			}
 		case v.Kind() == reflect.Slice && depth < 3:
 			v.Set(reflect.MakeSlice(v.Type(), 2, 2))

@@ -52,7 +52,7 @@ func (w *world) RetentionStats() sqllog.Kept                       { return sqll
 // write reports a change. version is 1 for a new key, and 0 for a deletion. An earlier version had the same size.
 func (w *world) write(key, value string, version int64) {
 	w.rev++
-	e := &mvcc.Event{Key: key, Value: []byte(value), Version: mvcc.Version{Main: w.rev, Size: int32(len(value)), Count: version}}
+	e := &mvcc.Event{Key: key, Value: []byte(value), Main: w.rev, Size: int32(len(value)), Count: version}
 	if version != 1 {
 		e.Prev = mvcc.Version{Size: e.Size, Count: 1}
 	}
@@ -118,8 +118,7 @@ func TestIdle(t *testing.T) {
 			if a := w.activity(&usagepb.ActivityRequest{WindowMs: keptMS}); a.Total.Writes != 1 || len(a.Clients) != 1 {
 				t.Errorf("forgotten too early: %v", a)
 			}
-			time.Sleep(2 * time.Minute)
-			synctest.Wait()
+			synctest.Sleep(2 * time.Minute)
 			if w.timer != nil || w.writes.recent != nil || w.clients.recent != nil || w.syncs.recent != nil {
 				t.Errorf("idle counters have %+v", w.Counters)
 			}
@@ -196,7 +195,7 @@ func TestGrowth(t *testing.T) {
 	} {
 		simtime.Test(t, func(t *testing.T) {
 			w := newWorld(t)
-			e := &mvcc.Event{Key: "k", Version: mvcc.Version{Size: int32(c.size), Count: c.version}, Prev: mvcc.Version{Size: int32(c.size)}}
+			e := &mvcc.Event{Key: "k", Size: int32(c.size), Count: c.version, Prev: mvcc.Version{Size: int32(c.size)}}
 			for second := 1; second <= 700; second++ {
 				compacts := c.compacts && second%300 == 0
 				if compacts {
@@ -273,7 +272,7 @@ func TestNoAllocations(t *testing.T) {
 		who := Client{"user", origin.Origin{Certificate: "apiserver", Address: netip.IPv6Loopback()}}
 		stream := w.OpenStream(who)
 		defer stream.Close()
-		u := sqllog.Update{Kind: sqllog.Committed, Events: []*mvcc.Event{{Key: "/t/pods/a/b", Version: mvcc.Version{Count: 2}}}}
+		u := sqllog.Update{Kind: sqllog.Committed, Events: []*mvcc.Event{{Key: "/t/pods/a/b", Count: 2}}}
 		if n := testing.AllocsPerRun(100, func() {
 			w.Observe(u)
 			w.Called(who, Traffic{Requests: 1}, time.Now())

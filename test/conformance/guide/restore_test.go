@@ -48,7 +48,7 @@ func TestDocumentedRestores(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, section := range strings.Split("\n"+string(text), "\n## ") {
+		for section := range strings.SplitSeq("\n"+string(text), "\n## ") {
 			heading, _, _ := strings.Cut(section, "\n")
 			name := filepath.Base(path) + ": " + heading
 			for _, block := range code.FindAllString(section, -1) {

@@ -54,7 +54,7 @@ func Parse(name string, src []byte) Script {
 	s := Script{Name: name, Source: src}
 	for line := range strings.Lines(string(src)) {
 		if rest, ok := strings.CutPrefix(line, "server "); ok {
-			for _, f := range strings.Fields(rest) {
+			for f := range strings.FieldsSeq(rest) {
 				s.Flags = append(s.Flags, "--"+f)
 			}
 		}

@@ -59,8 +59,8 @@ func literal(word string) ([]byte, error) {
 			return nil, syntaxErrorf("quotes in %q", word)
 		}
 		rest = word[len(quoted):]
-	} else if i := strings.LastIndexByte(word, '*'); i >= 0 {
-		text, rest = word[:i], word[i:]
+	} else if before, count, ok := strings.CutLast(word, "*"); ok {
+		text, rest = before, "*"+count
 	}
 	if rest == "" {
 		return []byte(text), nil

@@ -48,7 +48,7 @@ func TestKine(t *testing.T) {
 
 // A released Keelson does not honour the fence. Once it is upgraded, the same standby takes over.
 func TestOldSourceKeelson(t *testing.T) {
-	for _, version := range strings.Fields(*released) {
+	for version := range strings.FieldsSeq(*released) {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			source := connect(t, launch.Run(t, launch.Options{Binary: "keelson-" + version}))

@@ -190,7 +190,7 @@ func withoutHeader(number uint64, data []byte) (wreck, bool) {
 			break
 		}
 	}
-	w := wreck{header: header{number: number, seal: newSeal(salt)}, data: data}
+	w := wreck{number: number, seal: newSeal(salt), data: data}
 	if w.frames = w.seal.carve(data); len(w.frames) > 0 {
 		return w, true
 	}

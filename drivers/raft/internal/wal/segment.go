@@ -77,7 +77,7 @@ type image struct {
 }
 
 func newImage(number, first uint64, head, body *batch) (image, error) {
-	im := image{header: header{number: number, first: first, seal: randomSeal()}, bytes: make([]byte, fileHeader)}
+	im := image{number: number, first: first, seal: randomSeal(), bytes: make([]byte, fileHeader)}
 	for _, b := range []*batch{head, body} {
 		if b == nil {
 			continue

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
@@ -56,7 +57,7 @@ func TestBuriedWritesStay(t *testing.T) {
 				if s = old.start(true); c.unseen != nil {
 					c.unseen(s)
 					w.place.away.Store(false)
-					sleep(2 * time.Minute)
+					synctest.Sleep(2 * time.Minute)
 				}
 				s.reports(condition.BuriedWrites)
 				s.churn(10, 30*time.Minute)
@@ -67,7 +68,7 @@ func TestBuriedWritesStay(t *testing.T) {
 				w.has(archive.Moment{Timeline: "1", Revision: 2}, 2)
 				s.reports(condition.BuriedWrites)
 				w.accept()
-				sleep(5 * time.Minute)
+				synctest.Sleep(5 * time.Minute)
 				s.reports()
 				w.reasons(archive.Diverged)
 			})
@@ -90,7 +91,7 @@ func TestGapDoesNotSettleBuriedWrites(t *testing.T) {
 			s.compact()
 		}
 		w.place.away.Store(false)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First, archive.Diverged, archive.Gap)
 		if buried := w.buried(); len(buried) != 1 || buried[0].ID.Number != 1 {
 			t.Errorf("buried: %s", archive.Describe(buried))
@@ -117,7 +118,7 @@ func TestWritesAfterARestoreAreBuried(t *testing.T) {
 					old.churn(1, 0)
 					old.stop()
 				}
-				sleep(time.Minute)
+				synctest.Sleep(time.Minute)
 				if when == "never" {
 					s.reports()
 				} else {
@@ -162,7 +163,7 @@ func TestCopyRemovesNothingOfProduction(t *testing.T) {
 				w.has(archive.Moment{}, w.rev)
 				s.reports(condition.BuriedWrites) // only an operator knows which of the two was the drill
 				w.accept()
-				sleep(5 * time.Minute)
+				synctest.Sleep(5 * time.Minute)
 				s.reports()
 			})
 		})
@@ -175,10 +176,10 @@ func TestIdleDrillEndsByItself(t *testing.T) {
 		s := w.start(true)
 		s.churn(3, time.Second)
 		drill := w.restored("").start(true)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.reports(condition.BackupRival)
 		drill.stop()
-		sleep(5 * time.Minute)
+		synctest.Sleep(5 * time.Minute)
 		if s.reports(); w.buried() != nil {
 			t.Error("a restore would ask")
 		}
@@ -210,7 +211,7 @@ func TestTwinTimelinesBuryNothing(t *testing.T) {
 		a, b := w.start(true), w.start(true)
 		a.churn(60, time.Second)
 		w.reasons(archive.First, archive.First)
-		sleep(5 * time.Minute)
+		synctest.Sleep(5 * time.Minute)
 		a.reports()
 		b.reports()
 		if buried := w.buried(); buried != nil {
@@ -237,7 +238,7 @@ func TestClonesInOneTimeline(t *testing.T) {
 				for i := range c.b {
 					b.put(fmt.Sprint("b", i), "v")
 				}
-				if sleep(w.opts.Interval); c.stops != "none" {
+				if synctest.Sleep(w.opts.Interval); c.stops != "none" {
 					b.stop()
 				}
 				if c.stops == "both" {
@@ -336,7 +337,7 @@ func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
 			s.compact()
 		}
 		w.place.away.Store(false)
-		sleep(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		w.reasons(archive.First, map[bool]archive.Reason{false: archive.Diverged, true: archive.Gap}[w.earlier])
 		s.reports(condition.BuriedWrites)
 	})
@@ -350,7 +351,7 @@ func TestAcceptedLossOutlastsItsTimeline(t *testing.T) {
 		s := w.start(true)
 		s.churn(3, time.Minute)
 		clone := w.clone().start(true)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.churn(1, 0)
 		clone.churn(3, 0)
 		for range 10 {
@@ -387,10 +388,10 @@ func TestAcceptedDrillHidesNoLaterLoss(t *testing.T) {
 		drill := w.restored("").start(true)
 		drill.churn(2, time.Minute)
 		drill.stop()
-		sleep(30 * time.Minute)
+		synctest.Sleep(30 * time.Minute)
 		s.reports(condition.BuriedWrites)
 		w.accept()
-		sleep(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		s.reports()
 		s.stop()
 		s = old.start(true)

@@ -3,6 +3,7 @@ package ship
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -22,7 +23,7 @@ func TestJumpBeforeARestartRemovesNothing(t *testing.T) {
 				s.churn(10, 13*time.Hour)
 				for _, jump := range jumps {
 					s.stop()
-					sleep(jump)
+					synctest.Sleep(jump)
 					for range 3 {
 						s.stop()
 						s = w.start(true)
@@ -59,7 +60,7 @@ func TestShortRunsExpire(t *testing.T) {
 		inWorld(t, func(t *testing.T, w *world) {
 			w.opts.KeepFor, w.opts.Interval = 2*day, 5*time.Minute
 			for range 30 {
-				sleep(c.pause)
+				synctest.Sleep(c.pause)
 				s := w.start(true)
 				s.churn(2, 2*time.Hour)
 				s.stop()
@@ -97,7 +98,7 @@ func TestTimeAfterTheClockIsRightAgain(t *testing.T) {
 				}
 				s.churn(50, 10*time.Millisecond)
 				s.stop()
-				sleep(c.pause)
+				synctest.Sleep(c.pause)
 				m := archive.Moment{Time: time.Now()}
 				if !c.asks {
 					w.has(m, w.rev)
@@ -120,7 +121,7 @@ func TestTimeDuringAJumpIsAQuestion(t *testing.T) {
 		w.skew.Store(0)
 		s.churn(3, time.Minute)
 		s.stop()
-		sleep(day)
+		synctest.Sleep(day)
 		if _, err := w.open(archive.Moment{Time: during}); !errors.As(err, new(*archive.NotWholeError)) {
 			t.Errorf("got %v, want a question", err)
 		}
@@ -148,7 +149,7 @@ func TestOtherLeadersClockRemovesNothing(t *testing.T) {
 		s := w.start(true)
 		s.churn(3, 10*time.Minute)
 		s.inCharge.Store(false)
-		sleep(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 
 		w.skew.Store(int64(-100 * time.Hour))
 		other := w.start(true)
@@ -277,9 +278,9 @@ func TestTimeAroundABootInThePast(t *testing.T) {
 				w.opts.Interval = time.Minute
 				s := w.start(true)
 				s.churn(3, 2*time.Minute)
-				sleep(c.idle)
+				synctest.Sleep(c.idle)
 				m, want := archive.Moment{Time: time.Now()}, w.rev
-				if sleep(time.Second); c.writes {
+				if synctest.Sleep(time.Second); c.writes {
 					s.churn(1, 2*time.Minute)
 				}
 				s.stop()

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
@@ -50,7 +51,7 @@ func TestOldCopyIsNoGap(t *testing.T) {
 			s.compact()
 		}
 		w.place.away.Store(false)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First, archive.Diverged)
 		s.says("has revisions 5 to 7, which this store lacks")
 	})
@@ -63,13 +64,13 @@ func TestDeletedNoteIsWrittenAgain(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {
 				s := w.start(true)
 				s.churn(3, time.Second)
-				sleep(time.Minute)
+				synctest.Sleep(time.Minute)
 				before := got(s.Survey(t.Context())).Own
 				remove := func(objects map[string][]byte) { delete(objects, before.DescentNote().Name()) }
 				switch when {
 				case "while uploads fail":
 					w.place.edit(func(objects map[string][]byte) { remove(objects); w.place.room = 1 })
-					sleep(time.Minute)
+					synctest.Sleep(time.Minute)
 					w.place.edit(func(map[string][]byte) { w.place.room = 0 })
 				case "while the server is stopped":
 					s.stop()
@@ -78,7 +79,7 @@ func TestDeletedNoteIsWrittenAgain(t *testing.T) {
 				default:
 					w.place.edit(remove)
 				}
-				sleep(time.Hour)
+				synctest.Sleep(time.Hour)
 				if after := got(s.Survey(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
 					t.Errorf("the timeline has the lineage %v, want %v", after.Lineage.Point(), before.Lineage.Point())
 				}
@@ -91,11 +92,11 @@ func TestForkWithoutWritesIsNoLoss(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		expire := s.expiring(1)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		old := w.clone()
 		expire(s)
 		s.do(&pb.LeaseGrantRequest{ID: 2, TTL: 60})
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.do(&pb.CompactionRequest{Revision: s.rev})
 		s.stop()
 		s = old.start(true)
@@ -120,7 +121,7 @@ func TestClonedMemoryIsNoticed(t *testing.T) {
 		b.Stamp(&batch.ID)
 		got(clone.log.AppendForeign(batch))
 		s = clone.start(true)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.says("may have writes that this store lacks")
 		if buried := w.buried(); len(buried) != 1 {
 			t.Errorf("a restore sees these buried timelines: %s", archive.Describe(buried))
@@ -133,7 +134,7 @@ func TestTimelineKnowsItsLineage(t *testing.T) {
 		s := w.start(true)
 		check := func(step string) {
 			t.Helper()
-			sleep(2 * time.Second)
+			synctest.Sleep(2 * time.Second)
 			want := s.data.Index().Lineage()
 			if got := w.place.store(t).Timelines[0].Lineage; got.Point() != want.Point() {
 				t.Fatalf("after %s the timeline is at %v, want %v", step, got.Point(), want.Point())
@@ -178,7 +179,7 @@ func TestRestoreGivesUpOnlyWhatItSaw(t *testing.T) {
 		production.churn(1, time.Second)
 		production.stop()
 		s := restored.start(true)
-		sleep(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		s.reports(condition.BuriedWrites)
 		s.says("has revision 5, which this store lacks")
 	})

@@ -3,6 +3,7 @@ package ship
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -26,7 +27,7 @@ func TestDrillLeavesBuriedWrites(t *testing.T) {
 					s.stop()
 				}
 				drill := old.restored("2").start(true)
-				sleep(10 * time.Minute)
+				synctest.Sleep(10 * time.Minute)
 				if drill.stop(); production == "is stopped" {
 					s = old.start(true)
 				}
@@ -38,14 +39,14 @@ func TestDrillLeavesBuriedWrites(t *testing.T) {
 						s.compact()
 					}
 					w.place.away.Store(false)
-					sleep(5 * time.Minute)
+					synctest.Sleep(5 * time.Minute)
 					w.reasons(archive.First, archive.Restored, archive.Diverged, archive.Gap)
 				}
 				s.churn(10, 30*time.Minute)
 				w.has(archive.Moment{Timeline: "1"}, w.rev)
 				s.reports(condition.BuriedWrites)
 				w.accept()
-				sleep(5 * time.Minute)
+				synctest.Sleep(5 * time.Minute)
 				if s.reports(); len(w.place.store(t).Timelines) != 1 {
 					t.Errorf("these are left: %s", archive.Describe(w.place.store(t).Timelines))
 				}
@@ -93,10 +94,10 @@ func TestCloneRemovesNothingOfProduction(t *testing.T) {
 				if name == "both write" {
 					s.put("production", "v")
 					c.put("clone", "v")
-					sleep(time.Minute)
+					synctest.Sleep(time.Minute)
 					c.churn(10, 10*time.Minute)
 				}
-				sleep(time.Hour)
+				synctest.Sleep(time.Hour)
 				for rev := int64(2); rev <= 5; rev++ {
 					w.has(archive.Moment{Revision: rev}, rev)
 				}

@@ -3,6 +3,7 @@ package ship
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -17,11 +18,11 @@ func TestCompactedWritesAreUploadedEarly(t *testing.T) {
 		inWorld(t, func(t *testing.T, w *world) {
 			w.opts.Interval = c.interval
 			s := w.start(true)
-			sleep(time.Minute)
+			synctest.Sleep(time.Minute)
 			for range 15 {
 				s.put("key", strings.Repeat("v", c.size))
 				s.compact()
-				sleep(100 * time.Millisecond)
+				synctest.Sleep(100 * time.Millisecond)
 				if kept := s.data.RetentionStats().Bytes; kept > 1_000_000+int64(c.size) {
 					t.Fatalf("%+v: the store keeps %d bytes for the backup", c, kept)
 				}
@@ -37,7 +38,7 @@ func TestNoNeedlessEarlyUpload(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.opts.Interval = time.Hour
 		s := w.start(true)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		before := w.place.uploads()
 		for range 20 {
 			s.churn(1, time.Second)
@@ -50,7 +51,7 @@ func TestNoNeedlessEarlyUpload(t *testing.T) {
 		for range 3 {
 			s.put("key", strings.Repeat("v", earlyBytes))
 			s.compact()
-			sleep(time.Second)
+			synctest.Sleep(time.Second)
 		}
 		if n := s.current().failures; n != 1 {
 			t.Errorf("a place that is away was tried %d times, want once", n)

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
@@ -49,7 +50,7 @@ func writeSample(t *testing.T, w *world) {
 		s.delete("key1")
 		s.do(&pb.LeaseGrantRequest{ID: w.rev, TTL: 60})
 		s.compact()
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.churn(1, time.Second)
 		s.stop()
 		w.opts.Recipients = []age.Recipient{key.Recipient()}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -112,7 +113,7 @@ func TestLateRemovalTakesNoProvedMerge(t *testing.T) {
 		for place.badReads.Load() > 0 {
 			s.churn(1, 5*time.Second)
 		}
-		sleep(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		s.stop()
 		place.settle()
 		w.hasAll(1)
@@ -140,7 +141,7 @@ func TestUnreadBaseReplacesNothing(t *testing.T) {
 				place.late.Clear() // that removal was lost
 				w.start(true)
 				for range 9 {
-					sleep(20 * time.Minute)
+					synctest.Sleep(20 * time.Minute)
 					place.settle()
 				}
 				if repairs {

@@ -320,7 +320,7 @@ func (s *server) delete(key string) {
 func (s *server) churn(n int, pause time.Duration) {
 	for range n {
 		s.put(fmt.Sprint("key", s.rev%7), fmt.Sprint("value", s.rev))
-		sleep(pause)
+		synctest.Sleep(pause)
 	}
 }
 
@@ -330,11 +330,6 @@ func (s *server) compact() {
 		s.do(&pb.CompactionRequest{Revision: s.rev})
 	}
 	got(s.data.Prune(s.t.Context(), func(context.Context) error { return nil }))
-}
-
-func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
 }
 
 func (w *world) open(m archive.Moment) (*archive.View, error) {

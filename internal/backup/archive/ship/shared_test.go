@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -50,13 +51,13 @@ func TestScrubOfAnotherServerIsNoGap(t *testing.T) {
 				w.opts.Place = route{w.place, func() error { return listed(over) }}
 				s := w.start(true)
 				s.update(func(st *state) { st.kept = other.current().kept }) // as if it had been in charge before
-				sleep(10 * time.Second)
+				synctest.Sleep(10 * time.Second)
 				other.churn(20, time.Second)
 				other.compact()
 				if mark := w.log.Bounds().Scrubbed; mark <= s.current().kept.Position {
 					t.Errorf("the test did too little: scrubbed up to %d", mark)
 				}
-				sleep(time.Minute)
+				synctest.Sleep(time.Minute)
 				close(over)
 				other.inCharge.Store(false)
 				s.churn(3, 10*time.Second)
@@ -296,7 +297,7 @@ func TestGarbledMergeReplacesNothing(t *testing.T) {
 		}
 		s.churn(3, 2*time.Minute)
 		bad.on.Store(false)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.has(archive.Moment{}, w.rev)
 	})
 }
@@ -309,7 +310,7 @@ func (w *world) startWithLateCharge(changes ...func(*state)) *server {
 		s.update(change)
 	}
 	s.inCharge.Store(false)
-	sleep(150 * time.Millisecond)
+	synctest.Sleep(150 * time.Millisecond)
 	s.inCharge.Store(true)
 	return s
 }
@@ -368,7 +369,7 @@ func TestChainFoundWithoutChargeKeepsTheLog(t *testing.T) {
 		s = w.startWithLateCharge(func(st *state) { st.unchained = true })
 		s.churn(20, 10*time.Millisecond)
 		s.compact()
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First)
 	})
 }

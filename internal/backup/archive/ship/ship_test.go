@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
@@ -59,7 +60,7 @@ func TestEveryRevisionSurvives(t *testing.T) {
 					w.place.hangs.Store(r.IntN(5) == 0)
 					w.place.deaf.Store(r.IntN(5) == 0)
 				default:
-					sleep(time.Duration(r.IntN(4000)) * time.Millisecond)
+					synctest.Sleep(time.Duration(r.IntN(4000)) * time.Millisecond)
 					if !w.place.away.Load() && !w.place.hangs.Load() {
 						v := got(w.open(archive.Moment{}))
 						w.shows(v, v.At.Revision)
@@ -69,7 +70,7 @@ func TestEveryRevisionSurvives(t *testing.T) {
 			w.place.away.Store(false)
 			w.place.hangs.Store(false)
 			w.place.deaf.Store(false)
-			sleep(time.Minute)
+			synctest.Sleep(time.Minute)
 			w.reasons(archive.First)
 			w.hasAll(1)
 			servers[0].reports()
@@ -93,7 +94,7 @@ func TestChangeIsUploadedWithinTheInterval(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		for range 5 {
-			sleep(300 * time.Millisecond)
+			synctest.Sleep(300 * time.Millisecond)
 			s.churn(1, w.opts.Interval)
 			w.has(archive.Moment{}, w.rev)
 		}
@@ -104,14 +105,14 @@ func TestBookkeepingIsNotUploaded(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		s.do(&pb.LeaseGrantRequest{ID: 7, TTL: 3600})
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		if ix := got(got(w.open(archive.Moment{})).Index(t.Context())); ix.Lease(7) == nil {
 			t.Fatal("the backup lacks the lease")
 		}
 		before := w.place.uploads()
 		for i := range int64(100) {
 			s.do(&mvcc.Checkpoint{Leases: []mvcc.Remaining{{ID: 7, Remaining: 3000 - i}}})
-			sleep(10 * time.Second)
+			synctest.Sleep(10 * time.Second)
 		}
 		st := s.current()
 		if n := w.place.uploads() - before; n != 0 || s.unsafe(&st) != 0 {
@@ -162,7 +163,7 @@ func TestFullStore(t *testing.T) {
 			s.compact()
 			s.compact()
 		}
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First) // a backup that keeps up is not overruled
 
 		last := w.rev
@@ -175,7 +176,7 @@ func TestFullStore(t *testing.T) {
 			t.Errorf("%d gaps, and %v not safe", st.gaps, s.unsafe(&st))
 		}
 		w.place.away.Store(false)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First, archive.Gap)
 		s.reports()
 		w.hasAll(w.rev)
@@ -211,7 +212,7 @@ func TestLogThatWentBack(t *testing.T) {
 		s.stop()
 		s = standby.start(true)
 		s.put("other", "history")
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.reasons(archive.First, archive.Diverged)
 		standby.hasAll(standby.rev - 1)
 		w.has(archive.Moment{Timeline: "1"}, w.rev)
@@ -231,9 +232,9 @@ func TestRivals(t *testing.T) {
 				if b.put("b", fmt.Sprint(i)); bothWrite {
 					a.put("a", fmt.Sprint(i))
 				}
-				sleep(time.Second)
+				synctest.Sleep(time.Second)
 			}
-			sleep(10 * time.Minute)
+			synctest.Sleep(10 * time.Minute)
 			if !a.current().rival || !b.current().rival {
 				t.Fatalf("the servers report a rival: %v and %v", a.current().rival, b.current().rival)
 			}
@@ -244,7 +245,7 @@ func TestRivals(t *testing.T) {
 				s.has(archive.Moment{Timeline: s.current().cursor.timeline.String()}, s.rev)
 			}
 			b.stop()
-			sleep(10 * time.Minute)
+			synctest.Sleep(10 * time.Minute)
 			a.has(archive.Moment{}, a.rev)
 			if n := len(w.place.store(t).Timelines[0].Claims); a.current().rival || n > 3 {
 				t.Errorf("alone again, the server reports a rival: %v, and keeps %d claims", a.current().rival, n)
@@ -290,7 +291,7 @@ func TestExpiry(t *testing.T) {
 				t.Errorf("%d objects are left", timeline.Objects)
 			}
 			w.hasAll(timeline.Spans[0].First.Revision)
-			sleep(48 * time.Hour)
+			synctest.Sleep(48 * time.Hour)
 			w.hasAll(w.rev) // the newest state never expires
 		})
 	}
@@ -303,11 +304,11 @@ func TestOldTimelineExpires(t *testing.T) {
 		standby := w.clone()
 		s.churn(3, time.Second)
 		s.stop()
-		sleep(2 * time.Hour)
+		synctest.Sleep(2 * time.Hour)
 		standby.start(true).churn(5, 10*time.Minute)
 		w.accept()
 		w.has(archive.Moment{Timeline: "1"}, w.rev) // it was the newest less than an hour ago
-		sleep(3 * time.Hour)
+		synctest.Sleep(3 * time.Hour)
 		w.reasons(archive.Diverged)
 	})
 }
@@ -318,7 +319,7 @@ func TestClockAheadRemovesNothing(t *testing.T) {
 		s := w.start(true)
 		s.churn(40, time.Minute)
 		s.stop()
-		sleep(365 * 24 * time.Hour) // for the server, this is the same as a clock that is a year ahead at its start
+		synctest.Sleep(365 * 24 * time.Hour) // for the server, this is the same as a clock that is a year ahead at its start
 		w.start(true).churn(5, time.Minute)
 		w.hasAll(1)
 	})
@@ -331,7 +332,7 @@ func TestClockThatJumpsLaterRemovesNothing(t *testing.T) {
 		s.churn(30, 10*time.Minute)
 		wanted := w.rev - 4
 		w.skew.Store(int64(365 * 24 * time.Hour))
-		sleep(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		w.hasAll(wanted)
 	})
 }
@@ -347,7 +348,7 @@ func TestWrongTimesDoNotStopExpiry(t *testing.T) {
 		},
 		"a long stop": func(s *server) *server {
 			s.stop()
-			sleep(year)
+			synctest.Sleep(year)
 			return s.start(true)
 		},
 	} {
@@ -377,7 +378,7 @@ func TestExpiryFreesAFullPlace(t *testing.T) {
 		}
 		w.opts.KeepFor, w.place.listTime = time.Hour, time.Millisecond
 		w.start(true)
-		sleep(2*w.opts.KeepFor + 3*w.opts.Interval) // the pauses might be jumps of the clock, so removal may wait that long
+		synctest.Sleep(2*w.opts.KeepFor + 3*w.opts.Interval) // the pauses might be jumps of the clock, so removal may wait that long
 		w.hasAll(w.rev)
 	})
 }
@@ -393,7 +394,7 @@ func TestOldDataDoNotDisplaceANewerTimelineSilently(t *testing.T) {
 		s = newer.start(true)
 		s.churn(5, time.Minute)
 		s.stop()
-		sleep(2 * time.Hour)
+		synctest.Sleep(2 * time.Hour)
 
 		s = w.start(true)
 		s.churn(3, time.Minute)
@@ -415,7 +416,7 @@ func TestDamageBeforeTheUploadMakesAGap(t *testing.T) {
 		s.put("key", "damaged")
 		w.log.Damage(s.data.Index().Get("key", w.rev).Position, memory.BadValue)
 		s.put("key", "replaced")
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		w.hasAll(w.rev)
 		w.has(archive.Moment{Revision: sound}, sound)
 		w.reasons(archive.First, archive.Gap)
@@ -427,15 +428,15 @@ func TestRenewalOfAShortenedLeaseIsUploaded(t *testing.T) {
 		s := w.start(true)
 		s.do(&pb.LeaseGrantRequest{ID: 7, TTL: 3600})
 		s.do(&mvcc.Checkpoint{Leases: []mvcc.Remaining{{ID: 7, Remaining: 5}}})
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		s.do(&mvcc.Renew{ID: 7})
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		if l := got(got(w.open(archive.Moment{})).Index(t.Context())).Lease(7); l.Remaining != 0 {
 			t.Errorf("a restore would give the renewed lease %d s", l.Remaining)
 		}
 		before := w.place.uploads()
 		s.do(&mvcc.Renew{ID: 7})
-		if sleep(time.Minute); w.place.uploads() != before {
+		if synctest.Sleep(time.Minute); w.place.uploads() != before {
 			t.Error("a renewal was uploaded, although the backup has the whole TTL")
 		}
 	})
@@ -492,7 +493,7 @@ func TestLostObjectsAreReplaced(t *testing.T) {
 						}
 					}
 				})
-				sleep(time.Minute)
+				synctest.Sleep(time.Minute)
 				if w.hasAll(w.rev); s.current().failures == 0 {
 					t.Errorf("the loss of %s was not reported", kind)
 				}
@@ -505,7 +506,7 @@ func TestAlteredObjectLeadsToABase(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		s.put("old", "value")
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		name := w.place.store(t).Timelines[0].Logs[0].Name()
 		w.place.edit(func(objects map[string][]byte) { objects[name][len(objects[name])-1] ^= 1 })
 		s.churn(40, time.Second)
@@ -517,7 +518,7 @@ func TestDamagedValueIsNotUploaded(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		s.put("old", "value")
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		w.log.Damage(s.data.Index().Get("old", w.rev).Position, memory.BadValue)
 		s.churn(400, time.Second)
 		if w.hasAll(w.rev); s.current().failures == 0 || len(w.place.store(t).Timelines[0].Bases) != 1 {
@@ -532,11 +533,11 @@ func TestNewKeyOpensTheNewestMomentAlone(t *testing.T) {
 			s := w.start(true)
 			s.churn(3, time.Second)
 			s.stop()
-			sleep(2 * maxBaseAge)
+			synctest.Sleep(2 * maxBaseAge)
 			key := got(age.GenerateX25519Identity())
 			w.opts.Recipients = []age.Recipient{key.Recipient()}
 			s = w.start(true)
-			sleep(time.Minute)
+			synctest.Sleep(time.Minute)
 			s.stop()
 			if _, err := w.open(archive.Moment{}); !errors.Is(err, archive.ErrNoIdentity) {
 				t.Fatalf("without a key: %v", err)
@@ -573,7 +574,7 @@ func TestBackupHasNoTokenKeyAndNoMembers(t *testing.T) {
 		s.do(&pb.AuthUserAddRequest{Name: "root"})
 		s.do(&pb.AuthUserGrantRoleRequest{User: "root", Role: "root"})
 		s.do(&mvcc.EnableAuth{TokenKey: key})
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		v := got(w.open(archive.Moment{}))
 		if ix := got(v.Index(t.Context())); !ix.AuthEnabled() || ix.User("root") == nil || ix.Member() != nil {
 			t.Errorf("authentication %v, user %v, member %v", ix.AuthEnabled(), ix.User("root"), ix.Member())

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -209,7 +210,7 @@ func TestLargeValuesAreFollowedThroughAMerge(t *testing.T) {
 		for i := range 3 {
 			_, _ = rand.Read(value)
 			s.put(fmt.Sprint(i), string(value))
-			sleep(2 * time.Second)
+			synctest.Sleep(2 * time.Second)
 		}
 		s.stop()
 		v, store := got(w.open(archive.Moment{})), w.place.store(t)

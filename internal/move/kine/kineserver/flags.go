@@ -78,7 +78,7 @@ func newCommandLine() *commandLine {
 	duration(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
 	f.Int64Var(&c.CompactBatchSize, "compact-batch-size", 1000, noEffect)
 	f.Int64Var(&c.PollBatchSize, "poll-batch-size", 500, noEffect)
-	for _, name := range strings.Fields(`slow-sql-threshold slow-sql-warning-threshold peer-bind-address peer-advertise-address
+	for name := range strings.FieldsSeq(`slow-sql-threshold slow-sql-warning-threshold peer-bind-address peer-advertise-address
 		s3-bucket s3-folder s3-endpoint s3-region s3-access-key s3-secret-key s3-session-token s3-profile s3-ca-bundle`) {
 		f.String(name, "", noEffect)
 	}

@@ -68,9 +68,9 @@ func TestStories(t *testing.T) {
 // allFacts yields every combination beside a store whose record, if it has a stamp, is at a7/5.
 func allFacts(t *testing.T) iter.Seq[Facts] {
 	return func(yield func(Facts) bool) {
-		for _, store := range strings.Fields("unrecorded made made:a7 claimed:a0 keeping:a7/5 off:a7 unreadable") {
+		for store := range strings.FieldsSeq("unrecorded made made:a7 claimed:a0 keeping:a7/5 off:a7 unreadable") {
 			for _, kind := range kinds {
-				for _, stamp := range strings.Fields(": :a4 :a5 :a7 :a8 :b7") {
+				for stamp := range strings.FieldsSeq(": :a4 :a5 :a7 :a8 :b7") {
 					for bits := range 64 {
 						f := parseFacts(t, []string{store, kind + stamp})
 						f.HasNote, f.OldCopy, f.FileAhead, f.StoreAhead = bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&8 != 0

@@ -55,7 +55,7 @@ func TestLibpqParameters(t *testing.T) {
 	_, port, _ := net.SplitHostPort(db.Address())
 
 	t.Run("accepted", func(t *testing.T) {
-		for _, p := range strings.Fields(`keepalives=0 keepalives_idle=30 keepalives_interval=0 keepalives_count=9 gssencmode=disable gssencmode=prefer
+		for p := range strings.FieldsSeq(`keepalives=0 keepalives_idle=30 keepalives_interval=0 keepalives_count=9 gssencmode=disable gssencmode=prefer
 			load_balance_hosts=random hostaddr=127.0.0.1 hostaddr= client_encoding=auto replication=false requiressl=1 sslcompression=1 gsslib=gssapi
 			gssdelegation=1 sslkeylogfile=none oauth_scope=a scram_client_key=a requirepeer=nobody ssl_min_protocol_version=TLSv1.3`) {
 			if _, err := connect(t, secure+"&"+p); err != nil {
@@ -64,7 +64,7 @@ func TestLibpqParameters(t *testing.T) {
 		}
 	})
 	t.Run("refused", func(t *testing.T) {
-		for _, p := range strings.Fields(`gssencmode=require replication=database hostaddr=db hostaddr=127.0.0.1,127.0.0.1 keepalives_idle=1m
+		for p := range strings.FieldsSeq(`gssencmode=require replication=database hostaddr=db hostaddr=127.0.0.1,127.0.0.1 keepalives_idle=1m
 			load_balance_hosts=yes ssl_min_protocol_version=1.2 sslcrl=/nonexistent sslcrldir=` + t.TempDir()) {
 			name, _, _ := strings.Cut(p, "=")
 			_, err := connect(t, secure+"&"+p)
