@@ -74,6 +74,7 @@ func TestDiscoveryFile(t *testing.T) {
 	for text, want := range map[string]string{
 		"    dial-timeout: 5x\n":              `discovery-config: "5x" must be a duration such as 90s, 12h or 7d`,
 		"    secure: {cert: [a]}\n":           "discovery-config.client.secure.cert: expected text, but found a list",
+		"    endpoints: [a, [b]]\n":           "discovery-config.client.endpoints: expected text, but found a list",
 		"    endpoints: a\n":                  "discovery-config.client.endpoints: expected a list such as [a, b], but found text",
 		"initial-cluster: m1=http://a:2380\n": ErrConflictBootstrapFlags.Error(),
 	} {

@@ -125,8 +125,10 @@ func readValue(key string, raw json.RawMessage, into any) error {
 	if !ok {
 		return fmt.Errorf("%s: %w", key, err)
 	}
-	if wrong.Field != "" {
-		key += "." + wrong.Field
+	for part := range strings.SplitSeq(wrong.Field, ".") {
+		if strings.Trim(part, "0123456789") != "" { // a number is a position in a list, and no key
+			key += "." + part
+		}
 	}
 	if wrong.Type.Kind() == reflect.String && (wrong.Value == "object" || wrong.Value == "array") {
 		return fmt.Errorf("%s: expected %s, but found %s", key, textOf(key, into), found(wrong.Value))
