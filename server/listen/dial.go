@@ -4,8 +4,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-
-	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // NewClientTLS returns a function that provides the TLS configuration for dialing other members.
@@ -63,7 +61,7 @@ func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, 
 	config.InsecureSkipVerify = unverified
 	config.ServerName = o.ServerName
 	if o.CertFile != "" {
-		pair, err := pemfile.KeyPair(files[certFile], files[keyFile])
+		pair, err := o.keyPair(files)
 		if err != nil {
 			return nil, err
 		}

@@ -103,7 +103,7 @@ func (t *TLS) ServerConfig() *tls.Config {
 }
 
 func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
-	pair, err := pemfile.KeyPair(files[certFile], files[keyFile])
+	pair, err := o.keyPair(files)
 	if err != nil {
 		return nil, err
 	}
@@ -128,6 +128,15 @@ func (o TLSOptions) serverConfig(files tlsFiles) (*tls.Config, error) {
 		return nil, err
 	}
 	return config, o.setPeerCheck(config, files)
+}
+
+// keyPair returns the certificate with its key. It refuses one with which every handshake would fail.
+func (o TLSOptions) keyPair(files tlsFiles) (tls.Certificate, error) {
+	pair, err := pemfile.KeyPair(files[certFile], files[keyFile])
+	if err == nil && pair.Leaf.PublicKeyAlgorithm == x509.MLDSA && o.MaxVersion == tls.VersionTLS12 {
+		return tls.Certificate{}, fmt.Errorf("%s has an ML-DSA key, which needs TLS 1.3: remove --tls-max-version, or use another kind of key", o.CertFile)
+	}
+	return pair, err
 }
 
 func (o TLSOptions) baseConfig() *tls.Config {

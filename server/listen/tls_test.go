@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"crypto/mldsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -12,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // served returns the certificate that a listener presents.
@@ -170,6 +173,22 @@ func TestRemoteHosts(t *testing.T) {
 	if err := checkRemote(t.Context(), (machine.Machine{}).Net(), &x509.Certificate{DNSNames: []string{"nowhere.invalid"}}, &net.UnixAddr{Name: "@"}); err != nil {
 		t.Errorf("over a socket file: %v", err)
 	}
+}
+
+func TestMLDSANeedsTLS13(t *testing.T) {
+	key, err := mldsa.GenerateKey(mldsa.MLDSA44())
+	assert.OK(t, err)
+	a := newAuthority(t)
+	o := a.options()
+	a.Save("server", a.CA.Server("localhost", testcert.Key(key)))
+	listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0")
+	serve(t, listeners, nil)
+	_, err = get(t, listeners[0], 1, a.client(""))
+	assert.OK(t, err)
+
+	o.MaxVersion = tls.VersionTLS12
+	_, err = NewTLS(o)
+	assert.Fails(t, err, "needs TLS 1.3")
 }
 
 func TestVersionsAndSuites(t *testing.T) {

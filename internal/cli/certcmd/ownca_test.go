@@ -146,7 +146,7 @@ func postQuantumCA(t *testing.T) {
 	kept, revoked := a.issue("kept", a.path("kept")), a.issue("revoked", a.path("revoked"))
 	a.must(CertRevoke, "revoked")
 	a.must(CertRotateCA)
-	assert.OK(t, b.try(kept))
+	assert.OK(t, a.try(kept))
 	a.refuses("a revoked client", revoked)
 }
 
