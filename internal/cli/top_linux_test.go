@@ -150,10 +150,10 @@ func TestTopLive(t *testing.T) {
 	node, stop = members.StartOne(t, 0, "--quota-backend-bytes=3GB")
 	nodetest.AwaitReady(t, node)
 	p.awaitScreen("", "of 3.0 GB")
-	p.press("q")
+	p.press("\xff\xe9xxq") // a terminal in Latin-1 sends bytes that are no UTF-8
 	p.awaitEnd()
 
-	for _, environ := range []string{"TERM=dumb", "TERM=no-such-terminal"} {
+	for _, environ := range []string{"TERM=dumb", "TERM=unknown"} {
 		p = inTerminal(t, args, environ)
 		p.awaitOutput("WHO")
 		if err := p.cmd.Wait(); err != nil || strings.Contains(p.output(), "\x1b") {

@@ -137,7 +137,7 @@ func (c *topCommand) screen(p *command.Program) (window top.Window, live bool) {
 	if terminal && c.query.Limit == 0 {
 		window.Width, window.Height, _ = term.GetSize(int(file.Fd())) // an unknown size is no limit
 	}
-	return window, terminal && !c.once && !c.json && c.html == "" && !slices.Contains([]string{"", "dumb"}, p.Getenv("TERM"))
+	return window, terminal && !c.once && !c.json && c.html == "" && !slices.Contains([]string{"", "dumb", "unknown"}, p.Getenv("TERM"))
 }
 
 func (c *topCommand) check(args []string) error {

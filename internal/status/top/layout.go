@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rivo/uniseg"
+	"github.com/clipperhouse/displaywidth"
 )
 
 // Window is the size of a terminal, in cells. 0 means no limit.
@@ -134,9 +134,9 @@ func (l layout) command(text string) []line {
 			room -= len(` \`)
 		}
 		switch {
-		case l.whole || uniseg.StringWidth(last.text+" "+word) <= room:
+		case l.whole || displaywidth.String(last.text+" "+word) <= room:
 			last.text += " " + word
-		case uniseg.StringWidth(word)+4 <= room:
+		case displaywidth.String(word)+4 <= room:
 			last.text += ` \`
 			lines = append(lines, line{"    " + word, roleCommand})
 		default:
@@ -176,7 +176,7 @@ func (l layout) overview(r *Report, height int) []line {
 }
 
 func (l layout) table(t table, rows int) []line {
-	if h := t.heading; !l.whole && uniseg.StringWidth(h.figures+h.name+"  "+h.tail) > l.width {
+	if h := t.heading; !l.whole && displaywidth.String(h.figures+h.name+"  "+h.tail) > l.width {
 		t.heading.tail = "" // figures without their middle would mislead
 	}
 	lines := l.row(t.heading)
@@ -191,14 +191,14 @@ func (l layout) table(t table, rows int) []line {
 }
 
 func (l layout) row(r row) []line {
-	indent := uniseg.StringWidth(r.figures)
+	indent := displaywidth.String(r.figures)
 	if room := l.width - indent; !l.whole {
 		if r.tail != "" {
-			r.tail = shorten(r.tail, max(room*2/5, room-2-uniseg.StringWidth(r.name)))
-			r.name = shorten(r.name, room-2-uniseg.StringWidth(r.tail))
+			r.tail = shorten(r.tail, max(room*2/5, room-2-displaywidth.String(r.name)))
+			r.name = shorten(r.name, room-2-displaywidth.String(r.tail))
 		}
 		r.name = shorten(r.name, room)
-		if uniseg.StringWidth(r.below) > room-2 && room > 3 {
+		if displaywidth.String(r.below) > room-2 && room > 3 {
 			r.below = beginning(r.below, room-3) + "…"
 		}
 	}
@@ -211,26 +211,24 @@ func (l layout) row(r row) []line {
 
 // beginning returns as much of text as fits into width cells.
 func beginning(text string, width int) string {
-	for g := uniseg.NewGraphemes(text); g.Next(); {
-		if width -= g.Width(); width < 0 {
-			from, _ := g.Positions()
-			return text[:from]
-		}
+	end := 0
+	for g := displaywidth.StringGraphemes(text); g.Next() && g.Width() <= width; {
+		end, width = end+len(g.Value()), width-g.Width()
 	}
-	return text
+	return text[:end]
 }
 
 // shorten fits text into width cells. It cuts out the middle, because the end of a key says most.
 func shorten(text string, width int) string {
-	rest := uniseg.StringWidth(text)
+	rest := displaywidth.String(text)
 	if width = max(width, 1); rest <= width {
 		return text
 	}
 	first := beginning(text, width/3) + "…"
-	for g := uniseg.NewGraphemes(text); g.Next(); {
-		if rest -= g.Width(); rest <= width-uniseg.StringWidth(first) {
-			_, to := g.Positions()
-			return first + text[to:]
+	for g := displaywidth.StringGraphemes(text); g.Next(); {
+		text, rest = text[len(g.Value()):], rest-g.Width()
+		if rest <= width-displaywidth.String(first) {
+			return first + text
 		}
 	}
 	return first

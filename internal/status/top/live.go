@@ -11,6 +11,7 @@ import (
 
 	"github.com/gdamore/tcell/v3"
 	"github.com/gdamore/tcell/v3/color"
+	"golang.org/x/text/encoding/unicode"
 )
 
 // ErrNoTerminal means that the live view cannot use the terminal. Nothing has been drawn then.
@@ -110,6 +111,9 @@ func (l screenLoop) run(ctx context.Context) error {
 }
 
 func openScreen() (tcell.Screen, error) {
+	// tcell's own decoder of UTF-8 never gets past an invalid byte, and nothing could then end the view. This one replaces the byte.
+	tcell.RegisterEncoding("UTF-8", unicode.UTF8)
+	tcell.RegisterEncoding("UTF8", unicode.UTF8)
 	tcell.SetEncodingFallback(tcell.EncodingFallbackASCII)
 	screen, err := tcell.NewScreen()
 	if err == nil {

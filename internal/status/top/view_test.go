@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rivo/uniseg"
+	"github.com/clipperhouse/displaywidth"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
@@ -75,7 +75,7 @@ func TestNamesStayText(t *testing.T) {
 		texts := []string{tableText(t, r), string(encoded)}
 		for v := newView(r); v.tab < tabCount; v.tab++ {
 			for _, line := range v.lines(Window{80, 40}) {
-				if texts = append(texts, line.text); strings.Contains(line.text, "\n") || uniseg.StringWidth(line.text) > 80 {
+				if texts = append(texts, line.text); strings.Contains(line.text, "\n") || displaywidth.String(line.text) > 80 {
 					t.Errorf("%q: %q is not one line of 80 cells", name, line.text)
 				}
 			}
