@@ -14,9 +14,9 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-func newKey(t *testing.T) *age.X25519Identity {
+func newKey(t *testing.T) *age.HybridIdentity {
 	t.Helper()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	return key
 }

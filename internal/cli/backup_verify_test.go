@@ -86,10 +86,10 @@ func logsIn(t *testing.T, place string) []string {
 }
 
 func TestVerifyNeedsTheKeyForAProof(t *testing.T) {
-	var keys [2]*age.X25519Identity
+	var keys [2]*age.HybridIdentity
 	var files [2]string
 	for i := range keys {
-		keys[i], _ = age.GenerateX25519Identity()
+		keys[i], _ = age.GenerateHybridIdentity()
 		files[i] = " --backup-identity-file=" + tempFile(t, []byte(keys[i].String()))
 	}
 	s := newShipped(t, "--backup-recipient="+keys[0].Recipient().String())

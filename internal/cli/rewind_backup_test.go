@@ -48,7 +48,7 @@ func TestRewindFromBackup(t *testing.T) {
 	fillHistory(t, environ) // revisions 4 to 15
 	mustRun(t, environ, "snapshot save "+files+"/last.db")
 	stop()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

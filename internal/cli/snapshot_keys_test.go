@@ -17,9 +17,9 @@ import (
 )
 
 // keyFile makes a key, and saves it.
-func keyFile(t *testing.T) (key *age.X25519Identity, file string) {
+func keyFile(t *testing.T) (key *age.HybridIdentity, file string) {
 	t.Helper()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	return key, tempFile(t, []byte(key.String()+"\n"))
 }

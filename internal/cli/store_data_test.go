@@ -135,7 +135,7 @@ func TestStoreRestore(t *testing.T) {
 }
 
 func testStoreRestore(t *testing.T, flags ...string) {
-	secret, place := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity()), filepath.Join(t.TempDir(), "new")
+	secret, place := nodetest.Must[*age.HybridIdentity](t)(age.GenerateHybridIdentity()), filepath.Join(t.TempDir(), "new")
 	key := "--backup-identity-file=" + tempFile(t, []byte(secret.String()))
 	onDisk := len(flags) == 0
 	secretFlag := key

@@ -84,7 +84,7 @@ func TestRecoverLostHost(t *testing.T) {
 }
 
 func testRecoverLostHost(t *testing.T, storage func() []string) {
-	p, secret := newPlace(t), nt.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
+	p, secret := newPlace(t), nt.Must[*age.HybridIdentity](t)(age.GenerateHybridIdentity())
 	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path(), "--backup-recipient=" + secret.Recipient().String()}
 	f := newFixture(t, append(storage(), flags...)...)
 	for _, name := range []string{"red", "blue", "green", "gone"} {

@@ -14,7 +14,7 @@ import (
 
 func newKey(t *testing.T) (secret, public string) {
 	t.Helper()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

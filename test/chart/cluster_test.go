@@ -208,7 +208,7 @@ func TestBackup(t *testing.T) {
 	r.must("", err)
 	t.Cleanup(func() { _ = store.Kill() })
 	r.must("", store.MakeBucket(t.Context(), "backups"))
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	r.must("", err)
 	r.secret("s3", "AWS_ACCESS_KEY_ID="+s3.AccessKey, "AWS_SECRET_ACCESS_KEY="+s3.SecretKey)
 	r.secret("age", "identity="+key.String())

@@ -162,6 +162,7 @@ func TestVersionsBackup(t *testing.T) {
 	})
 	t.Run("encrypted", func(t *testing.T) {
 		t.Parallel()
+		//lint:ignore SA1019 users keep their X25519 keys
 		key, err := age.GenerateX25519Identity()
 		assert.OK(t, err)
 		file := filepath.Join(t.TempDir(), "backup.key")

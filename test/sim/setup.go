@@ -63,6 +63,7 @@ func (w *world) buildMachines(suffix string) {
 }
 
 func (w *world) writeFiles() {
+	//lint:ignore SA1019 users keep their X25519 keys
 	identity, err := age.GenerateX25519Identity()
 	w.must(err)
 	w.files = files{dir: w.emptyDir(), identity: identity}

@@ -84,6 +84,7 @@ func words(value string) (keys []string) {
 
 // parseRecipient parses one public key. Its error continues a sentence that begins with the key's number.
 func parseRecipient(key string) (age.Recipient, error) {
+	//lint:ignore SA1019 users keep their X25519 keys
 	if r, err := age.ParseX25519Recipient(key); err == nil {
 		return r, nil
 	}
@@ -117,7 +118,8 @@ func checkTogether(recipients []age.Recipient) error {
 	case len(recipients) > maxRecipients:
 		return fmt.Errorf("%d keys are too many: the limit is %d", len(recipients), maxRecipients)
 	case quantum > 0 && quantum < len(recipients):
-		return errors.New("post-quantum keys (age1pq1…) cannot be mixed with others, which would undo their protection: give keys of one kind")
+		return errors.New("post-quantum keys (age1pq1…) cannot be mixed with others, which would undo their protection: give keys of one kind. " +
+			"age-keygen -pq=false makes a key that is not post-quantum")
 	}
 	_, err := age.Encrypt(io.Discard, recipients...)
 	return err

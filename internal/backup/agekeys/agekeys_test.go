@@ -19,6 +19,7 @@ func must[T any](v T, err error) T {
 }
 
 func classic() (secret, public string) {
+	//lint:ignore SA1019 users keep their X25519 keys
 	key := must(age.GenerateX25519Identity())
 	return key.String(), key.Recipient().String()
 }

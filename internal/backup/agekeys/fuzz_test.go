@@ -11,6 +11,7 @@ import (
 
 // FuzzKeys compares the parsers with age's own, which accept less. An error must not quote a key.
 func FuzzKeys(f *testing.F) {
+	//lint:ignore SA1019 users keep their X25519 keys
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {
 		f.Fatal(err)

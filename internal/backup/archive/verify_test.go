@@ -21,8 +21,8 @@ const sampleLast = 14
 
 var firstTimeline = TimelineID{1, 0xa}
 
-func newAgeKey(t *testing.T) *age.X25519Identity {
-	key, err := age.GenerateX25519Identity()
+func newAgeKey(t *testing.T) *age.HybridIdentity {
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

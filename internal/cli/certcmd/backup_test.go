@@ -25,7 +25,7 @@ import (
 func TestRevocationsTravelWithTheBackup(t *testing.T) {
 	slow.Test(t)
 	operator.Demand(t, "ca_missing")
-	key := nodetest.Must[*age.X25519Identity](t)(age.GenerateX25519Identity())
+	key := nodetest.Must[*age.HybridIdentity](t)(age.GenerateHybridIdentity())
 	bubble.Each(t, map[string]func(*testing.T){
 		"a continuous backup": func(t *testing.T) { rollBackRevocation(t, continuous) },
 		"encrypted snapshots, without the key": func(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 // The destination is encrypted, and has the backup of a second store.
 func TestSettingsOfRunningServer(t *testing.T) {
 	m := newMachine(t)
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	m.must(err)
 	m.write("key", key.String())
 	flags := "--backup-to place --backup-continuous 1s --backup-identity-file key --backup-recipient " + key.Recipient().String()

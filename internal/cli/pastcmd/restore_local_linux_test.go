@@ -150,7 +150,7 @@ func started(t *testing.T, interval string, variables ...string) (_ *box, place 
 }
 
 func TestRestoreLocal(t *testing.T) {
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	keyFile, wal := filepath.Join(t.TempDir(), "key"), filepath.Join(t.TempDir(), "wal")
 	if err = errors.Join(err, os.WriteFile(keyFile, []byte(key.String()), 0o600)); err != nil {
 		t.Fatal(err)

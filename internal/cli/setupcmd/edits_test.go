@@ -46,7 +46,7 @@ func TestEditsOfASingleServer(t *testing.T) {
 	a.client("put", "greeting", "hello")
 	dir := t.TempDir()
 	metrics, _ := freeAddress(t)
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	for _, edits := range [][]string{
 		{"sync: relaxed"}, // sd-card.md

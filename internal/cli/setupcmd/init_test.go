@@ -21,7 +21,7 @@ import (
 func TestInitWithPackage(t *testing.T) {
 	t.Parallel()
 	m := withPackage(t, "a")
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	flags := []string{
 		"--backup-to", m.path("srv/new/prod"), "--backup-recipient", key.Recipient().String(),
@@ -231,7 +231,7 @@ func TestInitContinuesAfterEachStep(t *testing.T) {
 		}
 		t.Run(step, func(t *testing.T) {
 			m := withPackage(t, "a")
-			key, err := age.GenerateX25519Identity()
+			key, err := age.GenerateHybridIdentity()
 			assert.OK(t, err)
 			others := []string{"--backup-to", m.path("srv/b"), "--backup-identity-file", write(t, m.path("root/key"), key.String())}
 			flags := append([]string{"--from", map[bool]string{true: "snapshot:"}[step == "migrated"] + file}, others...)

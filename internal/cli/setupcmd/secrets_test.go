@@ -16,7 +16,7 @@ import (
 func TestInitKeepsSecretsOutOfTemporaryFiles(t *testing.T) {
 	slow.Test(t)
 	m, backups, temp := withPackage(t, "a"), t.TempDir(), t.TempDir()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	identity := write(t, m.path("root/key"), key.String()) // the service's sandbox hides it, so init makes a copy
 	t.Setenv("TMPDIR", temp)

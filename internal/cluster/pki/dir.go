@@ -47,6 +47,7 @@ func newIdentity(m machine.Machine) (*identity, error) {
 	if id.key, err = trust.NewKey(); err != nil {
 		return nil, err
 	}
+	//lint:ignore SA1019 version 1 of the record of trust has X25519 keys
 	if id.seal, err = age.GenerateX25519Identity(); err != nil {
 		return nil, err
 	}

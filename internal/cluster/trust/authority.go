@@ -95,6 +95,7 @@ func (r *Record) Share(ca *Signer) error {
 }
 
 func seal(key crypto.Signer, recipient string) ([]byte, error) {
+	//lint:ignore SA1019 version 1 of the record of trust has X25519 keys
 	to, err := age.ParseX25519Recipient(recipient)
 	if err != nil {
 		return nil, err

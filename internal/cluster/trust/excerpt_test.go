@@ -214,6 +214,7 @@ func TestLacksOlderCA(t *testing.T) {
 // A CA whose key a machine cannot receive would leave that machine unable to sign.
 func TestUnsealableKeyIsAnError(t *testing.T) {
 	const zeroKey = "age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq5cu47z"
+	//lint:ignore SA1019 version 1 of the record of trust has X25519 keys
 	must(age.ParseX25519Recipient(zeroKey)) // only the encryption fails
 	for _, recipient := range []string{"no recipient", zeroKey} {
 		c := newCluster(t, "a", "b")

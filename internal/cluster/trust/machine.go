@@ -89,6 +89,7 @@ func (m Machine) check(id string) error {
 		return fmt.Errorf("the machine %.64q has a wrong certificate", m.Name)
 	}
 	signed := cert.Subject.CommonName == m.Recipient && cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
+	//lint:ignore SA1019 version 1 of the record of trust has X25519 keys
 	if _, err := age.ParseX25519Recipient(m.Recipient); err != nil || !signed {
 		return fmt.Errorf("the machine %.64q has a wrong key for sealing", m.Name)
 	}

@@ -34,6 +34,7 @@ func fails(t *testing.T, err error, text string) {
 }
 
 func newMachine(name, host string) (Machine, *age.X25519Identity) {
+	//lint:ignore SA1019 version 1 of the record of trust has X25519 keys
 	seal := must(age.GenerateX25519Identity())
 	return Machine{
 		Name: name, Cert: must(PeerCertificate(must(NewKey()), seal.Recipient().String())), Recipient: seal.Recipient().String(),

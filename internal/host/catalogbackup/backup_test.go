@@ -69,7 +69,7 @@ func TestNewRecipientGetsKey(t *testing.T) {
 	b := &Backup{Place: backup.NewWriteDir(t.TempDir())}
 	h := save(t, b, nil, first)
 	for range 2 {
-		secret, err := age.GenerateX25519Identity()
+		secret, err := age.GenerateHybridIdentity()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -33,8 +33,8 @@ func expectFinding(t *testing.T, proof condition.Proof, text string) {
 
 func TestSettingsProof(t *testing.T) {
 	t.Chdir(t.TempDir())
-	key, _ := age.GenerateX25519Identity()
-	other, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
+	other, _ := age.GenerateHybridIdentity()
 	base := "name: a\ndata-dir: data\nwal-dir: wal\ninitial-root-password-file: password\nauth-token: jwt,sign-method=HS256,priv-key=jwt\n" +
 		"backup-to: backups\nbackup-continuous: 5s\nbackup-identity-file: identity\nbackup-recipient: " + key.Recipient().String() + "\n"
 	good := map[string]string{"config": base, "password": "secret", "jwt": "secret", "identity": key.String()}

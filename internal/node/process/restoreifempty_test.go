@@ -223,8 +223,8 @@ func TestStoppedRestoreSaysSo(t *testing.T) {
 func TestRefusalsOfRestoreIfEmpty(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
-	keyFile := func() (flag string, key *age.X25519Identity) {
-		key, err := age.GenerateX25519Identity()
+	keyFile := func() (flag string, key *age.HybridIdentity) {
+		key, err := age.GenerateHybridIdentity()
 		assert.OK(t, err)
 		path := filepath.Join(t.TempDir(), "key")
 		writeFile(t, path, key.String())

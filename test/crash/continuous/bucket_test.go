@@ -79,7 +79,7 @@ func newBucket(t *testing.T) *bucket {
 // encrypted gives the servers a public key, and the readers its private key.
 func (b *bucket) encrypted(t *testing.T) *bucket {
 	t.Helper()
-	identity, err := age.GenerateX25519Identity()
+	identity, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	file := filepath.Join(t.TempDir(), "identity")
 	assert.OK(t, os.WriteFile(file, []byte(identity.String()+"\n"), 0o600))

@@ -14,7 +14,7 @@ import (
 // Key makes a key. It returns the values for --backup-recipient and --backup-identity-file.
 func Key(t testing.TB) (recipient, identityFile string) {
 	t.Helper()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	assert.OK(t, err)
 	identityFile = filepath.Join(t.TempDir(), "backup.key")
 	assert.OK(t, os.WriteFile(identityFile, []byte(key.String()+"\n"), 0o600))

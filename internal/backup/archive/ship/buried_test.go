@@ -291,7 +291,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBothWorlds(t, func(t *testing.T, w *world) {
-				w.opts.Recipients = []age.Recipient{got(age.GenerateX25519Identity()).Recipient()}
+				w.opts.Recipients = []age.Recipient{got(age.GenerateHybridIdentity()).Recipient()}
 				s := w.start(true)
 				s.churn(3, time.Second)
 				s.stop()

@@ -37,7 +37,7 @@ func (s *server) says(text string) {
 
 func TestOldCopyIsNoGap(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
-		w.opts.Recipients = []age.Recipient{got(age.GenerateX25519Identity()).Recipient()}
+		w.opts.Recipients = []age.Recipient{got(age.GenerateHybridIdentity()).Recipient()}
 		s := w.start(true)
 		s.churn(3, time.Second)
 		old := w.clone()

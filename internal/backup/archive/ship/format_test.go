@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"flag"
 	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,7 +33,7 @@ func TestFormatsStayReadable(t *testing.T) {
 	must(json.Unmarshal(got(os.ReadFile("testdata/v1.json")), &s))
 	w := newWorld(t)
 	w.place.objects, w.states = s.Objects, s.States
-	keys := []age.Identity{got(age.ParseX25519Identity(s.Key))}
+	keys := got(age.ParseIdentities(strings.NewReader(s.Key)))
 	for rev := range s.States {
 		w.shows(got(w.place.store(t).Open(t.Context(), archive.OpenOptions{At: archive.Moment{Revision: rev}, Identities: keys})), rev)
 	}
@@ -43,7 +44,7 @@ func TestFormatsStayReadable(t *testing.T) {
 
 // writeSample makes a backup that begins plain and goes on encrypted, with two bases and merged objects.
 func writeSample(t *testing.T, w *world) {
-	key := got(age.GenerateX25519Identity())
+	key := got(age.GenerateHybridIdentity())
 	for range 2 {
 		s := w.start(true)
 		s.churn(5, time.Second)

@@ -534,7 +534,7 @@ func TestNewKeyOpensTheNewestMomentAlone(t *testing.T) {
 			s.churn(3, time.Second)
 			s.stop()
 			synctest.Sleep(2 * maxBaseAge)
-			key := got(age.GenerateX25519Identity())
+			key := got(age.GenerateHybridIdentity())
 			w.opts.Recipients = []age.Recipient{key.Recipient()}
 			s = w.start(true)
 			synctest.Sleep(time.Minute)
