@@ -1,3 +1,4 @@
+// go-humanize is newer than etcd asks for. The older one rounds twice, and so prints 233,472 bytes as 234 kB where Keelson prints 233 kB.
 module github.com/keelson-io/keelson/test/peers/etcd
 
 go 1.27.0
@@ -19,7 +20,7 @@ require (
 	github.com/clipperhouse/uax29/v2 v2.7.0 // indirect
 	github.com/coreos/go-semver v0.3.1 // indirect
 	github.com/coreos/go-systemd/v22 v22.7.0 // indirect
-	github.com/dustin/go-humanize v1.0.1 // indirect
+	github.com/dustin/go-humanize v1.1.0 // indirect
 	github.com/fatih/color v1.19.0 // indirect
 	github.com/go-logr/logr v1.4.4 // indirect
 	github.com/go-logr/stdr v1.2.2 // indirect
