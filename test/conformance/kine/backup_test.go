@@ -1,10 +1,6 @@
 package kine
 
 import (
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -28,15 +24,12 @@ func TestBackupByVariables(t *testing.T) {
 	assert.OK(t, err)
 	t.Cleanup(func() { assert.OK(t, server.Kill()) })
 	assert.OK(t, server.MakeBucket(t.Context(), "backups"))
-	behind, err := url.Parse(server.URL())
-	assert.OK(t, err)
 	var unasked atomic.Int64 // uploads that do not ask for the bucket's encryption
-	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		if r.In.Method == http.MethodPut && r.In.Header.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id") != "alias/backups" {
+	proxy := server.KMS(func(keyID string) {
+		if keyID != "alias/backups" {
 			unasked.Add(1)
 		}
-		r.Out.URL.Scheme, r.Out.URL.Host = behind.Scheme, behind.Host
-	}})
+	})
 	t.Cleanup(proxy.Close)
 	recipient, identityFile := agetest.Key(t)
 	for _, variable := range append(s3.Environ(),
