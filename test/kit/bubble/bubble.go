@@ -17,7 +17,6 @@ import (
 	"net/http"
 	"sync"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -25,9 +24,6 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/sim/simnet"
 )
-
-// linger is how long time goes on after a test. The ends of its connections are still on their way.
-const linger = time.Second
 
 // machines maps each test in a bubble to its machine.Machine.
 var machines sync.Map
@@ -37,10 +33,7 @@ func Test(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	simtime.Test(t, func(t *testing.T) {
 		machines.Store(t, machine.Machine{Network: simnet.New(1).Host("host").Start()})
-		t.Cleanup(func() {
-			time.Sleep(linger)
-			machines.Delete(t)
-		})
+		t.Cleanup(func() { machines.Delete(t) })
 		test(t)
 	})
 }
