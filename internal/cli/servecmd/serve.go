@@ -93,7 +93,7 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 	spareProcessor(p.Environ)
 	defer memlimit.Follow(logger)()
 	if !opts.Pprof() {
-		runtime.MemProfileRate = 0 // without pprof, nothing reads the allocation samples
+		stopSampling() // without pprof, nothing reads the allocation samples
 	}
 	node, err := open(opts, logger)
 	switch {
@@ -177,3 +177,6 @@ func spareProcessor(environ []string) {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
 	}
 }
+
+// stopSampling turns the profile of the heap off. It writes a global, and a test runs several servers in one process.
+var stopSampling = sync.OnceFunc(func() { runtime.MemProfileRate = 0 })
