@@ -231,7 +231,7 @@ func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 		return fmt.Errorf("finish the copy %s: %w", c.path, advise(err, copyAgain))
 	}
 	c.ended = true
-	if err := unlockFile(c.file); err != nil {
+	if err := (disk.Locked{File: c.file}).Close(); err != nil {
 		return fmt.Errorf("finish the copy %s: %w", c.path, err)
 	}
 	return nil
@@ -330,7 +330,7 @@ func (c *Copy) Abort() error {
 		c.conn = nil
 	}
 	// Remove the file before unlocking it. Once the file is unlocked, the path could belong to another copy.
-	errs = append(errs, removeAll(c.path), unlockFile(c.file))
+	errs = append(errs, removeAll(c.path), disk.Locked{File: c.file}.Close())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", c.path, classify(err))
 	}

@@ -48,13 +48,6 @@ func lockFile(path string, readOnly bool) (*os.File, error) {
 	return f, nil
 }
 
-// unlockFile releases the flock of lockFile, and closes the file. Closing alone is not enough while this process starts another
-// program: the child shares the lock until its exec, so the next Open would fail.
-func unlockFile(f *os.File) error {
-	_ = flock(f, syscall.LOCK_UN) // the close releases it too, if later
-	return f.Close()
-}
-
 func flock(f *os.File, how int) error {
 	for {
 		err := syscall.Flock(int(f.Fd()), how)

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -346,7 +347,7 @@ func (l *Log) closeAll() error {
 			errs = append(errs, err)
 		}
 	}
-	errs = append(errs, unlockFile(l.file))
+	errs = append(errs, disk.Locked{File: l.file}.Close())
 	return l.explain(errors.Join(errs...))
 }
 

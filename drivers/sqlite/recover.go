@@ -123,7 +123,7 @@ func rollBack(o Options) error {
 		if err = checkFiles(l.file); err == nil {
 			err = l.recoverFiles()
 		}
-		err = errors.Join(err, unlockFile(l.file))
+		err = errors.Join(err, disk.Locked{File: l.file}.Close())
 	}
 	err = explainRefusal(err)
 	if err == nil || errors.Is(err, drivers.ErrLocked) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrForeign) {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
@@ -45,7 +46,7 @@ func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 		if err := syncdir.MkdirAll(dir); err != nil {
 			return nil, errors.Join(err, os.Remove(held.Name()), held.Close())
 		}
-		return func() { held.Close() }, nil
+		return func() { disk.Locked{File: held}.Close() }, nil
 	}
 }
 

@@ -48,7 +48,7 @@ func save(ctx context.Context, conn grpc.ClientConnInterface, to saveOptions) (s
 	if err != nil {
 		return etcdclient.Snapshot{}, errors.Join(err, os.Remove(unfinished), file.Close())
 	}
-	if err := file.Close(); err != nil {
+	if err := (disk.Locked{File: file}).Close(); err != nil {
 		return etcdclient.Snapshot{}, err
 	}
 	return s, syncdir.Sync(filepath.Dir(to.path))

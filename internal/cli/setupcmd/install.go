@@ -32,7 +32,7 @@ func (s *setup) lock(ctx context.Context) (unlock func(), _ error) {
 	if err != nil {
 		return nil, err
 	}
-	unlock = func() { _ = dir.Close() } // it was only read
+	unlock = func() { _ = disk.Locked{File: dir}.Close() } // it was only read
 	checked := s.earlier
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) { // some file systems have no locks
 		err = errors.New("another keelson init or keelson join is running here: wait for it to finish")

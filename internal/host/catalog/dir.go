@@ -179,5 +179,5 @@ func (d *directory) Close() error {
 	if d.listing.Load() != nil {
 		err = d.hold(d.replaced()) // the next start would take a replaced file for the truth
 	}
-	return errors.Join(err, lock.Close())
+	return errors.Join(err, disk.Locked{File: lock}.Close())
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"syscall"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -58,9 +60,9 @@ func inUse(err error) bool {
 	return errors.Is(err, drivers.ErrLocked) || errors.Is(err, etcdfile.ErrInUse) || errors.Is(err, syscall.EADDRINUSE)
 }
 
-// LockDir locks a directory until the returned file is closed or the process ends.
+// LockDir locks a directory until the result is closed or the process ends.
 // If the file system has no locks, LockDir logs a warning.
-func LockDir(dir string, logger *slog.Logger) (*os.File, error) {
+func LockDir(dir string, logger *slog.Logger) (io.Closer, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
@@ -72,5 +74,5 @@ func LockDir(dir string, logger *slog.Logger) (*os.File, error) {
 	if err != nil {
 		logger.Warn("the data directory could not be locked; no other server may use it", "dir", dir, "error", err)
 	}
-	return f, nil
+	return disk.Locked{File: f}, nil
 }

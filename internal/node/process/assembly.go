@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"os"
 	"sync/atomic"
 	"time"
 
@@ -49,7 +48,7 @@ type assembly struct {
 	schedule     *scheduleSettings // nil without a backup schedule
 
 	// starter.openLog sets these fields.
-	walDir   *os.File // the --wal-dir, locked; nil if there is none
+	walDir   io.Closer // the --wal-dir, locked; nil if there is none
 	log      store.Log
 	logFiles store.Files // nil with --datastore
 	group    store.Group

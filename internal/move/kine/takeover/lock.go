@@ -52,10 +52,7 @@ func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	return func() {
-		_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // a forked child of this process may still have the descriptor
-		lock.Close()
-	}, nil
+	return func() { disk.Locked{File: lock}.Close() }, nil
 }
 
 func (s *tableAndStore) placePath() string {
