@@ -52,7 +52,7 @@ func (h *hunt) run(seed uint64, name string) (promise, story string) {
 	defer os.RemoveAll(dir)
 	child := exec.Command(os.Args[0], "-test.run=^TestSim$", fmt.Sprint("-seed=", seed), "-run-in="+dir)
 	// One thread is the cheapest. The child gets no proxy and no credentials from the environment.
-	child.Env = []string{"GOMAXPROCS=1", "GOGC=400", "GOMEMLIMIT=1GiB", "GODEBUG=tracebacklabels=1", "TZ=UTC", "HOME=" + dir, "TMPDIR=" + dir}
+	child.Env = []string{"GOMAXPROCS=1", "GOGC=400", "GOMEMLIMIT=1GiB", "TZ=UTC", "HOME=" + dir, "TMPDIR=" + dir}
 	output, ended := child.CombinedOutput()
 	if child.ProcessState == nil {
 		return promiseSimulator, ended.Error()

@@ -5,7 +5,7 @@
 // A real file server would not lose a rename that it has confirmed to a client that still runs. The goroutines of a killed process can
 // still create folders and unfinished files, because package disk does not see that.
 //
-// The program must run with GODEBUG=tracebacklabels=1. All methods are safe for concurrent use.
+// All methods are safe for concurrent use.
 package simshare
 
 import (
@@ -142,7 +142,7 @@ func (u *User) End() {
 	}
 }
 
-var labelInStack = regexp.MustCompile(`^goroutine .*labels:\{"share": "(\d+)"`)
+var labelInStack = regexp.MustCompile(`^goroutine .* \{share: (\d+)`)
 
 // ask calls the hook of the calling goroutine's process.
 func (s *Share) ask(op disk.Op) error {
