@@ -177,13 +177,12 @@ func TestS3SweepOwnUploads(t *testing.T) {
 }
 
 // TestS3Refused checks that errors name the cause and contain no secret.
-// XAdminUserNotFound is versitygw's code for an unknown user. Amazon would return InvalidAccessKeyId.
 func TestS3Refused(t *testing.T) {
 	server := versity(t)
 	for name, set := range map[string]func(*S3Options){
 		"NoSuchBucket":          func(o *S3Options) { o.Bucket = "another" },
 		"SignatureDoesNotMatch": func(o *S3Options) { o.Getenv = env("AWS_ACCESS_KEY_ID="+s3.AccessKey, "AWS_SECRET_ACCESS_KEY=wrong") },
-		"XAdminUserNotFound":    func(o *S3Options) { o.Getenv = env("AWS_ACCESS_KEY_ID=nobody", "AWS_SECRET_ACCESS_KEY=wrong") },
+		"InvalidAccessKeyId":    func(o *S3Options) { o.Getenv = env("AWS_ACCESS_KEY_ID=nobody", "AWS_SECRET_ACCESS_KEY=wrong") },
 	} {
 		target := bucketOf(t, server, set)
 		_, err := target.List(t.Context())
