@@ -83,8 +83,7 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	done
 
 .PHONY: docs
-docs: tools ## Regenerate the pages of flags, commands, conditions and metrics.
-	$(GO) test -tags $(TAGS) -count=1 -run '^TestFlagsPage$$' ./server/config -write
+docs: tools ## Regenerate the manual's tables of commands, conditions and metrics.
 	$(GO) test -tags $(TAGS) -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
 	$(GO) test -tags $(TAGS) -count=1 -run '^TestManualHasEachCondition$$' ./internal/status/condition -write
 	$(GO) test -tags $(TAGS) -count=1 -run '^TestMetricsPage$$' ./test/architecture -write

@@ -138,7 +138,7 @@ func flagsHelp(c *command.Command) (text string) {
 		}
 	}
 	if len(others) > 0 {
-		text += "\n" + strings.Join(display.Wrap("Also accepted (docs/reference/commands.md): --"+strings.Join(others, ", --"), helpWidth), "\n") + "\n"
+		text += "\n" + strings.Join(display.Wrap("Also accepted (man "+manName(c.Name)+"): --"+strings.Join(others, ", --"), helpWidth), "\n") + "\n"
 	}
 	return text
 }

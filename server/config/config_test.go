@@ -389,6 +389,21 @@ func TestGates(t *testing.T) {
 }
 
 // TestHelp checks that the help lists each flag once, but omits aliases and obsolete flags. It also checks that no line is too long.
+// TestFlagsShown checks that the help lists every flag that has a usage text.
+func TestFlagsShown(t *testing.T) {
+	o := Default()
+	f := newFlags(&o)
+	var shown []string
+	for _, g := range f.groups {
+		shown = append(shown, g.flags...)
+	}
+	f.VisitAll(func(fl *flag.Flag) {
+		if fl.Usage != "" && !slices.Contains(shown, fl.Name) {
+			t.Errorf("--%s is missing", fl.Name)
+		}
+	})
+}
+
 func TestHelp(t *testing.T) {
 	text := &strings.Builder{}
 	if err := Help(text); err != nil {

@@ -17,14 +17,14 @@ import (
 	"testing"
 )
 
-var writePage = flag.Bool("write", false, "regenerate docs/reference/metrics.md")
+var writePage = flag.Bool("write", false, "regenerate docs/every-day/monitoring.md")
 
 // TestMetricsPage compares the page of the metrics with the code. "make docs" regenerates it.
 //
 // It reads the source, because no single server exports all metrics. TestStart in test/conformance/guide checks the result against
 // a running server.
 func TestMetricsPage(t *testing.T) {
-	const path, begin = "../../docs/reference/metrics.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
+	const path, begin = "../../docs/every-day/monitoring.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
 	helps := map[string]string{}
 	for _, dir := range []string{"backup", "internal", "server"} {
 		err := filepath.WalkDir("../../"+dir, func(file string, _ fs.DirEntry, err error) error {

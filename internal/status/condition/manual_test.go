@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-var write = flag.Bool("write", false, "write the tables of docs/reference/conditions.md")
+var write = flag.Bool("write", false, "write the tables of docs/every-day/status.md")
 
 func TestManualHasEachCondition(t *testing.T) {
-	const path, begin = "../../../docs/reference/conditions.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
+	const path, begin = "../../../docs/every-day/status.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
 	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -20,16 +20,19 @@ func TestManualHasEachCondition(t *testing.T) {
 	head, _, _ := strings.Cut(string(page), begin)
 	want := head + begin
 	for _, severity := range Severities {
-		want += "\n## " + string(severity) + "\n\n| condition | meaning | how to fix it |\n|---|---|---|\n"
+		want += "\n### Severity: " + string(severity) + "\n\n| Condition | Meaning |\n|---|---|\n"
 		for _, name := range namesOf(severity) {
-			k := Name(name).Kind()
-			want += fmt.Sprintf("| `%s` | %s | %s |\n", name, k.Meaning, k.Cure)
+			k, cell := Name(name).Kind(), "`"+name+"`"
+			if k.Page != "" {
+				cell = fmt.Sprintf("[%s](..%s)", cell, strings.TrimPrefix(k.Page, "docs"))
+			}
+			want += fmt.Sprintf("| %s | %s |\n", cell, k.Meaning)
 		}
 	}
 	if *write {
 		err = os.WriteFile(path, []byte(want), 0o644)
 	} else if string(page) != want {
-		err = errors.New("docs/reference/conditions.md is out of date: run make docs")
+		err = errors.New("docs/every-day/status.md is out of date: run make docs")
 	}
 	if err != nil {
 		t.Error(err)

@@ -64,14 +64,14 @@ func TestStart(t *testing.T) {
 // checkMetricsPage checks that the reference has each of Keelson's own metrics in a scrape, with its help.
 func checkMetricsPage(t *testing.T, scrape string) {
 	t.Helper()
-	reference := read(t, root+"/docs/reference/metrics.md")
+	reference := read(t, root+"/docs/every-day/monitoring.md")
 	helps := regexp.MustCompile(`(?m)^# HELP (keelson_\w+) (.*)$`).FindAllStringSubmatch(scrape, -1)
 	if len(helps) < 20 {
 		t.Errorf("the server has only %d metrics of its own", len(helps))
 	}
 	for _, m := range helps {
 		if !strings.Contains(reference, "| `"+m[1]+"` | "+m[2]+" |") {
-			t.Errorf("docs/reference/metrics.md lacks %s, or has another help", m[1])
+			t.Errorf("docs/every-day/monitoring.md lacks %s, or has another help", m[1])
 		}
 	}
 }
