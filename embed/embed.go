@@ -8,7 +8,10 @@
 //	client, err := clientv3.New(srv.ClientConfig())
 //
 // The server listens on one address. The server does not touch GOMAXPROCS, signals, flags or the garbage collector.
-// A process may run any number of servers.
+// It reads no ETCD_ or KEELSON_ environment variables, except KEELSON_KINE_FILE. Its page /debug/vars shows the program's expvar
+// variables to every client, but not the program's command line. A process may run any number of servers.
+//
+// The package requires Linux and cgo. docs/advanced/embed.md has the limits of an embedded server.
 //
 // Later versions keep every exported name and its meaning. They may add fields, so use keyed struct literals.
 // The packages under embed/kine replace kine's packages of the same names.
@@ -36,8 +39,10 @@ import (
 // Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
 type Config struct {
 	// Dir is the data directory, which Start creates if needed. If Dir contains kine's state.db, the server takes over kine's data.
+	// It then keeps its own data in the subdirectory state.db.keelson, and a copy in state.db.
 	Dir string
 	// Postgres is a database URL. Several servers may share the database. If it has kine's table, the server takes over kine's data.
+	// To ignore that table, put --datastore-name=OTHER_SCHEMA into Flags.
 	Postgres string
 	// Memory keeps all data in memory. The data are lost when the server stops.
 	Memory bool
@@ -53,7 +58,7 @@ type Config struct {
 	// If several servers share a registry, give each server its own labels with prometheus.WrapRegistererWith.
 	Metrics prometheus.Registerer
 	// Flags are further flags of the keelson command, such as "--quota-backend-bytes=8000000000".
-	// Set the store, the address and the logging in the fields above, not here. Start refuses flags for a cluster.
+	// Set the store, the address and the logging in the fields above, not here. Start refuses flags for a cluster or a standby.
 	// Backups in a bucket need an import of package embed/s3, and tracing needs one of package embed/tracing.
 	Flags []string
 }

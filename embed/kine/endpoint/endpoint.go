@@ -1,4 +1,15 @@
 // Package endpoint replaces kine's package of the same name. It starts Keelson on kine's database, and takes over the data.
+//
+// It differs from kine's package in these ways:
+//
+//   - The log goes to Config.Logger or slog.Default(), not to logrus.
+//   - Config.GRPCServer must be nil.
+//   - Keelson never creates the key /registry/health, so Config.DisableHealthKey has no effect.
+//   - The program must wait for Config.WaitGroup before it exits, or kine cannot start on its SQLite file.
+//   - The package requires Linux and cgo.
+//
+// To configure a backup, put the flags into Config.Flags. A program that runs kine's command line with package app sets environment
+// variables instead, such as KEELSON_BACKUP_TO for --backup-to.
 package endpoint
 
 import (
@@ -39,7 +50,15 @@ type ETCDConfig struct {
 // If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns those URLs.
 //
 // If the server fails later, it calls config.OnFailure. Without that function it panics, as an embedded etcd does.
-// Config.OnFailure also learns of writes that Postgres has lost.
+//
+// One failure is handled differently: Postgres has lost or replaced writes that clients have already seen, for example in a failover.
+// A restart would not fix that, so the server does not panic. Instead:
+//
+//  1. The server records the loss in the database, and calls OnFailure with an error that wraps ErrDiverged of Keelson's package drivers.
+//  2. The server keeps running, but refuses every request until an operator decides how to continue. If the program is restarted
+//     during that time, Listen blocks until the operator has decided.
+//  3. When the operator has resolved the loss, a server that has been refusing requests stops, so that the program can be restarted.
+//     The server calls OnFailure again, or panics if OnFailure is nil.
 func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
