@@ -7,16 +7,16 @@
 //
 // The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
 // performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
-// also writes an excerpt of each table into docs/reference/benchmarks.md (see report.Excerpt). The page has no floors, no released version and
-// no null server, and it shows each figure once. The text around its tables is written by hand.
+// also writes an excerpt of each table into two pages (see report.Excerpt). The main rows go to docs/reference/benchmarks.md, and the others
+// to RESULTS.md. "The page" means both. It has no floors, no released version and no null server, and it shows each figure once.
+// The text around its tables is written by hand.
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
 // There are sixteen tables: kube-apiserver on one server and on three, single servers, servers on Postgres, clusters,
 // a store of 4 GB, a Kubernetes control plane, the cost of durable writes, startup with an empty store, objects of real size, continuous
 // backup, a host, the wear of flash, clusters and Postgres across a network, and the move of a running store.
-// Each has its own servers, loads and floors. The two tables of flash need root. Two more tables run only on request: "millions", and
-// "growth", which is written into docs/reference/limits.md.
+// Each has its own servers, loads and floors. The two tables of flash need root. Two more tables run only on request: "millions" and "growth".
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.

@@ -39,9 +39,6 @@ type options struct {
 	complete bool
 }
 
-// page returns the path of the documentation page that shows a table.
-func (o options) page(t report.Table) string { return filepath.Join(o.root, t.Page()) }
-
 func (o options) roundsOf(t report.Table) int { return cmp.Or(o.rounds, t.Rounds()) }
 
 func parse(args []string) (options, error) {

@@ -47,8 +47,10 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 		}
 	}
 	if opts.complete {
-		if err := table.CheckPage(opts.page(table)); err != nil {
-			return nil, err
+		for _, page := range table.Pages() {
+			if err := table.CheckPage(page.Path(opts.root)); err != nil {
+				return nil, err
+			}
 		}
 	}
 	s := &session{opts: opts, table: table, log: log, out: filepath.Join(opts.root, ".build", "bench"), values: load.NewValues()}
@@ -231,5 +233,10 @@ func (s *session) finish() error {
 		s.log.Info("the page keeps its table: this was not a whole run")
 		return nil
 	}
-	return s.table.WritePage(s.opts.page(s.table), s.results.Excerpt())
+	for _, page := range s.table.Pages() {
+		if err := s.table.WritePage(page.Path(s.opts.root), s.results.Excerpt(page)); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -23,6 +23,7 @@ func farRaftTable(bin string) Table {
 		"busy-2ms": 1, "busy-10ms": 1.2, "busy-40ms": 1.2,
 	})
 	t.Excerpt = t.farExcerpt("pair-writes-10ms", "pair-gets-10ms", "sync-leader-2ms", "sync-busy-2ms")
+	t.Excerpt.Main = []string{"writes-2ms.p99", "writes-10ms.median", "gets-10ms.median"}
 	return t
 }
 

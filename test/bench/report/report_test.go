@@ -57,18 +57,23 @@ func TestMarkdown(t *testing.T) {
 	}
 }
 
-// The page gets only the selected rows and columns, and neither floors nor failures.
+// Each page gets only its selected rows and columns, and neither floors nor failures.
 func TestExcerpt(t *testing.T) {
 	r := results(t)
-	r.Table.Excerpt = Excerpt{Servers: []string{server.Keelson, server.Etcd}, Measures: []string{"create-100.rate"}}
-	const want = `| | etcd 3.7.5 | Keelson | Keelson ÷ etcd |
-|---|---:|---:|---:|
-| write throughput (creates), 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |
-
-Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (a 4 KiB append with fsync takes 0.25 ms). Rounds: 3.
-`
-	if got := r.Excerpt(); got != want {
-		t.Errorf("Excerpt() =\n%s\nwant\n%s", got, want)
+	r.Table.Excerpt = Excerpt{
+		Servers: []string{server.Keelson, server.Etcd}, Measures: []string{"create-100.rate", "create-100.p99"}, Main: []string{"create-100.rate"},
+	}
+	const (
+		head    = "| | etcd 3.7.5 | Keelson | Keelson ÷ etcd |\n|---|---:|---:|---:|\n"
+		machine = "\nMeasured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (a 4 KiB append with fsync takes 0.25 ms). Rounds: 3.\n"
+	)
+	for page, row := range map[Page]string{
+		Manual:  "| write throughput (creates), 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |\n",
+		Details: "| p99 latency of these creates | 18.0 ms | 18.0 ms | 1.00 (1.00–1.00) |\n",
+	} {
+		if got, want := r.Excerpt(page), head+row+machine; got != want {
+			t.Errorf("Excerpt(%s) =\n%s\nwant\n%s", page, got, want)
+		}
 	}
 }
 
@@ -84,6 +89,11 @@ func TestExcerptsShowEachFigureOnce(t *testing.T) {
 				t.Errorf("%s and %s both show %s", other, table.Name, id)
 			}
 			shownBy[figure] = table.Name
+		}
+		for _, id := range table.Excerpt.Main {
+			if !slices.Contains(table.Excerpt.Measures, id) {
+				t.Errorf("the main row %s is not in the excerpt of %s", id, table.Name)
+			}
 		}
 		for _, name := range table.Excerpt.Servers {
 			if !slices.ContainsFunc(table.Servers, func(s server.Spec) bool { return s.Name == name }) {
@@ -228,7 +238,7 @@ func TestTableWithoutReferenceHasNoRatio(t *testing.T) {
 	r := New(table)
 	r.Add(table.Loads[0], server.KeelsonFromEtcd, load.Figures{"move.pause": 0.05})
 	r.Add(table.Loads[0], server.KeelsonToPostgres, load.Figures{"move.pause": 2})
-	got := r.Excerpt()
+	got := r.Excerpt(Details)
 	for _, want := range []string{"| | etcd 3.7.5 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " cutover, at 1,000 writes per second | 50.0 ms | 2.00 s |\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
@@ -380,10 +390,17 @@ func TestPage(t *testing.T) {
 	}
 }
 
-func TestEachTableHasAPlaceOnThePage(t *testing.T) {
+// A table on any other page would never be updated.
+func TestEachTableHasAPlaceOnlyOnItsPages(t *testing.T) {
 	for _, table := range Tables("", "") {
-		if err := table.CheckPage(filepath.Join("../../..", table.Page())); err != nil {
-			t.Errorf("CheckPage of table %s: %v", table.Name, err)
+		for _, page := range []Page{Manual, Details} {
+			want := ErrNoMarkers
+			if slices.Contains(table.Pages(), page) {
+				want = nil
+			}
+			if err := table.CheckPage(page.Path("../../..")); !errors.Is(err, want) {
+				t.Errorf("CheckPage of table %s on %s = %v, want %v", table.Name, page, err, want)
+			}
 		}
 	}
 }

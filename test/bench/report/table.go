@@ -40,15 +40,16 @@ func (r *Results) Markdown() string {
 	return b.String()
 }
 
-// Excerpt returns the text for the page: the table's excerpt without floors, and the machine's description.
-func (r *Results) Excerpt() string {
+// Excerpt returns the text for a page: that page's rows of the excerpt without floors, and the machine's description.
+func (r *Results) Excerpt(page Page) string {
 	shown := r.Table.Excerpt
+	measures := shown.measuresOn(page)
 	servers := slices.DeleteFunc(slices.Clone(r.Table.Servers), func(s server.Spec) bool { return !slices.Contains(shown.Servers, s.Name) })
 	var b strings.Builder
 	titles, rule := r.head(servers)
 	fmt.Fprintf(&b, "%s\n%s\n", titles, rule)
 	for _, row := range r.Rows {
-		if slices.Contains(shown.Measures, row.ID) {
+		if slices.Contains(measures, row.ID) {
 			fmt.Fprintln(&b, r.line(row, servers))
 		}
 	}

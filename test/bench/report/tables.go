@@ -34,19 +34,29 @@ const (
 	APIServerRaft = "apiserver-raft"
 )
 
-// Page returns the file that shows the table's excerpt, relative to the repository's root.
-func (t Table) Page() string {
-	if t.Name == Growth {
-		return "docs/reference/limits.md"
-	}
-	return "docs/reference/benchmarks.md"
+// Page is a file that shows results. Its path is relative to the repository's root.
+type Page string
+
+const (
+	// Manual shows the main rows of some tables.
+	Manual Page = "docs/reference/benchmarks.md"
+	// Details shows all other rows, and the whole method.
+	Details Page = "test/bench/RESULTS.md"
+)
+
+// Path returns the page's path in the repository at root.
+func (p Page) Path(root string) string { return filepath.Join(root, string(p)) }
+
+// Pages returns the pages that show rows of the table.
+func (t Table) Pages() []Page {
+	return slices.DeleteFunc([]Page{Manual, Details}, func(p Page) bool { return len(t.Excerpt.measuresOn(p)) == 0 })
 }
 
 // Table describes one comparison of servers.
 type Table struct {
 	// Name is the table's name on the command line.
 	Name string
-	// Marker locates the table in the page: between <!-- Marker:begin --> and <!-- Marker:end -->.
+	// Marker locates the table in each of its pages: between <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
 	// Servers are the table's columns, and the measures of Loads are its rows. Both appear in slice order. Loads also run in that order.
 	Servers []server.Spec
@@ -60,7 +70,7 @@ type Table struct {
 	ReferenceTitle string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string
-	// Excerpt is the part of the table that the page shows.
+	// Excerpt is the part of the table that the pages show.
 	Excerpt Excerpt
 	// Slow is set if a round takes so long that the page shows only one.
 	Slow bool
@@ -98,6 +108,20 @@ type Excerpt struct {
 	Servers []string
 	// Measures are the IDs of the rows. A figure that two tables measure belongs in one excerpt only.
 	Measures []string
+	// Main are those of Measures that the page Manual shows. The page Details shows the others.
+	Main []string
+}
+
+// measuresOn returns the IDs of the rows that the page shows.
+func (e Excerpt) measuresOn(page Page) []string {
+	return slices.DeleteFunc(slices.Clone(e.Measures), func(id string) bool { return e.pageOf(id) != page })
+}
+
+func (e Excerpt) pageOf(id string) Page {
+	if slices.Contains(e.Main, id) {
+		return Manual
+	}
+	return Details
 }
 
 // Tables lists all tables. bin is the directory of the servers' binaries, and self is the benchmark's executable.
@@ -112,6 +136,7 @@ func Tables(bin, self string) []Table {
 					"get-100.rate", "watch-10.events", "list.unpaged", "list.paged", "list.keys-only",
 					"list.count", "restart.memory", "restart.anonymous", "restart.serving",
 				},
+				Main: []string{"get-100.rate", "list.paged"},
 			},
 		},
 		{
@@ -121,6 +146,7 @@ func Tables(bin, self string) []Table {
 			Excerpt: Excerpt{
 				Servers:  []string{server.KinePostgres, server.KinePostgresTuned, server.KeelsonPostgres, server.KeelsonPostgresTwo},
 				Measures: []string{"create-100.rate", "create-100.p99", "create-100.connections", "get-100.rate", "watch-10.events", "list.unpaged"},
+				Main:     []string{"create-100.rate", "create-100.p99", "create-100.connections"},
 			},
 		},
 		{
@@ -133,6 +159,7 @@ func Tables(bin, self string) []Table {
 					"create-100.rate", "create-100-all.rate", "create-1.rate", "get-100.rate", "get-100-follower.rate",
 					"watch-10.events", "failover.gap",
 				},
+				Main: []string{"create-100-all.rate", "create-1.rate", "failover.gap"},
 			},
 		},
 		{
@@ -145,6 +172,7 @@ func Tables(bin, self string) []Table {
 					"large.memory", "large.anonymous", "large.serving", "large.restarted", "large.restarted-anonymous",
 					"large.compact", "large.defrag", "large.snapshot", "large.defrag-takes", "large.snapshot-takes",
 				},
+				Main: []string{"large.compact", "large.defrag"},
 			},
 		},
 		{
@@ -154,6 +182,7 @@ func Tables(bin, self string) []Table {
 			Excerpt: Excerpt{
 				Servers:  []string{server.Etcd, server.Keelson},
 				Measures: []string{"kube-pods.memory", "kube-pods.anonymous", "kube-pods.cpu", "kube-pods.written", "kube-pods.size", "kube-pods.restart"},
+				Main:     []string{"kube-pods.memory", "kube-pods.anonymous", "kube-pods.size"},
 			},
 		},
 		{
@@ -166,6 +195,7 @@ func Tables(bin, self string) []Table {
 					"create-100.rate", "create-100.p99", "create-1.rate", "delete-100.rate", "written-slow.put",
 					"written-1.put", "written-100.put", "written-100.used", "lifecycle.created", "lifecycle.anonymous", "lifecycle.deleted",
 				},
+				Main: []string{"create-100.rate", "create-100.p99", "create-1.rate"},
 			},
 		},
 		{
@@ -187,6 +217,7 @@ func Tables(bin, self string) []Table {
 					"list-namespace.rate", "list-all.rate", "get-8k.rate", "update-8k.rate", "create-8k.rate",
 					"put-500k.rate", "get-500k.rate", "watch-old.rate", "watch-open.rate", "lease-renew.rate",
 				},
+				Main: []string{"list-namespace.rate", "update-8k.rate", "get-500k.rate"},
 			},
 		},
 		{
@@ -238,8 +269,17 @@ func Tables(bin, self string) []Table {
 		},
 		farRaftTable(bin),
 		farPostgresTable(bin),
-		apiserverTable(APIServer, bin, server.Specs(bin, self), server.Etcd, server.Kine, server.Keelson),
-		apiserverTable(APIServerRaft, bin, server.RaftSpecs(bin), server.EtcdRaft, server.KeelsonRaft),
+		apiserverTable(APIServer, bin, server.Specs(bin, self), Excerpt{
+			Servers: []string{server.Etcd, server.Kine, server.Keelson},
+			Main:    []string{"apiserver.list-median", "apiserver.calm-get-median", "apiserver.calm-create-median"},
+		}),
+		apiserverTable(APIServerRaft, bin, server.RaftSpecs(bin), Excerpt{
+			Servers: []string{server.EtcdRaft, server.KeelsonRaft},
+			Main: []string{
+				"apiserver.list-median", "apiserver.calm-get-median", "apiserver.calm-create-median",
+				"apiserver.calm-create-p99", "apiserver.calm-event-p99",
+			},
+		}),
 		{
 			Name: Move, Marker: "bench-move", Servers: server.MoveSpecs(bin), Loads: load.Move(), Floors: moveFloors(),
 			Ours: server.KeelsonFromEtcd,
@@ -259,6 +299,7 @@ func Tables(bin, self string) []Table {
 			Excerpt: Excerpt{
 				Servers:  []string{server.Etcd, server.Keelson},
 				Measures: []string{"millions.serving", "millions.anonymous", "millions.snapshot"},
+				Main:     []string{"millions.serving", "millions.anonymous", "millions.snapshot"},
 			},
 		},
 		growthTable(bin),
