@@ -16,10 +16,10 @@ import (
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
-const page = "../../../docs/advanced/etcd-tools.md"
+const page = "../../../docs/advanced/clients.md"
 
 // node simulates a control plane with one or more members. It uses kubeadm's certificates and flags, and the directory layout that
-// docs/advanced/etcd-tools.md describes.
+// docs/advanced/clients.md describes.
 type node struct {
 	t         *testing.T
 	dir, bin  string
@@ -101,7 +101,7 @@ func (n *node) sh(m *launch.Server, script string) string {
 	return string(out)
 }
 
-// restore restarts the members on a restored snapshot and checks their keys. script is the guide's etcdutl command for the restore.
+// restore restarts the members on a restored snapshot and checks their keys. script is the etcdutl command for the restore.
 // On Postgres the data comes from "keelson snapshot restore", because etcdutl cannot write to Postgres.
 func (n *node) restore(script string) {
 	n.t.Helper()
@@ -145,38 +145,92 @@ exit 1
 `)
 }
 
-// expectation describes the output that a code block of docs/advanced/etcd-tools.md must print.
-type expectation struct {
-	heading string
-	writes  []string // regular expressions that the output must match
-	before  func(n *node)
-	after   func(n *node, script string)
+// step is one step of an etcd runbook, with the output that it must print.
+type step struct {
+	name   string
+	script string
+	writes []string // regular expressions that the output must match
+	before func(n *node)
+	after  func(n *node, script string)
 }
 
-func expectations(members int) []expectation {
-	// The pattern for TOTAL KEYS below accepts 7 or 14. The test writes 7 keys, but etcdutl before version 3.6 reports 14,
-	// because it counts the keys of all bbolt buckets.
+// runbook returns the common tasks of an etcd operator. docs/advanced/clients.md promises that they work, and shows two of them.
+func runbook(t *testing.T, members int) []step {
+	t.Helper()
+	shown := blocks(t, page)
+	if len(shown) != 2 {
+		t.Fatalf("the page has %d blocks, want 2", len(shown))
+	}
+	exportVariables, saveSnapshot := shown[0].script, shown[1].script
+	const raise = "--bump-revision=1000000000 --mark-compacted"
+	if !strings.Contains(read(t, page), raise) {
+		t.Errorf("the page does not say to restore with %s", raise)
+	}
+
 	rows := strings.Repeat(`[^\n]*started[^\n]*\n`, members)
 	const healthy = `https://127.0.0.1:\d+ is healthy: successfully committed proposal: took = `
-	return []expectation{
-		{heading: "Connect etcdctl", writes: []string{healthy}},
-		{heading: "Connect etcdctl", after: func(n *node, script string) { n.prelude = script }},
-		{heading: "Check health and status", writes: []string{
-			healthy, `[│|] +ID +[│|] +STATUS +[│|] +NAME +[│|][^\n]*\n[├+][^\n]*\n` + rows + `[└+]`, `IS LEADER`, `true`, `https://127.0.0.1:\d+, \d+`,
-		}},
+	return []step{
 		{
-			heading: "Look at the keys", writes: []string{`/registry/a`, `"count":7`},
+			name: "connect with flags",
+			script: `etcdctl endpoint health --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt \
+				--cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt --key=/etc/kubernetes/pki/etcd/healthcheck-client.key`,
+			writes: []string{healthy},
+		},
+		{name: "connect with variables", script: exportVariables, after: func(n *node, script string) { n.prelude = script }},
+		{
+			name: "check health and status",
+			script: `etcdctl endpoint health
+				etcdctl member list --write-out=table
+				etcdctl endpoint status --cluster --write-out=table
+				etcdctl endpoint hashkv --cluster`,
+			writes: []string{
+				healthy, `[│|] +ID +[│|] +STATUS +[│|] +NAME +[│|][^\n]*\n[├+][^\n]*\n` + rows + `[└+]`, `IS LEADER`, `true`, `https://127.0.0.1:\d+, \d+`,
+			},
+		},
+		{
+			name: "look at the keys",
 			before: func(n *node) {
 				n.sh(n.members[0], "for k in a b c d e f g; do etcdctl put /registry/$k $k; done\n")
 			},
+			script: `etcdctl get /registry --prefix --keys-only --limit=5
+				etcdctl get /registry --prefix --limit=1 --write-out=json`,
+			writes: []string{`/registry/a`, `"count":7`},
 		},
-		{heading: "Save and restore a snapshot", writes: []string{`Snapshot saved at `, `[│|] +HASH +[│|] +REVISION +[│|] +TOTAL KEYS +[│|]`, `[│|] +8 [│|] +(7|15) [│|]`}},
-		{heading: "Save and restore a snapshot", after: (*node).restore},
-		{heading: "Free up space", writes: []string{`compacted revision \d+`}, before: (*node).fill},
-		{heading: "Free up space", writes: []string{`Finished defragmenting etcd member\[https://127.0.0.1:\d+\]`, `IS LEADER`}},
-		{heading: "Free up space", writes: []string{`(?m)^ +KEYS +SIZE +OLD +OLD SIZE +PREFIX$`, `(?m) /registry/$`}},
 		{
-			heading: "Free up space", writes: []string{`memberID:\d+ +alarm:NOSPACE`},
+			name:   "save a snapshot",
+			script: saveSnapshot,
+			// The test writes 7 keys, but etcdutl before version 3.6 reports 15, because it counts the keys of all bbolt buckets.
+			writes: []string{`Snapshot saved at `, `[│|] +HASH +[│|] +REVISION +[│|] +TOTAL KEYS +[│|]`, `[│|] +8 [│|] +(7|15) [│|]`},
+		},
+		{
+			name: "restore the snapshot",
+			script: `etcdutl snapshot restore /var/backups/etcd.db --data-dir=/var/lib/etcd --name=node1 \
+				--initial-cluster=node1=https://10.0.0.1:2380 --initial-advertise-peer-urls=https://10.0.0.1:2380 ` + raise,
+			after: (*node).restore,
+		},
+		{
+			name:   "compact",
+			before: (*node).fill,
+			script: `rev=$(etcdctl endpoint status --write-out="json" | egrep -o '"revision":[0-9]*' | egrep -o '[0-9].*' | head -1)
+				etcdctl compact $rev`,
+			writes: []string{`compacted revision \d+`},
+		},
+		{
+			name: "defragment",
+			script: `etcdctl defrag
+				etcdctl endpoint status --write-out=table`,
+			writes: []string{`Finished defragmenting etcd member\[https://127.0.0.1:\d+\]`, `IS LEADER`},
+		},
+		{
+			name:   "run keelson with etcdctl's variables",
+			script: "keelson size",
+			writes: []string{`(?m)^ +KEYS +SIZE +OLD +OLD SIZE +PREFIX$`, `(?m) /registry/$`},
+		},
+		{
+			name: "disarm the alarm",
+			script: `etcdctl alarm list
+				etcdctl alarm disarm`,
+			writes: []string{`memberID:\d+ +alarm:NOSPACE`},
 			after: func(n *node, _ string) {
 				if out := n.sh(n.members[0], "etcdctl alarm list 2>&-; etcdctl put /registry/after space 2>&-\n"); out != "OK\n" {
 					n.t.Errorf("after disarming the alarm: got %s, want OK", out)
@@ -194,7 +248,7 @@ func TestGuide(t *testing.T) {
 	})
 }
 
-// TestOldTools runs the guide with older versions of etcdctl and etcdutl, because operators keep their tools when they replace the server.
+// TestOldTools runs the runbook with older versions of etcdctl and etcdutl, because operators keep their tools when they replace the server.
 // If an old etcd release has no etcdutl, the test uses the etcdutl of a newer release.
 func TestOldTools(t *testing.T) {
 	for _, tools := range []string{"etcd36", "etcd35", "distribution"} {
@@ -210,29 +264,20 @@ func TestOldTools(t *testing.T) {
 	}
 }
 
-// follow runs the code blocks of docs/advanced/etcd-tools.md and checks their output.
+// follow runs the steps of the runbook and checks their output.
 func follow(t *testing.T, n *node) {
-	want := expectations(len(n.members))
-	all := blocks(t, page)
-	if len(all) != len(want) {
-		t.Fatalf("the page has %d blocks, want %d", len(all), len(want))
-	}
-	for i, b := range all {
-		e := want[i]
-		if b.heading != e.heading {
-			t.Fatalf("block %d is under %q, want %q", i, b.heading, e.heading)
+	for _, s := range runbook(t, len(n.members)) {
+		if s.before != nil {
+			s.before(n)
 		}
-		if e.before != nil {
-			e.before(n)
-		}
-		out := n.sh(n.members[0], b.script)
-		for _, w := range e.writes {
+		out := n.sh(n.members[0], s.script)
+		for _, w := range s.writes {
 			if !regexp.MustCompile(w).MatchString(out) {
-				t.Errorf("%s: nothing like %q in\n%s", b.heading, w, out)
+				t.Errorf("%s: nothing like %q in\n%s", s.name, w, out)
 			}
 		}
-		if e.after != nil {
-			e.after(n, b.script)
+		if s.after != nil {
+			s.after(n, s.script)
 		}
 	}
 }
