@@ -1,4 +1,7 @@
-# docs/set-up/helm.md is the guide, and docs/reference/chart.md has the details. Every Secret that you name here must be in the release's namespace.
+# docs/set-up/helm.md is the guide. Every Secret that you name here must be in the release's namespace.
+#
+# As a subchart, the chart honors global.imageRegistry, global.imagePullSecrets, global.storageClass and global.defaultStorageClass.
+# Set global.imageRegistry only to a registry that you control. In a public registry, someone else may own the name keelson/etcd.
 
 # The number of members: 1, 3 or 5, or 2 if you also set witness. On Postgres, any number of servers.
 # Change it with helm upgrade, not with kubectl scale.
@@ -14,6 +17,7 @@ image:
   pullSecrets: []
 
 # The name of the Service, and the prefix of all other names. If empty: RELEASE-keelson, or the release's name if that contains "keelson".
+# If a parent chart has several copies, all but the last in alphabetical order get their alias in the name: RELEASE-a-keelson.
 # You cannot change fullnameOverride or clusterDomain after the installation.
 fullnameOverride: ""
 clusterDomain: cluster.local
@@ -22,10 +26,12 @@ clusterDomain: cluster.local
 persistence:
   size: 8Gi
   # If empty: global.storageClass, global.defaultStorageClass, or the default class.
+  # If you change a global class later, helm upgrade keeps the old class. Argo CD tries to apply the new class, so with Argo CD you must
+  # first run: kubectl delete statefulset NAME --cascade=orphan
   storageClass: ""
 
 # Set existingSecret to keep the data in Postgres. The chart then runs a Deployment without volumes.
-# CloudNativePG's Secret CLUSTER-app works unchanged.
+# CloudNativePG's Secret CLUSTER-app works unchanged. docs/set-up/postgres.md explains how to make the database highly available.
 postgres:
   existingSecret: ""
   # The key in the Secret that contains the database's URL.
@@ -35,6 +41,9 @@ postgres:
 
 # TLS between members. You cannot turn it on or off after the installation.
 # The chart generates a certificate that is valid for ten years, unless you set existingSecret or issuerRef.
+# If you set them, use separate CAs for members and clients. With a shared CA, only one check keeps a client off the peer port:
+# the certificate must be valid for a member's host name.
+# To rotate a CA, first put both the old and the new CA into ca.crt. Then replace the certificates.
 peerTLS:
   enabled: true
   # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the usages serverAuth and clientAuth, and the name
@@ -56,6 +65,8 @@ clientTLS:
   requireCertificate: false
 
 # Set existingSecret to turn on authentication. A new cluster then gets the user root, with the password from that Secret.
+# Changing the Secret later does not change the password. Run "etcdctl user passwd root", and then update the Secret too, because
+# the chart's hooks log in with it. To turn authentication off, run "etcdctl auth disable" first, and then remove these values.
 auth:
   existingSecret: ""
   key: password
@@ -65,7 +76,7 @@ backup:
   s3:
     bucket: ""
     # Give each release its own prefix, because a new release restores any backup that it finds there.
-    # If empty: NAMESPACE/NAME.
+    # If empty: NAMESPACE/NAME. Releases in different Kubernetes clusters can have the same default.
     prefix: ""
     # The URL of the S3 service. If empty: Amazon S3.
     endpoint: ""
@@ -82,18 +93,19 @@ backup:
   restoreIfEmpty: true
   # To encrypt the backup, list age public keys here.
   recipients: []
-  # A Secret with the age secret key under the key "identity". restoreIfEmpty needs it to read an encrypted backup.
+  # A Secret with the age secret key under the key "identity". restoreIfEmpty and the restore values need it to read an encrypted backup.
   identitySecret: ""
 
 # With replicas: 2, you need a witness: a bucket or a PVC that decides which member takes over when the two cannot reach each other.
 # It must not depend on the members' nodes. You can use the backup's bucket or PVC, and many releases can share one witness.
 witness:
   # The endpoint, the region and the credentials come from backup.s3, even if the release has no backup.
+  # The chart creates no NetworkPolicy. If you have your own, it must allow the pods to reach the bucket.
   s3:
     bucket: ""
     # If empty: NAMESPACE/NAME.
     prefix: ""
-  # A ReadWriteMany PVC. The witness uses the directory witness-v1 on that volume.
+  # A ReadWriteMany PVC. The witness uses the directory witness-v1 on that volume. No pod can start while the volume is unavailable.
   existingClaim: ""
 
 # Set "from" to the URL of a running etcd to copy its data. The chart then starts no server, and only runs a Job that copies the data into
@@ -117,7 +129,7 @@ restore:
   # To restore another release's backup: its prefix in backup.s3.bucket, or its directory in backup.existingClaim.
   # If empty: this release's own backup.
   from: ""
-  # Additional flags for keelson restore, such as --timeline=ID.
+  # Additional flags for keelson restore, such as --timeline=ID or --new-revision=N.
   extraArgs: []
 
 # serviceMonitor and prometheusRule need the Prometheus Operator. The dashboard is a ConfigMap for Grafana's sidecar.
@@ -164,6 +176,7 @@ tolerations: []
 priorityClassName: ""
 # An existing ServiceAccount, for example to use a cloud IAM role. The pods need no permissions in the Kubernetes API, and get no API token.
 serviceAccountName: ""
+# With these defaults, the pods meet the restricted Pod Security Standard.
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
