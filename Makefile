@@ -182,7 +182,7 @@ package: tools nfpm ## Build only the .deb and the .rpm for this machine's archi
 	GO=$(GO) deploy/tools/release --package
 
 .PHONY: release
-release: tools nfpm sbom ## Build static binaries, packages, SBOMs, the image and the chart into .build/release. See docs/set-up/install.md for ARCHES, REPOSITORY and SIGNING_KEY.
+release: tools nfpm sbom ## Build static binaries, packages, SBOMs, the image and the chart into .build/release. See deploy/README.md for ARCHES, REPOSITORY and SIGNING_KEY.
 	GO=$(GO) deploy/tools/release $(ARCHES)
 
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0

@@ -199,7 +199,7 @@ groups:
       severity: critical
     annotations:
       summary: A server reports a critical condition.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/reference/conditions.md.'
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
   - alert: KeelsonConditionWarning
     expr: |
       keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|database_unsafe|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_unmounted|backup_failing|certificate_expiring|certificate_unusable|client_expiring|clients_refused|eviction_unfinished|url_unusable|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted"} > 0
@@ -208,7 +208,7 @@ groups:
       severity: warning
     annotations:
       summary: A server reports a condition that needs attention.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/reference/conditions.md.'
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
   - alert: KeelsonPromiseNotKept
     expr: |
       max without (state) (keelson_promise{job=~".*etcd.*|.*keelson.*", state=~"broken|not_known"}) > 0

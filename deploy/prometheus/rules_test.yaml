@@ -59,14 +59,14 @@ tests:
     - exp_labels: {severity: critical, job: keelson, instance: a, name: buried_writes}
       exp_annotations:
         summary: A server reports a critical condition.
-        description: 'a has the condition buried_writes. keelson status shows the remedy. See docs/reference/conditions.md.'
+        description: 'a has the condition buried_writes. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
   - eval_time: 15m
     alertname: KeelsonCondition
     exp_alerts:
     - exp_labels: {severity: critical, job: keelson, instance: h, name: writes_lost, store: red}
       exp_annotations:
         summary: A server reports a critical condition.
-        description: 'h has the condition writes_lost in the store red. keelson status shows the remedy. See docs/reference/conditions.md.'
+        description: 'h has the condition writes_lost in the store red. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
 - name: a warning alerts after ten minutes, and advice never does
   interval: 1m
   input_series:
@@ -81,7 +81,7 @@ tests:
     - exp_labels: {severity: warning, job: keelson, instance: a, name: disk_low}
       exp_annotations:
         summary: A server reports a condition that needs attention.
-        description: 'a has the condition disk_low. keelson status shows the remedy. See docs/reference/conditions.md.'
+        description: 'a has the condition disk_low. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
 - name: a promise alerts while it is broken or not known
   interval: 1m
   input_series:

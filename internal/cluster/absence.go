@@ -113,7 +113,7 @@ func (c *Cluster) forceNewCluster(name string, others []string) (steps []remedy.
 
 func removeMember(id uint64) remedy.Step {
 	return remedy.Call("remove the member", "keelson", "member", "remove", fmt.Sprintf("%x", id), "--id").
-		Noting("docs/advanced/members-by-hand.md says how to replace it")
+		Noting("docs/advanced/by-hand.md#change-the-members says how to replace it")
 }
 
 // planForMissing returns the plan for the members that are away, and for the wanted peers that are no members.

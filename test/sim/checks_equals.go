@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// These checks hold equal servers to docs/reference/postgres.md. Each begins without faults, between two rounds.
+// These checks hold equal servers to docs/set-up/postgres.md. Each begins without faults, between two rounds.
 
 const (
 	promiseLink     = "a server reports no leader exactly while it cannot follow the database"

@@ -25,17 +25,17 @@ func allow(name, page, sentence string) excuse {
 
 // These let a server exit.
 var (
-	exitAfterIOError = allow("an exit after an I/O error", "reference/restore.md",
+	exitAfterIOError = allow("an exit after an I/O error", "emergencies/damaged.md",
 		"The server exits if the disk fails during startup, or during a Raft operation that cannot be retried.")
 	exitAtFullStart = allow("a start on a full disk fails", "emergencies/does-not-start.md",
 		"The server cannot start on a full disk if it has to write during startup.")
 	exitWithoutUndo = allow("an exit on a disk that is too full to undo a write", "set-up/install.md",
 		"When a btrfs or ZFS file system is full, the server may exit instead of waiting for free space.")
-	exitUnnoted = allow("a superseded member cannot note that", "reference/restore.md",
+	exitUnnoted = allow("a superseded member cannot note that", "emergencies/damaged.md",
 		"A member also exits if it is `superseded` and cannot record that condition on its disk.")
-	uncleanStop = allow("a stop reports the error of its disk", "reference/restore.md",
+	uncleanStop = allow("a stop reports the error of its disk", "emergencies/damaged.md",
 		"The server cannot write to the disk while it stops | The server exits with code 1, and its next start recovers as it would after a crash")
-	exitWhenRemoved = allow("the exit of a removed member, without --peers", "advanced/members-by-hand.md",
+	exitWhenRemoved = allow("the exit of a removed member, without --peers", "advanced/by-hand.md",
 		"The removed member exits, and cannot start with its old data again.")
 	exitWithoutPeers = allow("a new member reaches no peer that knows it, without --peers", "emergencies/does-not-start.md",
 		"It must be able to reach at least one member that already knows about the `member add`.")
@@ -55,31 +55,31 @@ var exitsOnBadData = func() (all []excuse) {
 
 // These concern service.
 var (
-	deafWithoutPreVote = allow("a deaf member deposes each leader", "reference/flags.md",
-		"Without pre-vote, a member that can send but not receive messages forces every leader to step down.")
-	fullStore = allow("a full store takes no writes", "reference/conditions.md",
+	deafWithoutPreVote = allow("a deaf member deposes each leader", "../server/config/flags.go", // the flag's help
+		"Without pre-vote, a member that can send but not receive messages forces")
+	fullStore = allow("a full store takes no writes", "every-day/status.md",
 		"the NOSPACE alarm blocks writes")
-	hungStop = allow("a stop waits for a disk that hangs", "reference/restore.md",
+	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",
 		"The disk hangs while the server stops | The server does not finish stopping until the disk responds")
 	newLeader = allow("a change of the leader fails requests", "set-up/cluster.md",
 		"A request that is in flight when the leader changes may fail, as with etcd.")
-	lateForDisk = allow("a pair notices a bad disk only at a write", "reference/pair.md",
+	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
 		"If a member's disk hangs or is full, the pair notices that only at the next write.")
-	damagedReads = allow("reads of damaged values fail", "reference/conditions.md",
+	damagedReads = allow("reads of damaged values fail", "every-day/status.md",
 		"A stored value is corrupt, so reads that need this value fail")
 )
 
 // These concern backups and old copies.
 var (
-	gapForRoom = allow("a gap in the backup, for room", "reference/backups.md",
+	gapForRoom = allow("a gap in the backup, for room", "every-day/backups.md",
 		"If the store nears its quota or the disk is nearly full, the server discards these changes, which leaves a *gap* in the backup.")
-	twoFirstBases = allow("two leaders each upload a first base", "reference/backups.md",
+	twoFirstBases = allow("two leaders each upload a first base", "every-day/backups.md",
 		"If the leader changes while the first base is being uploaded, the old and the new leader may each begin a timeline.")
-	earlyRemoval = allow("a wrong clock removes a backup early", "reference/backups.md",
+	earlyRemoval = allow("a wrong clock removes a backup early", "every-day/backups.md",
 		"A shorter jump across a restart or a change of leader looks like downtime, so backups are deleted early by the length of the jump.")
-	scheduleByClock = allow("a wrong clock delays snapshots", "reference/backups.md",
+	scheduleByClock = allow("a wrong clock delays snapshots", "every-day/backups.md",
 		"The schedule follows the server's clock.")
-	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "reference/pair.md",
+	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"**Writes can be lost if an old copy of a member's disk, or of the witness, is put back.**")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never replace the data directory with a copy or a restored snapshot.**")
@@ -89,11 +89,11 @@ var (
 
 // lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
 var lingering = map[condition.Name]excuse{
-	condition.SlowDisk:     allow("slow_disk lingers", "reference/conditions.md", "In the last five minutes, the median fsync took over 50 ms"),
-	condition.FullSoon:     allow("full_soon lingers", "reference/conditions.md", "At its current growth rate, the store will reach its quota within an hour"),
-	condition.NearlyFull:   allow("nearly_full lingers", "reference/conditions.md", "The store uses at least 90% of its quota"),
-	condition.OldBytes:     allow("old_bytes lingers", "reference/conditions.md", "Old versions of keys use at least a quarter of the quota"),
-	condition.NoCompaction: allow("no_compaction lingers", "reference/conditions.md", "The store has not been compacted for 15 minutes"),
+	condition.SlowDisk:     allow("slow_disk lingers", "every-day/status.md", "In the last five minutes, the median fsync took over 50 ms"),
+	condition.FullSoon:     allow("full_soon lingers", "every-day/status.md", "At its current growth rate, the store will reach its quota within an hour"),
+	condition.NearlyFull:   allow("nearly_full lingers", "every-day/status.md", "The store uses at least 90% of its quota"),
+	condition.OldBytes:     allow("old_bytes lingers", "every-day/status.md", "Old versions of keys use at least a quarter of the quota"),
+	condition.NoCompaction: allow("no_compaction lingers", "every-day/status.md", "The store has not been compacted for 15 minutes"),
 }
 
 // excused returns its second argument, and counts the use.

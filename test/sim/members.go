@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// This file changes the members as docs/advanced/members-by-hand.md says.
+// This file changes the members as docs/advanced/by-hand.md#change-the-members says.
 
 func (w *world) resize() { pick(w.dice, w.resizeTo, w.resizeWithPowerCut)(w.otherSize()) }
 

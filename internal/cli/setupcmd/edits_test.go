@@ -55,9 +55,9 @@ func TestEditsOfASingleServer(t *testing.T) {
 		{"sync:", "quota-backend-bytes: 8GiB", "listen-metrics-urls: http://" + metrics},                                                // full.md, monitoring.md
 		{"heartbeat-interval: 50", "election-timeout: 500", "snapshot-dir: " + dir + "/work"},                                           // cluster.md, systemd.md
 		{"history-retention: 24h", "history-certificate-names: true"},                                                                   // undo.md
-		{"client-cert-auth: true", "peer-client-cert-auth: true", "auto-compaction-retention: 5m"},                                      // control-planes.md
+		{"client-cert-auth: true", "peer-client-cert-auth: true", "auto-compaction-retention: 5m"},                                      // many-stores.md
 		{"tls-min-version: TLS1.3", "auth-token: jwt,sign-method=HS256,priv-key=" + write(t, dir+"/jwt", strings.Repeat("secret", 10))}, // security.md
-		{"force-new-cluster: true"}, // relaxed-sync.md, and the advice of member recover
+		{"force-new-cluster: true"}, // sd-card.md, and the advice of member recover
 		{"force-new-cluster:", "backup-to: " + dir + "/backups", "backup-continuous: 5s", "backup-keep-for: 30d", "restore-if-empty: true"}, // backups.md
 		{"backup-recipient: " + key.Recipient().String(), "backup-identity-file: " + write(t, dir+"/key", key.String())},
 		{"backup-recipient:", "backup-unencrypted: true"},
@@ -83,7 +83,7 @@ func TestEditsLetARelaxedServerGrow(t *testing.T) {
 	a.here("member", "invite").want(t, 1, "--witness is not possible with --sync=relaxed")
 	write(t, file, settings)
 
-	a.edit("sync:") // relaxed-sync.md
+	a.edit("sync:") // sd-card.md
 	a.wantWell()
 
 	// two-machines.md. The server cannot create this directory, as on a share that belongs to root.

@@ -54,7 +54,7 @@ func damagedEntryPlan(name string) remedy.Plan {
 		Call("remove the entry, which leaves the store's data untouched", "delete", name, "--forget"),
 		Call("create the store again", "create", name, "--client-name=CLIENT", "--suspended"),
 		remedy.Call("copy its data", "keelson", "migrate", "--from=SOURCE", "--to=store:"+name).
-			Noting("SOURCE is the store's old directory or schema, whose name begins with "+name+"_: see docs/reference/host.md"),
+			Noting("SOURCE is the store's old directory or schema, whose name begins with "+name+"_: see docs/advanced/many-stores.md#a-damaged-entry"),
 		Call("resume the store", "resume", name),
 		Call("let the new settings replace those in a backup", "accept", name),
 	).Losing("the store's settings").

@@ -148,7 +148,7 @@ func (p *clientProof) regain(old netip.Addr, t clientTarget) remedy.Plan {
 	case p.bySetUp && p.isMemberAt(next): // the record of machines refuses that address
 		return plan.Noting("The cluster knows another machine by " + next.String() + `. "Change an address" in docs/every-day/members.md says how to swap two`)
 	case p.peers == "" && len(p.members()) > 1 && usesHost(p.advertisePeerURLs, old):
-		assign.Note += ". The other members know this one by that address, and docs/advanced/members-by-hand.md says how to change it"
+		assign.Note += ". The other members know this one by that address, and docs/advanced/by-hand.md#change-the-members says how to change it"
 		return remedy.Do(assign)
 	}
 	return plan.OrIf(keeps, p.move(old, next, t)...)

@@ -385,7 +385,7 @@ func (f *Facts) resumeRecovery() Step {
 func (f *Facts) openLog() Step {
 	switch why := f.Dir.WhyWithheld(); {
 	case why != "" && !f.Force:
-		return exit(fmt.Errorf("%s. Start it with --peers again, or replace it as docs/advanced/members-by-hand.md says. "+
+		return exit(fmt.Errorf("%s. Start it with --peers again, or replace it as docs/advanced/by-hand.md#change-the-members says. "+
 			"To make a cluster of its own from this data, stop the other members, and start it once with --force-new-cluster", why))
 	case f.Discovers:
 		return do(Discover)

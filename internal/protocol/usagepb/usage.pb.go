@@ -699,7 +699,7 @@ func (x *SyncMode) GetStrictUntil() string {
 	return ""
 }
 
-// Condition is a state that needs an operator. docs/reference/conditions.md lists them. A restricted caller gets only a general text.
+// Condition is a state that needs an operator. docs/every-day/status.md#conditions lists them. A restricted caller gets only a general text.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`

@@ -86,7 +86,7 @@ var Kinds = []Kind{
 	{
 		Name: DatabaseUnsafe, Severity: Warning, OfStore: true,
 		Meaning: "Postgres runs with `fsync` off. A power failure can then lose acknowledged writes, or corrupt the database",
-		Page:    "docs/reference/postgres.md#database-settings",
+		Page:    "docs/set-up/postgres.md#database-settings",
 	},
 	{
 		Name: NoSpace, Severity: Critical, OfStore: true, Breaks: []Promise{Serves}, ForCustomer: true,
@@ -172,7 +172,7 @@ var Kinds = []Kind{
 	{
 		Name: BackupUnmounted, Severity: Warning, Breaks: []Promise{Restore},
 		Meaning: "The disk or share of the backup directory is not mounted, so backups fail or go to the disk below the mount point",
-		Page:    "docs/reference/backups.md#if-the-backup-disk-is-not-mounted",
+		Page:    "docs/every-day/backups.md#turn-on-the-continuous-backup",
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
@@ -282,12 +282,12 @@ var Kinds = []Kind{
 	{
 		Name: BackupLost, Severity: Critical, OfStore: true, Breaks: []Promise{Restore},
 		Meaning: "Backup files were deleted or corrupted, so some points in time can no longer be restored",
-		Page:    "docs/reference/backups.md#if-files-are-lost",
+		Page:    "docs/every-day/backups.md#check-that-it-can-be-restored",
 	},
 	{
 		Name: BackupRival, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "Another server runs a diverged copy of this store, and writes its backup to the same destination",
-		Page:    "docs/reference/backups.md#timelines-gaps-and-rivals",
+		Page:    "docs/every-day/backups.md#check-that-it-can-be-restored",
 	},
 	{
 		Name: BackupUnencrypted, Severity: Critical, Breaks: []Promise{Restore},
@@ -321,12 +321,12 @@ var Kinds = []Kind{
 	{
 		Name: DamagedEntry, Severity: Critical, Breaks: []Promise{Serves, Restart},
 		Meaning: "A host cannot read a store's entry in its catalog, the list of stores and their settings. No client can connect to that store",
-		Page:    "docs/reference/host.md#a-damaged-entry",
+		Page:    "docs/advanced/many-stores.md#a-damaged-entry",
 	},
 	{
 		Name: BackupBehind, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "A host has unloaded (closed) a store, and the store's last writes may not have reached the continuous backup",
-		Page:    "docs/reference/host.md#loading-and-unloading",
+		Page:    "docs/advanced/many-stores.md#what-the-stores-share",
 	},
 	{
 		Name: CatalogUnsaved, Severity: Critical, Breaks: []Promise{Restore},
@@ -335,7 +335,7 @@ var Kinds = []Kind{
 	{
 		Name: NewerCatalog, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "The backup contains a store, or a change to a store's settings, that is missing from the host's catalog (its list of stores)",
-		Page:    "docs/reference/host.md#if-the-catalog-or-a-store-goes-back",
+		Page:    "docs/advanced/many-stores.md#if-the-catalog-or-a-store-goes-back",
 	},
 	{
 		Name: ServerKeyMissing, Severity: Critical, Breaks: []Promise{Serves},
@@ -360,7 +360,7 @@ var Kinds = []Kind{
 	{
 		Name: SeveralStores, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "The backup destination also contains another store's backup, so a restore would not choose this store by default. An empty server with `--restore-if-empty` waits until you choose",
-		Page:    "docs/reference/backups.md#several-stores-in-one-destination",
+		Page:    "docs/every-day/backups.md#retention",
 	},
 	{
 		Name: Superseded, Severity: Critical, Breaks: []Promise{Serves, Failover},
@@ -370,7 +370,7 @@ var Kinds = []Kind{
 	{
 		Name: DamagedMember, Severity: Critical, Breaks: []Promise{Serves, Restart, Failover},
 		Meaning: "A member cannot use its data, which is corrupt or was rolled back. The member keeps the data, because it may be the only or the newest copy",
-		Page:    "docs/every-day/members.md#if-a-member-reports-damaged_member",
+		Page:    "docs/every-day/members.md#replace-a-members-data",
 	},
 	{
 		Name: WrongVolume, Severity: Critical, Breaks: []Promise{Serves, Restart, Failover},
@@ -384,6 +384,6 @@ var Kinds = []Kind{
 	{
 		Name: CatalogWentBack, Severity: Critical, Breaks: []Promise{Serves},
 		Meaning: "A host's catalog, the list of stores and their settings, was rolled back and has lost changes to a store",
-		Page:    "docs/reference/host.md#if-the-catalog-or-a-store-goes-back",
+		Page:    "docs/advanced/many-stores.md#if-the-catalog-or-a-store-goes-back",
 	},
 }

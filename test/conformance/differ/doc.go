@@ -7,6 +7,6 @@
 // Requests are sequential, so each has only one correct answer. No lease expires while a script runs.
 // Transactions avoid one case that crashes etcd: deleting an open-ended range and putting a key into that range.
 //
-// Some scripts enable authentication and have several users. They avoid two known differences from etcd (see docs/reference/differences.md).
+// Some scripts enable authentication and have several users. They avoid two known differences from etcd (see docs/advanced/clients.md#differences-from-etcd).
 // In the first, a user loses the permission for a range while watching it. In the second, a request is both invalid and not permitted.
 package differ

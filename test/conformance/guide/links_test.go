@@ -77,6 +77,17 @@ func TestContents(t *testing.T) {
 	}
 }
 
+// TestOneWayToFormACluster checks that the manual recommends keelson init, and has the other ways on one page.
+func TestOneWayToFormACluster(t *testing.T) {
+	otherWay := regexp.MustCompile(`(?i)--peers\b|_PEERS\b|initial[-_]cluster`)
+	for _, path := range append(pages(t), root+"/README.md") {
+		mayName := filepath.Base(path) == "by-hand.md" || filepath.Base(path) == "commands.md" // the index is no task page
+		if found := otherWay.FindString(read(t, path)); found != "" && !mayName {
+			t.Errorf("%s names %s: link to by-hand.md instead", path, found)
+		}
+	}
+}
+
 // pages returns the paths of all pages of the manual.
 func pages(t *testing.T) (all []string) {
 	t.Helper()

@@ -11,7 +11,7 @@ import (
 // present lists the documentation sections whose restore commands need no precautions. Each of them restores the current state or
 // starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
-	"migrate.md: Move back to etcd":  true, // the snapshot is saved with every kube-apiserver stopped
+	"move.md: Move back to etcd":     true, // the snapshot is saved with every kube-apiserver stopped
 	"kubeadm.md: Move a snapshot":    true, // the same
 	"backups.md: Practice a restore": true, // starts a separate server
 	"start.md: Restore":              true, // has no other clients
@@ -23,8 +23,8 @@ var stopsClients = regexp.MustCompile(`(?i)stop\s+(every\s+kube-apiserver|both p
 // TestRestoresSaveFirst checks that each procedure begins with a snapshot. A running server may have the only copy of its last writes.
 func TestRestoresSaveFirst(t *testing.T) {
 	for page, heading := range map[string]string{
-		"emergencies/data-lost": "Restore", "reference/restore": "Restore by hand", "set-up/kubeadm": "Restore", "set-up/k3s": "Restore",
-		"set-up/k0s": "Restore", "set-up/systemd": "Restore", "set-up/two-machines": "Restore",
+		"emergencies/data-lost": "Restore", "advanced/by-hand": "Restore by hand", "set-up/kubeadm": "Restore", "set-up/k3s": "Restore",
+		"set-up/k0s": "Restore", "set-up/two-machines": "Restore",
 	} {
 		_, section, _ := strings.Cut(read(t, root+"/docs/"+page+".md"), "\n## "+heading+"\n")
 		section, _, _ = strings.Cut(section, "\n## ")
@@ -41,9 +41,6 @@ func TestRestoresSaveFirst(t *testing.T) {
 func TestDocumentedRestores(t *testing.T) {
 	found := 0
 	for _, path := range append(pages(t), "../../../README.md") {
-		if filepath.Base(path) == "commands.md" { // the reference shows syntax, and no procedure
-			continue
-		}
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

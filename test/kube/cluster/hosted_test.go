@@ -275,7 +275,7 @@ func (h *storeHost) observe(c *harness) (check func()) {
 	}
 }
 
-// TestHostedProviders does to one host what Kamaji, vCluster and HyperShift do to an etcd. It runs none of them. See docs/advanced/control-planes.md.
+// TestHostedProviders does to one host what Kamaji, vCluster and HyperShift do to an etcd. It runs none of them. See docs/advanced/many-stores.md#hosted-control-planes.
 func TestHostedProviders(t *testing.T) {
 	h, ctx := startStoreHost(t, "--auto-compaction-retention=1h"), t.Context()
 

@@ -144,7 +144,7 @@ func fillQuotasOfManual(t *testing.T, h *harness) {
 			found++
 		}
 	}
-	if found < 6 {
+	if found < 5 {
 		t.Fatalf("found only %d quotas in the manual", found)
 	}
 }
