@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"golang.org/x/sync/errgroup"
 
@@ -58,8 +57,7 @@ func (s *fileSink) seal(head []byte) error {
 	if _, err := s.file.WriteAt(head, 0); err != nil {
 		return err
 	}
-	// Unlock first: a child process that is just being started may share the descriptor.
-	return errors.Join(disk.SyncFile(s.file), syscall.Flock(int(s.file.Fd()), syscall.LOCK_UN), s.file.Close(), syncdir.Sync(filepath.Dir(s.file.Name())))
+	return errors.Join(disk.SyncFile(s.file), disk.Locked{File: s.file}.Close(), syncdir.Sync(filepath.Dir(s.file.Name())))
 }
 
 func (s *fileSink) abort() error {
