@@ -106,7 +106,7 @@ test-kine-cuts: build $(BIN)/kine ## Like test-kine-kills, but cut the power. Ne
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 4 -run '^TestPowerCuts$$' ./askine $(ASKINE)
 
 # -parallel: these tests wait more than they compute.
-test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 100 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
+test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 50 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # CI tries the newest release, and one older release that the commit's hash chooses.

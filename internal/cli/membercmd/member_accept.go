@@ -12,7 +12,7 @@ import (
 // MemberAccept is "keelson member accept".
 var MemberAccept = &command.Command{
 	Name:    "member accept",
-	Summary: "Discard the data of a superseded member, so that it rejoins the running cluster.",
+	Summary: "Accept a loss: let a superseded member discard its data and rejoin, or clear writes_lost.",
 	Examples: [2]string{
 		"keelson member accept --local --dry-run",
 		"keelson member accept --data-dir /var/lib/keelson",

@@ -15,13 +15,15 @@ import (
 // MemberRecover is "keelson member recover".
 var MemberRecover = &command.Command{
 	Name:    "member recover",
-	Summary: "Recover a cluster that runs with --peers from one member, after a permanent loss of quorum.",
+	Summary: "Recover a cluster from one member, after a permanent loss of quorum.",
 	Examples: [2]string{
 		"keelson member recover --local --dry-run",
 		"keelson member recover --data-dir /var/lib/keelson",
 	},
 	Usage: []string{"[--local | --data-dir DIR] [--accept-loss] [--dry-run] [--yes]"},
-	Details: `Run the command on the machine of the member that has the newest data, while that member is running. The members' logs
+	Details: `The command is for a cluster that was set up with keelson init, with the Helm chart or with --peers.
+
+Run the command on the machine of the member that has the newest data, while that member is running. The members' logs
 say which member that is. In Kubernetes:
 
   kubectl exec POD -- keelson member recover

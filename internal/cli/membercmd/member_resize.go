@@ -20,7 +20,7 @@ import (
 // MemberResize is "keelson member resize".
 var MemberResize = &command.Command{
 	Name:    "member resize",
-	Summary: "Set the wanted size of a cluster that runs with --peers.",
+	Summary: "Set the wanted size of a cluster that manages its own members.",
 	Examples: [2]string{
 		"keelson member resize 5",
 		"keelson member resize 3 --dry-run",

@@ -34,7 +34,7 @@ cleanly. KEELSON_KINE_FILE=off empties the file instead.`,
 // KineRelease is "keelson kine release".
 var KineRelease = &command.Command{
 	Name:    "kine release",
-	Summary: "Open kine's table for kine, and set Keelson's store aside.",
+	Summary: "Give the database back to kine, and set Keelson's store aside.",
 	Examples: [2]string{
 		"keelson kine release --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine release --endpoint postgres://kine@db/kine",

@@ -71,12 +71,12 @@ var Kinds = []Kind{
 	},
 	{
 		Name: DiskLow, Severity: Warning,
-		Meaning: "The disk has less than 10% and less than 1 GB free. For a spare, the store that it would get counts as well",
+		Meaning: "The disk has less than 10% and less than 1 GB free. A spare also needs room for a copy of the store",
 	},
 	{
 		Name: SlowDisk, Severity: Warning,
 		Meaning: "Disk latency is high. In the last five minutes, the median fsync took over 50 ms, the 99th percentile over 500 ms, or a single fsync over 5 s",
-		Page:    "docs/set-up/sd-card.md",
+		Page:    "docs/set-up/install.md#choose-the-disk",
 	},
 	{
 		Name: StorageFailing, Severity: Critical, Breaks: []Promise{Restart, Failover},
@@ -144,7 +144,7 @@ var Kinds = []Kind{
 	{
 		Name: MemberAway, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "A member is down or unreachable, or the cluster has fewer members than it should have",
-		Page:    "docs/every-day/members.md",
+		Page:    "docs/every-day/members.md#replace-a-machine",
 	},
 	{
 		Name: OneDisk, Severity: Warning, OfStore: true, Breaks: []Promise{Failover},
@@ -153,7 +153,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning, Breaks: []Promise{Failover},
-		Meaning: "If one member fails, the others may stop serving. The members of a two-member cluster have not agreed on their witness, the shared directory or bucket that decides a failover. Or a member has an election timeout of 10 seconds or more, and another has a shorter one. Or one server takes larger requests than another",
+		Meaning: "If one member fails, the others may stop serving. In a two-member cluster, the usual cause is that the members have not agreed on their witness. Other causes are unequal limits for requests, and an election timeout of 10 seconds or more on only some members",
 		Page:    "docs/set-up/two-machines.md#the-witness",
 	},
 	{
@@ -209,7 +209,7 @@ var Kinds = []Kind{
 	{
 		Name: ClientsRefused, Severity: Warning,
 		Meaning: "In the last 15 minutes, the server has refused a request because of its own set-up. Either a certificate from `keelson cert issue` has no user, or `--max-request-bytes` is 24 KiB or less",
-		Page:    "docs/every-day/security.md",
+		Page:    "docs/every-day/security.md#if-a-client-is-refused",
 	},
 	{
 		Name: CAMissing, Severity: Critical, Breaks: []Promise{Serves},
@@ -287,7 +287,6 @@ var Kinds = []Kind{
 	{
 		Name: BackupRival, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "Another server runs a diverged copy of this store, and writes its backup to the same destination",
-		Page:    "docs/every-day/backups.md#check-that-it-can-be-restored",
 	},
 	{
 		Name: BackupUnencrypted, Severity: Critical, Breaks: []Promise{Restore},
@@ -296,7 +295,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupNotShared, Severity: Critical, Breaks: []Promise{Restore},
-		Meaning: "The servers have different backup settings, or the leader's backup does not appear in this server's backup destination. If this server becomes the leader, it continues any older backup of this store in that destination. So it may keep all changes made since that older backup, and they count against the quota",
+		Meaning: "The servers have different backup settings, or the leader's backup does not appear in this server's backup destination. If this server becomes the leader, it continues any older backup of this store in that destination. For that purpose it may keep all changes since that backup, which count against the quota",
 		Page:    "docs/every-day/backups.md",
 	},
 	{
@@ -310,13 +309,13 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KinePutBack, Severity: Critical, Breaks: []Promise{Restart},
-		Meaning: "kine's SQLite file was replaced or removed while the server runs. The server still serves its own data, and no longer updates the file. The next start restores that file, or begins with an empty store, or is refused",
+		Meaning: "kine's SQLite file was replaced or removed while the server runs. The server still serves its own data, and no longer updates the file. The next start would restore that file or begin with an empty store, unless the server refuses to start",
 		Page:    "docs/advanced/kine.md#back-up-restore-and-reset",
 	},
 	{
 		Name: StoreFailed, Severity: Critical, Breaks: []Promise{Serves},
 		Meaning: "A host (`keelson host`) cannot load one of its stores, or that store has stopped or rejects all requests",
-		Page:    "docs/advanced/many-stores.md#back-up-and-restore",
+		Page:    "docs/advanced/many-stores.md#what-the-stores-share",
 	},
 	{
 		Name: DamagedEntry, Severity: Critical, Breaks: []Promise{Serves, Restart},
@@ -350,7 +349,7 @@ var Kinds = []Kind{
 	{
 		Name: NewerBackup, Severity: Critical,
 		Meaning: "An empty server's automatic restore would skip newer data that is elsewhere in the backup, such as in a snapshot. Or the cluster has lost quorum, and the backup is newer than every running member. The server or cluster waits for you to decide",
-		Page:    "docs/emergencies/data-lost.md#if-the-restore-is-refused",
+		Page:    "docs/emergencies/data-lost.md#restore",
 	},
 	{
 		Name: BackupInUse, Severity: Critical,

@@ -81,8 +81,7 @@ func TestContents(t *testing.T) {
 func TestOneWayToFormACluster(t *testing.T) {
 	otherWay := regexp.MustCompile(`(?i)--peers\b|_PEERS\b|initial[-_]cluster`)
 	for _, path := range append(pages(t), root+"/README.md") {
-		mayName := filepath.Base(path) == "by-hand.md" || filepath.Base(path) == "commands.md" // the index is no task page
-		if found := otherWay.FindString(read(t, path)); found != "" && !mayName {
+		if found := otherWay.FindString(read(t, path)); found != "" && filepath.Base(path) != "by-hand.md" {
 			t.Errorf("%s names %s: link to by-hand.md instead", path, found)
 		}
 	}

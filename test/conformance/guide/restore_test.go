@@ -12,7 +12,6 @@ import (
 // starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
 	"move.md: Move back to etcd":     true, // the snapshot is saved with every kube-apiserver stopped
-	"kubeadm.md: Move a snapshot":    true, // the same
 	"backups.md: Practice a restore": true, // starts a separate server
 	"start.md: Restore":              true, // has no other clients
 }
