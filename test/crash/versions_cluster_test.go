@@ -87,6 +87,12 @@ func change(t *testing.T, member *server, voters int, do func(context.Context, *
 func (j joiner) promote(t *testing.T, member *server, voters int) {
 	t.Helper()
 	change(t, member, voters, func(ctx context.Context, c *clientv3.Client) { _, _ = c.MemberPromote(ctx, j.id) })
+	// A member that is stopped before it has learned of its promotion starts as a learner, and refuses linearizable reads.
+	ctx, client := connect(t, j.server)
+	await.Until(t, "the promotion on the new member", func() bool {
+		status, err := client.Status(ctx, j.Endpoint)
+		return err == nil && !status.IsLearner
+	})
 }
 
 func (j joiner) remove(t *testing.T, member *server, voters int) {
