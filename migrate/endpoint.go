@@ -16,12 +16,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // The limits of one transaction. They are below etcd's defaults.
@@ -135,7 +137,7 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		if row.Marker() || !t.History && c.live[string(kv.Key)] != row.Revision {
 			continue
 		}
-		// With Options.History, each revision gets its own transaction.
+		// With Options.History, each revision is complete before the next begins.
 		if t.History && row.Main != last {
 			if err := w.flush(); err != nil {
 				return err
@@ -244,41 +246,52 @@ type txns struct {
 	ctx    context.Context
 	conn   *etcdclient.Conn
 	leases map[int64]int64
-	ops    []*pb.RequestOp
-	bytes  int
-	keys   map[string]struct{} // the keys in ops: etcd refuses a transaction that writes a key twice
+	// ops share one transaction, and each of objects gets its own.
+	ops, objects []*pb.RequestOp
+	bytes        int
+	keys         map[string]struct{} // the keys of both: etcd refuses a transaction that writes a key twice
 }
 
 func (w *txns) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 	_, twice := w.keys[string(kv.Key)]
-	if size := len(row.KeyValue); twice || len(w.ops) == txnChanges || len(w.ops) > 0 && w.bytes+size > txnBytes {
+	if size := len(row.KeyValue); twice || len(w.keys) == txnChanges || len(w.keys) > 0 && w.bytes+size > txnBytes {
 		if err := w.flush(); err != nil {
 			return err
 		}
 	}
-	if row.Tombstone {
-		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: kv.Key}}})
-	} else {
+	op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: kv.Key}}}
+	if !row.Tombstone {
 		put := &pb.PutRequest{Key: kv.Key, Value: kv.Value}
 		if _, ok := w.leases[kv.Lease]; ok { // attach only a lease that still exists; an old version of a key may name an ended lease
 			put.Lease = kv.Lease
 		}
-		w.ops = append(w.ops, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+		op.Request = &pb.RequestOp_RequestPut{RequestPut: put}
+	}
+	if kubeobject.NeedsOwnRevision(kv.Key, kv.Value) {
+		w.objects = append(w.objects, op)
+	} else {
+		w.ops = append(w.ops, op)
 	}
 	w.bytes += len(row.KeyValue)
 	w.keys[string(kv.Key)] = struct{}{}
 	return nil
 }
 
+// flush sends all transactions at once, so that the server can commit them with one sync.
 func (w *txns) flush() error {
-	if len(w.ops) == 0 {
-		return nil
+	var sending errgroup.Group
+	for _, ops := range append(slices.Collect(slices.Chunk(w.objects, 1)), w.ops) {
+		if len(ops) > 0 {
+			sending.Go(func() error {
+				_, err := pb.NewKVClient(w.conn).Txn(w.ctx, &pb.TxnRequest{Success: ops})
+				return err
+			})
+		}
 	}
-	_, err := pb.NewKVClient(w.conn).Txn(w.ctx, &pb.TxnRequest{Success: w.ops})
-	if err != nil {
-		return fmt.Errorf("a transaction of %s and %d bytes: %s", units.Count(len(w.ops), "change"), w.bytes, status.Convert(err).Message())
+	if err := sending.Wait(); err != nil {
+		return fmt.Errorf("a batch of %s and %d bytes: %s", units.Count(len(w.keys), "change"), w.bytes, status.Convert(err).Message())
 	}
-	w.ops, w.bytes = nil, 0
+	w.ops, w.objects, w.bytes = nil, nil, 0
 	clear(w.keys)
 	return nil
 }

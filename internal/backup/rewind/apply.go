@@ -1,48 +1,69 @@
 package rewind
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // write commits the steps, and counts them in p.Summary.
-func (p *Plan) write(ctx context.Context, kv pb.KVClient) error {
-	for from := 0; from < len(p.steps); {
+func (p *Plan) write(ctx context.Context, kv pb.KVClient) (failed error) {
+	for from := 0; from < len(p.steps) && failed == nil; {
 		p.Observer.Progress("writing", int64(from), int64(len(p.steps)))
-		steps := p.steps[from : from+p.chunk(from)]
-		txn, err := p.txn(steps)
-		if err != nil {
-			return err
-		}
-		resp, err := kv.Txn(ctx, txn)
-		switch {
-		case isTooLarge(err) && len(steps) > 1:
-			p.MaxOps = len(steps) / 2
-		case err != nil:
-			return explainTxn(err)
-		case resp.Succeeded:
-			p.Summary.Transactions++
-			p.Summary.Keys += len(steps)
-			p.Summary.Header = resp.Header.GetRevision()
-			from += len(steps)
-		default:
-			n := p.conflicts(steps, resp)
-			if n == 0 || !p.OnlyDeleted {
-				return errConflict
+		round := p.round(from)
+		txns := make([]*pb.TxnRequest, len(round))
+		for i, steps := range round {
+			if txns[i], failed = p.txn(steps); failed != nil {
+				return failed
 			}
-			// These keys are no longer missing. Controllers create some objects as soon as their namespace is back.
-			p.Summary.Created -= n
-			p.Summary.Kept += n
-			from += n
+		}
+		responses, errs := make([]*pb.TxnResponse, len(round)), make([]error, len(round))
+		var sending sync.WaitGroup
+		for i, txn := range txns {
+			sending.Go(func() { responses[i], errs[i] = kv.Txn(ctx, txn) })
+		}
+		sending.Wait()
+		for i, steps := range round { // the transactions after a failed one may have been committed, so they count too
+			done, err := p.count(steps, responses[i], errs[i])
+			from += done
+			failed = cmp.Or(failed, err)
 		}
 	}
-	return nil
+	return failed
+}
+
+// count takes the result of a transaction, and returns how many of its steps are done. The others must be sent again.
+func (p *Plan) count(steps []*Step, resp *pb.TxnResponse, err error) (done int, _ error) {
+	switch {
+	case isTooLarge(err) && len(steps) > 1:
+		p.MaxOps = len(steps) / 2
+		return 0, nil
+	case err != nil:
+		return 0, explainTxn(err)
+	case resp.Succeeded:
+		p.Summary.Transactions++
+		p.Summary.Keys += len(steps)
+		p.Summary.Header = max(p.Summary.Header, resp.Header.GetRevision())
+		return len(steps), nil
+	}
+	n := p.conflicts(steps, resp)
+	if n == 0 || !p.OnlyDeleted {
+		return 0, errConflict
+	}
+	// These keys are no longer missing. Controllers create some objects as soon as their namespace is back.
+	p.Summary.Created -= n
+	p.Summary.Kept += n
+	return n, nil
 }
 
 // isTooLarge reports whether the server refused a transaction because of its size.
@@ -72,18 +93,32 @@ const txnBytes = 1 << 20
 // A transaction has each key in a compare, a read and a write, and some bytes around them.
 const keyCopies, stepOverhead = 3, 64
 
-// chunk returns how many steps of p.steps[from:] fit into the next transaction.
-func (p *Plan) chunk(from int) (n int) {
-	bytes := 0
-	for from+n < len(p.steps) && n < p.MaxOps {
-		s := p.steps[from+n]
+// These limit a round of Kubernetes objects. The server commits concurrent transactions together, so a round takes only a few syncs.
+const roundKeys, roundBytes = 1024, 8 << 20
+
+// round returns the transactions that are sent together, beginning with p.steps[from]. That is either one transaction, or one for each
+// of many Kubernetes objects (RW6). The objects have the same rank, because the server may commit them in any order.
+func (p *Plan) round(from int) [][]*Step {
+	steps := p.steps[from:]
+	apart := func(s *Step) bool {
+		return s.object || p.Keys.Namespace != "" || kubeobject.NeedsOwnRevision(s.Key, nil)
+	}
+	objects, maxKeys, maxBytes := apart(steps[0]), p.MaxOps, txnBytes
+	if objects {
+		maxKeys, maxBytes = roundKeys, roundBytes
+	}
+	n, bytes := 0, 0
+	for _, s := range steps[:min(len(steps), maxKeys)] {
 		bytes += keyCopies*len(s.Key) + s.Size + stepOverhead
-		if n > 0 && bytes > txnBytes {
+		if n > 0 && bytes > maxBytes || apart(s) != objects || objects && p.rank(s) != p.rank(steps[0]) {
 			break
 		}
 		n++
 	}
-	return n
+	if objects {
+		return slices.Collect(slices.Chunk(steps[:n], 1))
+	}
+	return [][]*Step{steps[:n]}
 }
 
 // txn builds one transaction for the given steps. If a key has changed since the plan was made, the transaction writes nothing.

@@ -15,5 +15,7 @@
 //
 // RW5. There is no plan for a selection that matches no key, because it is probably misspelled.
 //
+// RW6. Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
+//
 // A Plan is for one goroutine.
 package rewind

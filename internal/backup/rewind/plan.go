@@ -3,6 +3,7 @@ package rewind
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -84,10 +85,13 @@ func NewPlan(ctx context.Context, conn grpc.ClientConnInterface, o Options) (*Pl
 		p.Close()
 		return nil, err
 	}
-	p.order()
+	slices.SortStableFunc(p.steps, func(a, b *Step) int { return p.rank(a) - p.rank(b) })
 	p.Summary.Keys = len(p.steps)
-	for from := 0; from < len(p.steps); from += p.chunk(from) {
-		p.Summary.Transactions++
+	for from := 0; from < len(p.steps); {
+		for _, steps := range p.round(from) {
+			p.Summary.Transactions++
+			from += len(steps)
+		}
 	}
 	return p, nil
 }

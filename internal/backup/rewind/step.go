@@ -2,12 +2,13 @@ package rewind
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 )
 
 // Action is what a rewind does with a key. Scripts read these words.
@@ -45,6 +46,8 @@ type Step struct {
 	leaseEnded bool
 	// opaque is set if the earlier version is an object that cannot be read.
 	opaque bool
+	// object is set if the key or its earlier value is that of a Kubernetes object.
+	object bool
 }
 
 // add chooses the action for a key, and adds it to the plan. p.leases must know the key's lease.
@@ -107,9 +110,9 @@ func (p *Plan) findLease(ctx context.Context, id int64) error {
 	return nil
 }
 
-// order sorts the steps so that Kubernetes controllers never see an object without its owner. Namespaces come first. Objects that
-// controllers create (such as pods) come after other objects, and deletions come last. Steps of the same rank keep their order.
-func (p *Plan) order() {
+// rank orders the steps so that Kubernetes controllers never see an object without its owner. Namespaces come first. Objects that
+// controllers create (such as pods) come after other objects, and deletions come last.
+func (p *Plan) rank(s *Step) int {
 	const (
 		namespaces = iota
 		others
@@ -117,19 +120,21 @@ func (p *Plan) order() {
 		pods
 		deletions
 	)
-	rank := func(s *Step) int {
-		resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(string(s.Key), p.Keys.Prefix), "/"), "/")
-		switch {
-		case s.Action == Deleted:
-			return deletions
-		case resource == "namespaces":
-			return namespaces
-		case resource == "replicasets", resource == "jobs", resource == "endpointslices", resource == "controllerrevisions":
-			return owned
-		case resource == "pods":
-			return pods
-		}
-		return others
+	key := string(s.Key)
+	root := p.Keys.Prefix
+	if o, ok := keyspace.Parse(key); ok {
+		root = o.Root
 	}
-	slices.SortStableFunc(p.steps, func(a, b *Step) int { return rank(a) - rank(b) })
+	resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(key, root), "/"), "/")
+	switch {
+	case s.Action == Deleted:
+		return deletions
+	case resource == "namespaces":
+		return namespaces
+	case resource == "replicasets", resource == "jobs", resource == "endpointslices", resource == "controllerrevisions":
+		return owned
+	case resource == "pods":
+		return pods
+	}
+	return others
 }

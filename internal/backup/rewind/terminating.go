@@ -22,10 +22,11 @@ import (
 // This file finds the keys that Kubernetes would delete again (RW4): objects with a deletionTimestamp, and the contents of a
 // namespace that has one after the rewind.
 
-// inspect notes what the earlier value says about its deletion.
+// inspect notes what the earlier value says about the object and its deletion.
 func (s *Step) inspect(value []byte) {
 	o := kubeobject.Open(value)
 	s.Terminating, s.opaque = o.HasDeletionTimestamp(), o.Form == kubeobject.Opaque
+	s.object = kubeobject.NeedsOwnRevision(s.Key, value)
 }
 
 // namespaceKey returns the key of the namespace that a key belongs to, or "".

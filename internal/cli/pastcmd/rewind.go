@@ -41,10 +41,11 @@ A MOMENT is ` + source.MomentForms + `. A time without a time zone is in this ma
 With --apply, give a revision or an absolute time, because "2h ago" means a different time on each run. The last line of the dry
 run shows the revision to use.
 
-The changes are written in transactions of at most --max-txn-ops keys and about one megabyte. The dry run says how many
-transactions are needed. A transaction is refused if another client has changed one of its keys since the command listed them.
-Earlier transactions are not rolled back. In that case, rewind to the same revision again. Do a dry run first, because the new
-plan also undoes what other clients have changed in the meantime.
+Each Kubernetes object is written in a transaction of its own, because kube-apiserver expects one object in a revision. Other
+keys are written in transactions of at most --max-txn-ops keys and about one megabyte. The dry run says how many transactions are
+needed. A transaction is refused if another client has changed one of its keys since the command listed them. Other transactions
+are not rolled back. In that case, rewind to the same revision again. Do a dry run first, because the new plan also undoes what
+other clients have changed in the meantime.
 
 Kubernetes deletes an object again if it was already terminating at that moment, and a namespace with all its contents. The command
 then names the last revision before the deletion began. It refuses --apply if no other key would be brought back.

@@ -5,6 +5,8 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 )
 
 // Form is the encoding of a value, as its first bytes tell it.
@@ -37,6 +39,15 @@ func PlainProtobuf(value []byte) bool { return hasPrefix(value, protobufMagic) }
 
 // Encrypted reports whether the API server has encrypted a value.
 func Encrypted(value []byte) bool { return hasPrefix(value, encryptedMagic) }
+
+// NeedsOwnRevision reports whether a write may be that of a Kubernetes object. The value is nil for a deletion.
+//
+// Such a write must not share its revision with another. kube-apiserver resumes a watch after the revision of the last event that a
+// client has got, so the client would miss the other keys of that revision.
+func NeedsOwnRevision(key, value []byte) bool {
+	_, hasLayout := keyspace.Parse(string(key))
+	return hasLayout || PlainProtobuf(value) || Encrypted(value) || hasPrefix(value, frameMagic)
+}
 
 // Encryption returns the provider, the version and the key's name of an encrypted value, as in "aescbc:v1:key1".
 // It returns "" for other values.
