@@ -90,7 +90,7 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 		t.Fatalf("a restore of the newest moment: %+v; want both timelines, and the flag", got)
 	}
 	assert.Equal(t, restoredKey(t, place, "buried", "--timeline=1"), "v")
-	assert.Equal(t, restoredKey(t, place, "later", "--to=latest"), "v")
+	assert.Equal(t, restoredKey(t, place, "later", "--timeline=2"), "v")
 	if got := run(t, nil, "backup", "list", "--backup-dir", place, "--json"); strings.Count(got.stdout, `"buried":true`) != 1 {
 		t.Errorf("the list: %+v", got)
 	}

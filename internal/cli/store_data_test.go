@@ -318,14 +318,14 @@ func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
 	for _, c := range []struct {
 		folder, newer, accept, key string
 	}{
-		{"buried", "timeline 1-", "--to latest", "later"},
+		{"buried", "timeline 1-", "--timeline 2", "later"},
 		{"buried", "timeline 1-", "--timeline 1", "buried"},
-		{"behind", snapshot.Name(), "--to latest", "k4"},
+		{"behind", snapshot.Name(), "--timeline 1", "k4"},
 		{"behind", snapshot.Name(), "--to 3", "k3"},
 	} {
 		before := h.show("red").Location
 		h.want(1, c.newer, "store restore red --backup-folder %s", c.folder)
-		h.want(1, "--to latest", "store restore red --backup-folder %s --dry-run", c.folder)
+		h.want(1, "--timeline", "store restore red --backup-folder %s --to latest --dry-run", c.folder)
 		assert.Equal(t, h.show("red").Location, before)
 		h.want(0, "Restored", "store restore red --backup-folder %s %s", c.folder, c.accept)
 		if kvs := h.all("red").Kvs; !slices.ContainsFunc(kvs, func(kv *mvccpb.KeyValue) bool { return string(kv.Key) == c.key }) {

@@ -385,7 +385,7 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 		t.Fatalf("a restore of an older backup: %s", out)
 	}
 	m.awaitConditions(writesLost + "/behind")
-	m.wantShown("restore behind --to latest", "Restored")
+	m.wantShown("restore behind --timeline 1", "Restored")
 	m.awaitConditions()
 }
 

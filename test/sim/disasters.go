@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -55,7 +56,7 @@ func (w *world) loseAll() {
 	w.wipeAll()
 	w.amidFaults(func() {
 		if !w.plan.restoreIfEmpty {
-			w.restore("--to=latest")
+			w.restore(newestDespiteLoss)
 		}
 		w.enableAll(w.servers())
 	})
@@ -101,8 +102,20 @@ func (w *world) restore(flags ...string) {
 
 func (w *world) restoreOn(n *node, flags ...string) {
 	w.tell("$ keelson restore %v on %s", flags, n)
-	w.await("the restore", func() error { return w.tryRestore(n, flags...) })
+	w.await("the restore", func() error {
+		err := w.tryRestore(n, flags...)
+		if named := namedTimeline.FindStringSubmatch(fmt.Sprint(err)); named != nil && slices.Contains(flags, newestDespiteLoss) {
+			return w.tryRestore(n, append(slices.Clone(flags), "--timeline="+named[1])...)
+		}
+		return err
+	})
 }
+
+// newestDespiteLoss makes the operator choose the newest timeline if the restore refuses to pass over other data.
+const newestDespiteLoss = "--to=latest"
+
+// namedTimeline finds that timeline in the refusal, which names it first.
+var namedTimeline = regexp.MustCompile(`(?s)timeline (\d+-[0-9a-f]+).*--timeline`)
 
 func (w *world) tryRestore(n *node, flags ...string) error {
 	n.wipe()
@@ -212,7 +225,7 @@ func (w *world) runCopy() {
 		w.tell("a is cloned")
 		twin.insert(w.nodes[0].image())
 	} else {
-		w.restoreOn(twin, "--to=latest")
+		w.restoreOn(twin, newestDespiteLoss)
 	}
 	twin.enable()
 	w.checkState(twin, w.record.Last())

@@ -30,7 +30,7 @@ var ErrSource = errors.New("read the backup")
 type Request struct {
 	From *source.Source
 	At   source.Moment
-	// AcceptLoss allows the newest moment to pass over other data. Any other moment allows that too.
+	// AcceptLoss allows the newest moment to pass over other data. See source.Source.CheckMoment.
 	AcceptLoss bool
 	// Revision is that of the new store, which is compacted there. If it is 0, it lies far above Seen and all histories of the source.
 	Revision int64
@@ -144,8 +144,8 @@ func Check(ctx context.Context, request Request) error {
 // plan checks a request, and chooses the new revision.
 func plan(ctx context.Context, request Request) (*restoration, error) {
 	r := &restoration{Request: request}
-	if r.WantsNewest() {
-		if err := r.From.CheckNewest(ctx); err != nil {
+	if !r.AcceptLoss {
+		if err := r.From.CheckMoment(ctx, r.At); err != nil {
 			return nil, sourceError{err}
 		}
 	}

@@ -48,12 +48,12 @@ var advice = []struct {
 	}},
 	{as[*NewerSnapshotError], remedies{
 		Command:      "Give that snapshot as --from, or accept the loss with --timeline {timeline}",
-		HostRestore:  "Give it as --from, or accept the loss with --to latest",
+		HostRestore:  "Give it as --from, or accept the loss with --timeline {timeline}",
 		HostRecovery: takeNewest,
 	}},
 	{as[*archive.BuriedError], remedies{
 		Command:      "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each",
-		HostRestore:  "Choose one with --timeline, or accept the loss with --to latest. " + hostList + " shows the timelines",
+		HostRestore:  "Choose one with --timeline: the writes that only the others have are then lost. " + hostList + " shows the timelines",
 		HostRecovery: takeNewest,
 	}},
 	{is(archive.ErrContested, archive.ErrNoTimeline), remedies{

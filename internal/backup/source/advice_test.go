@@ -18,8 +18,8 @@ func TestAdviceFitsItsReader(t *testing.T) {
 	}{
 		{archive.ErrNoIdentity, [...]string{key, key, key, key}},
 		{archive.ErrWrongKey, [...]string{key, key, key, key}},
-		{&NewerSnapshotError{Timeline: timeline}, [...]string{"--timeline " + timeline.ID.String(), "", "--to latest", "--accept-loss"}},
-		{&archive.BuriedError{Buried: []*archive.Timeline{timeline}}, [...]string{"--timeline", "", "--to latest", "--accept-loss"}},
+		{&NewerSnapshotError{Timeline: timeline}, [...]string{"--timeline " + timeline.ID.String(), "", "--timeline " + timeline.ID.String(), "--accept-loss"}},
+		{&archive.BuriedError{Buried: []*archive.Timeline{timeline}}, [...]string{"--timeline", "", "--timeline", "--accept-loss"}},
 		{archive.ErrContested, [...]string{"--timeline", "", "store show", "--accept-loss"}},
 		{archive.ErrSeveralStores, [...]string{"--backup-store", "--backup-store", "--backup-store", "--accept-loss"}},
 		{ErrWhichSnapshot, [...]string{"--from", "--from", "--from", "--from"}},

@@ -29,6 +29,16 @@ func (e *NewerSnapshotError) Error() string {
 		e.Place, e.Snapshot.Name(), e.Snapshot.Revision, e.Timeline.ID, e.Timeline.Head().Last)
 }
 
+// CheckMoment is like CheckNewest for a moment that stands for the newest one: the zero Moment, or a time after the end of the source.
+// Only a revision, a timeline or an earlier time shows that the caller means to leave newer data behind.
+func (s *Source) CheckMoment(ctx context.Context, at Moment) error {
+	isEarlier := slices.ContainsFunc(s.Spans, func(span Span) bool { return !at.Time.IsZero() && !at.Time.After(span.Last.Time) })
+	if at.Revision != 0 || at.Timeline != "" || isEarlier {
+		return nil
+	}
+	return s.CheckNewest(ctx)
+}
+
 // checkNewest returns an *archive.BuriedError or a *NewerSnapshotError if the place has data that the newest moment lacks.
 func (c *continuous) checkNewest(ctx context.Context) error {
 	if c.timeline != "" {

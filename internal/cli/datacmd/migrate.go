@@ -234,11 +234,8 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 	if err := c.complete(p.Flags); err != nil {
 		return err
 	}
-	backup := flaggroup.BackupAsFile{Program: p, Options: c.source.Named(c.opts.From.Where)}
+	backup := flaggroup.BackupAsFile{Program: p, Options: c.source.Named(c.opts.From.Where), At: c.at}
 	backup.Options.TempDir = c.opts.TempDir
-	if p.Flags.Given("at") {
-		backup.At = &c.at
-	}
 	defer backup.Close()
 	c.opts.OpenBackup = backup.Open
 	if c.check {

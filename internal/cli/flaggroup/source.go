@@ -154,11 +154,8 @@ func FindSource(ctx context.Context, p *command.Program, o source.Options) (*sou
 
 // NoteNewerSnapshot is for a command that reads the newest moment without asking. It says so if a snapshot is newer still.
 func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Source, at source.Moment) {
-	if at != (source.Moment{}) {
-		return
-	}
 	// Other errors either do not concern the moment, or come again when it is opened.
-	if newer, ok := errors.AsType[*source.NewerSnapshotError](from.CheckNewest(ctx)); ok {
+	if newer, ok := errors.AsType[*source.NewerSnapshotError](from.CheckMoment(ctx, at)); ok {
 		p.Note("warning: " + newer.Error() + ". To read that snapshot, give it as --from.")
 	}
 }
@@ -167,8 +164,7 @@ func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Sou
 type BackupAsFile struct {
 	Program *command.Program
 	Options source.Options
-	// At is nil unless the user has chosen a moment.
-	At *source.Moment
+	At      source.Moment
 
 	opened []io.Closer
 }
@@ -180,12 +176,10 @@ func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
 		return nil, err
 	}
 	b.opened = append(b.opened, from)
-	if b.At == nil {
-		if err := from.CheckNewest(ctx); err != nil {
-			return nil, err
-		}
+	if err := from.CheckMoment(ctx, b.At); err != nil {
+		return nil, err
 	}
-	state, err := from.Open(ctx, *cmp.Or(b.At, new(source.Moment)))
+	state, err := from.Open(ctx, b.At)
 	if err != nil {
 		return nil, err
 	}

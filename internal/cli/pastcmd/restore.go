@@ -45,7 +45,8 @@ Existing data is never overwritten: DIR must be missing or empty. The command wr
 it before moving it into place. If that directory is left behind, the next restore removes it. The source is never changed.
 
 The command asks for confirmation if it would skip newer data in the source: a newer snapshot, or writes in another timeline
-(another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --to or --timeline.
+(another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --timeline, or a
+revision as --to.
 
 For a cluster, restore one member first. The command prints the flags for restoring the other members. If the cluster runs with
 --peers (the server flag that lists all its servers), restore only the first peer in that list, unless you use --local or --dir
@@ -124,7 +125,6 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	defer r.From.Close()
-	r.AcceptLoss = p.Flags.Given("to")
 	r.SeveralMembers = len(c.others) > 0
 	r.Opened = func(s *source.State) { c.announce(p, s) }
 	if c.dryRun {

@@ -174,7 +174,6 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 		p.Note(fmt.Sprintf("The server's present revision is unknown: %v.", err))
 	}
 	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
-	r.request.AcceptLoss = p.Flags.Given("to")
 	preview := r.request
 	preview.Opened = func(s *source.State) {
 		p.Note(s.Notes...)

@@ -60,7 +60,7 @@ func (c *initCommand) restoreOfSource() (source.Options, restore.Request) {
 	o := c.backupOptions(d.from, c.sourceAccess())
 	o.Store, o.Timeline = d.store, d.timeline
 	o.Hash = etcdfile.Options{NeedHash: !d.skipHash, SkipHash: d.skipHash}
-	return o, restore.Request{At: d.at, AcceptLoss: d.to != "", Revision: c.newRevision}
+	return o, restore.Request{At: d.at, Revision: c.newRevision}
 }
 
 // member returns the settings that say for which server the data is written.

@@ -41,8 +41,7 @@ Stop the store's kube-apiservers first. The restore raises the revision far abov
 revision, so that all clients relist.
 
 The command exits with 1 if the restore would skip newer data in the backup: a newer snapshot, or writes in another timeline
-(another history of the same store). To accept that loss, give --timeline or --to. Any value of --to accepts the loss,
-including 'latest'.
+(another history of the same store). To accept that loss, give --timeline, or a revision as --to.
 
 If the host's catalog of stores is lost too, use 'keelson store recover'.`,
 	Needs:     "the store's NAME",
@@ -95,7 +94,6 @@ func (c *storeRestoreCommand) fromHostsPlace(ctx context.Context, p *command.Pro
 	r := &adminpb.StoreRestoreRequest{
 		Name: name, Folder: c.folder, BackupStore: choice.Store, Timeline: choice.Timeline, Revision: c.to.Revision,
 		NewRevision: c.newRevision, DryRun: c.dryRun,
-		AcceptLoss: p.Flags.Given("to"), // the host cannot tell "--to latest" from no moment
 	}
 	if !c.to.Time.IsZero() {
 		r.UnixMs = new(c.to.Time.UnixMilli())
@@ -124,10 +122,8 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 		return err
 	}
 	defer from.Close()
-	if !p.Flags.Given("to") {
-		if err := from.CheckNewest(ctx); err != nil {
-			return err
-		}
+	if err := from.CheckMoment(ctx, c.to); err != nil {
+		return err
 	}
 	state, err := from.Open(ctx, c.to)
 	if err != nil {
