@@ -25,7 +25,11 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 	switch p.Kind {
 	case Snapshot:
 		identities := func() ([]age.Identity, error) { return agekeys.Identities(m.IdentityFile) }
-		return snapshotfile.Open(ctx, p.Where, snapshotfile.Options{Identities: identities, TempDir: m.TempDir})
+		f, err := snapshotfile.Open(ctx, p.Where, snapshotfile.Options{Identities: identities, TempDir: m.TempDir})
+		if err == nil && !f.Hashed() { // the file is a member's database
+			m.noteOtherMembers(f)
+		}
+		return f, err
 	case Backup:
 		if m.OpenBackup == nil || p != m.From {
 			return nil, noPlace("%v cannot be read here: restore it first", p)
@@ -39,9 +43,7 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 		case err != nil:
 			return nil, err
 		}
-		if n := len(f.Meta().Members); n > 1 {
-			m.notes = append(m.notes, fmt.Sprintf("the source is one of %d members, and another one may have newer data. To copy everything, give the endpoint of the running cluster", n))
-		}
+		m.noteOtherMembers(f)
 		if m.IgnoreWAL {
 			return f, nil
 		}
@@ -78,6 +80,14 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// noteOtherMembers records the loss that one member's database may mean. Nothing in its files shows whether the member has lagged.
+func (m *migration) noteOtherMembers(f *etcdfile.File) {
+	if n := len(f.Meta().Members); n > 1 {
+		m.lost = append(m.lost, fmt.Sprintf("any writes that only other members have: the source is one of %d members. "+
+			"To copy everything, give the endpoint of the running cluster", n))
+	}
 }
 
 // openLog opens a Keelson log for reading.
