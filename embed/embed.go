@@ -137,7 +137,7 @@ func (s *Server) ClientConfig() clientv3.Config {
 // Done returns a channel that is closed when the server has stopped. If the server has failed, Close returns the reason.
 func (s *Server) Done() <-chan struct{} { return s.instance.Done() }
 
-// Close stops the server within two seconds. It is safe to call Close more than once.
+// Close stops the server within two seconds. With a continuous backup it also waits up to ten seconds for the last upload, and
+// returns an error if that fails. It is safe to call Close more than once.
 // If the disk or the database hangs, the error wraps context.DeadlineExceeded. Use Done to wait until the store has closed.
-// The same holds if the last upload of a continuous backup takes longer.
 func (s *Server) Close() error { return s.instance.Close() }

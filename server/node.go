@@ -98,6 +98,9 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 }
 
+// NotUploaded returns an error if the continuous backup may lack writes, because its last upload has failed. Run must have returned.
+func (n *Node) NotUploaded() error { return n.process.Load().Backups().NotUploaded() }
+
 // Close closes the sockets and the log. Run must have returned.
 func (n *Node) Close() error { return n.process.Load().Close() }
 

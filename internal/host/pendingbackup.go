@@ -2,6 +2,8 @@ package host
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -26,6 +28,8 @@ type pendingBackup struct {
 	failed bool // an attempt has failed, so the pending backup is a condition
 	due    time.Time
 	visits int
+	// notUploaded is the error of the last upload, if that has failed when this host last stopped the store.
+	notUploaded error
 }
 
 func (h *Host) backupBehind() condition.Condition {
@@ -67,16 +71,32 @@ func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *proce
 		}
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		switch d := h.pendingBackups[t.Location]; {
+		d := h.pendingBackups[t.Location]
+		switch {
 		case backedUp:
 			delete(h.pendingBackups, t.Location)
+			return
 		case d == nil:
-			h.pendingBackups[t.Location] = &pendingBackup{name: t.Name, failed: !t.New, due: time.Now().Add(visitBackoff.First)}
+			d = &pendingBackup{name: t.Name, failed: !t.New, due: time.Now().Add(visitBackoff.First)}
+			h.pendingBackups[t.Location] = d
 		default:
 			d.failed = true
 		}
+		d.notUploaded = p.Backups().NotUploaded()
 	}()
 	return p.Run(ctx)
+}
+
+// NotUploaded returns an error for each store whose last upload has failed. Run must have returned.
+func (h *Host) NotUploaded() (err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for location, d := range h.pendingBackups {
+		if e := h.Listing().Stores[d.name]; d.notUploaded != nil && e != nil && e.Location == location {
+			err = errors.Join(err, fmt.Errorf("the store %s: %w", d.name, d.notUploaded))
+		}
+	}
+	return err
 }
 
 func (h *Host) hasPendingBackup(location string) bool {

@@ -121,3 +121,11 @@ func (b *Set) Covers(position int64) (covered, failing bool) {
 
 // StoppedComplete reports whether the continuous backup had all acknowledged writes when the store's Run returned.
 func (b *Set) StoppedComplete() bool { return b.continuous != nil && b.continuous.complete.Load() }
+
+// NotUploaded returns an error if the last upload of the continuous backup has failed. The store's Run must have returned.
+func (b *Set) NotUploaded() error {
+	if b == nil || b.continuous == nil {
+		return nil
+	}
+	return b.continuous.notUploaded
+}

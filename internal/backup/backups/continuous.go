@@ -2,6 +2,7 @@ package backups
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,9 @@ type continuous struct {
 
 	// complete is set at the stop, if the backup has all that this server has acknowledged.
 	complete atomic.Bool
+	// notUploaded is set at the stop, if the last upload has failed and the backup is not complete. It is not the result of run,
+	// which would end the store under the other tasks that finish their work.
+	notUploaded error
 }
 
 func attachContinuous(to *store.Options, o Options) *continuous {
@@ -82,13 +86,17 @@ func (c *continuous) run(ctx context.Context) error {
 		stop()
 	})
 	defer c.auditor.Start(running)()
-	c.Run(running)
+	err := c.Run(running)
 	if c.store.Options().Hosted {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), store.StopTime)
 		defer cancel()
 		c.auditor.Finish(last)
 	}
 	c.complete.Store(end.Load() > 0 && c.Covers(end.Load()))
+	if err != nil && !c.complete.Load() {
+		// With %w, an upload that ran out of time would pass for the cancellation of a normal stop.
+		c.notUploaded = fmt.Errorf("the continuous backup may lack the last writes, so keep this server's data until it has run again: %v", err)
+	}
 	return nil
 }
 

@@ -64,6 +64,7 @@ func endEarly(p *command.Program, warnings []config.Warning, err error) error {
 // service is an open server or host.
 type service interface {
 	Run(context.Context) error
+	NotUploaded() error
 	Close() error
 }
 
@@ -108,7 +109,10 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 	if n, ok := node.(*server.Node); ok && hasReader(&opts) {
 		defer welcomeWhenReady(p, &opts, n)()
 	}
-	if err := node.Run(ctx); err != nil && ctx.Err() == nil || errors.Is(err, drivers.ErrUnsynced) {
+	if err = node.Run(ctx); ctx.Err() != nil && !errors.Is(err, drivers.ErrUnsynced) {
+		err = nil // a requested stop fails only if it leaves writes behind
+	}
+	if err = errors.Join(err, node.NotUploaded()); err != nil {
 		logger.Error("the server failed", "error", err)
 		return command.ErrReported
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
@@ -22,7 +23,7 @@ import (
 const (
 	// requestGrace is how long a stopping server waits for requests in progress.
 	requestGrace = 500 * time.Millisecond
-	// closeTimeout is how long Close waits. Package embed promises that Close returns within two seconds.
+	// closeTimeout is how long Close waits, apart from the last upload of a continuous backup. Package embed promises two seconds.
 	closeTimeout = 1900 * time.Millisecond
 )
 
@@ -32,6 +33,8 @@ type Instance struct {
 	stop context.CancelFunc
 	done chan struct{}
 	err  error // set before done is closed
+	// patience is how long Close waits.
+	patience time.Duration
 
 	mu       sync.Mutex
 	cleanups []func()
@@ -114,13 +117,16 @@ func Start(ctx context.Context, o config.Options, host process.Host) (*Instance,
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	in := &Instance{Process: node, stop: stop, done: make(chan struct{})}
+	in := &Instance{Process: node, stop: stop, done: make(chan struct{}), patience: closeTimeout}
+	if o.BackupContinuous != 0 { // the program may exit as soon as Close returns
+		in.patience += ship.StopTime
+	}
 	ready := node.Store().Ready()
 	go func() {
 		err := in.run(ctx, ready)
 		stop()
 		in.cleanUp() // clean up first: after Process.Close, another server may open the store
-		in.err = errors.Join(err, in.Process.Close())
+		in.err = errors.Join(err, in.Backups().NotUploaded(), in.Process.Close())
 		close(in.done)
 		in.cleanUp()
 	}()
@@ -189,7 +195,7 @@ func (in *Instance) Close() error {
 	select {
 	case <-in.done:
 		return in.err
-	case <-time.After(closeTimeout):
+	case <-time.After(in.patience):
 		return fmt.Errorf("the storage is slow, so the server continues to close it in the background: %w", context.DeadlineExceeded)
 	}
 }

@@ -23,6 +23,6 @@ func TestPanicOfTheUploaderEndsRun(t *testing.T) {
 				t.Errorf("got the panic %v and the context's error %v; want the panic while the store runs", got, ctx.Err())
 			}
 		}()
-		faulty.Run(ctx)
+		_ = faulty.Run(ctx)
 	})
 }

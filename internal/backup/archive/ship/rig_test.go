@@ -277,7 +277,7 @@ func (w *world) start(inCharge bool) *server {
 	var store, shipper sync.WaitGroup
 	store.Go(func() { _ = s.data.Run(storeCtx) })
 	store.Go(func() { _ = s.data.Follow(storeCtx) })
-	shipper.Go(func() { s.Run(shipCtx) })
+	shipper.Go(func() { _ = s.Run(shipCtx) })
 	s.stop = func() {
 		stopShipper()
 		shipper.Wait()

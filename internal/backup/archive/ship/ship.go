@@ -81,8 +81,8 @@ type Source struct {
 	Hidden func() (*mvcc.Index, time.Time)
 }
 
-// stopTime is how long a stopping server goes on uploading.
-const stopTime = 10 * time.Second
+// StopTime is how long a stopping server goes on uploading.
+const StopTime = 10 * time.Second
 
 // tuning has the sizes that tests make smaller.
 type tuning struct {
@@ -219,8 +219,9 @@ func (s *Shipper) ledLately() bool {
 	return at != nil && time.Since(*at) < lately
 }
 
-// Run keeps the backup until ctx ends. Then it uploads the rest, for at most stopTime. The store must run until Run has returned.
-func (s *Shipper) Run(ctx context.Context) {
+// Run keeps the backup until ctx ends. Then it uploads the rest, for at most StopTime, and returns the error of that upload.
+// The store must run until Run has returned.
+func (s *Shipper) Run(ctx context.Context) error {
 	s.logger.Info("the continuous backup is on", "interval", s.opts.Interval, "keep_for", s.opts.KeepFor, "encrypted", len(s.opts.Recipients) > 0)
 	ctx = backup.WithWarnings(ctx, func(err error) { s.logger.Warn(err.Error()) })
 	var keeping sync.WaitGroup
@@ -233,12 +234,12 @@ func (s *Shipper) Run(ctx context.Context) {
 	keeping.Go(func() {
 		<-ctx.Done()
 		select {
-		case <-time.After(stopTime):
+		case <-time.After(StopTime):
 			abort()
 		case <-work.Done():
 		}
 	})
-	(&uploader{Shipper: s}).run(work, ctx.Done())
+	return (&uploader{Shipper: s}).run(work, ctx.Done())
 }
 
 func (s *Shipper) update(change func(*state)) {

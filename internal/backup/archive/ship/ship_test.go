@@ -134,7 +134,7 @@ func TestStop(t *testing.T) {
 		s.churn(3, 0)
 		w.place.hangs.Store(true)
 		began := time.Now()
-		if s.stop(); time.Since(began) != stopTime {
+		if s.stop(); time.Since(began) != StopTime {
 			t.Errorf("the stop took %v", time.Since(began))
 		}
 	})

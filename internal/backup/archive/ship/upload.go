@@ -60,8 +60,8 @@ type packed struct {
 	noted  archive.Noted // see cursor
 }
 
-// run uploads until stop is closed, and then once more.
-func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
+// run uploads until stop is closed, and then once more. It returns the error of that last upload.
+func (u *uploader) run(ctx context.Context, stop <-chan struct{}) error {
 	backoff := wait.Backoff{First: u.opts.Interval, Max: maxBackoff * u.opts.Interval}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -70,8 +70,7 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 		var flush errand
 		select {
 		case <-stop:
-			u.finish(ctx)
-			return
+			return u.finish(ctx)
 		case reply = <-u.wanted:
 		case flush = <-u.flushes:
 		case <-timer.C:
@@ -107,10 +106,13 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 }
 
 // finish uploads the rest. Every server does that, because the others may be stopping too.
-func (u *uploader) finish(ctx context.Context) {
-	if _, err := u.step(ctx, true, false); err != nil && !errors.Is(err, errNotOurs) {
-		u.logger.Error("this server stops without having uploaded its last changes to the continuous backup", "error", err)
+func (u *uploader) finish(ctx context.Context) error {
+	_, err := u.step(ctx, true, false)
+	if err == nil || errors.Is(err, errNotOurs) {
+		return nil
 	}
+	u.logger.Error("this server stops without having uploaded its last changes to the continuous backup", "error", err)
+	return err
 }
 
 // try makes a step, and reports its failure.
