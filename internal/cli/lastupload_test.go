@@ -52,14 +52,14 @@ func TestFailedLastUploadIsExitCode1(t *testing.T) {
 		"--data-dir=DIR --listen-client-urls=URL --advertise-client-urls=URL --listen-peer-urls=PEER",
 		"kine --endpoint=sqlite://DIR/state.db --listen-address=URL --metrics-bind-address=0",
 	} {
-		for _, writes := range []bool{true, false} {
+		for _, blocked := range []bool{true, false} {
 			place, url := filepath.Join(t.TempDir(), "backup"), nt.FreeURL(t)
 			line := strings.NewReplacer("DIR", shortdir.New(t), "URL", url, "PEER", nt.FreeURL(t)).Replace(line)
 			stop := runInBackground(t, []string{"KEELSON_BACKUP_TO=" + place, "KEELSON_BACKUP_CONTINUOUS=10ms"}, line)
 			mustRun(t, nil, "put uploaded v --endpoints "+url)
 			nt.AwaitBackup(t, place, 2)
-			blockDirectory(t, place)
-			if writes {
+			if blocked {
+				blockDirectory(t, place)
 				mustRun(t, nil, "put last v --endpoints "+url)
 				wantFailedUpload(t, stop())
 			} else if got := stop(); got.code != 0 {
@@ -79,7 +79,7 @@ func TestFailedLastUploadOfAHostIsExitCode1(t *testing.T) {
 		" --cert-file="+own+" --key-file="+own+" --trusted-ca-file="+trusted)
 	mustRun(t, nil, "store create red --client-name red --data-dir "+dir)
 	blockDirectory(t, place)
-	mustRun(t, nil, "put last v --endpoints "+h.url+" --cacert "+trusted+" --cert "+client+" --key "+client)
+	mustRun(t, nil, "put last v --endpoints "+h.url+" --insecure-skip-tls-verify --cert "+client+" --key "+client)
 	got := stop()
 	wantFailedUpload(t, got)
 	assert.Equal(t, strings.Contains(got.stderr, "the store red: "), true)
