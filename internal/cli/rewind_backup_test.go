@@ -74,18 +74,19 @@ created again  /registry/namespaces/shop  (1 byte of revision 4, time unknown)
 changed back   /registry/pods/shop/a  (1 byte of revision 11, 2020-01-01T00:11:00.000Z)
 created again  /registry/pods/shop/b  (1 byte of revision 10, 2020-01-01T00:10:00.000Z)
 deleted        /registry/secrets/shop/new
-2 created again, 1 changed back, 1 deleted, 0 left alone, 0 as they were; this takes 1 transaction. Nothing has been changed yet: --to 11 --apply does it.
+2 created again, 1 changed back, 1 deleted, 0 left alone, 0 as they were; this takes 4 transactions. Nothing has been changed yet: --to 11 --apply does it.
 `, ""}
 	if got := run(t, environ, strings.Fields(rewind+" --to 11")...); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	wantKeys(t, environ, "/registry/", "/registry/pods/shop/a 4 /registry/secrets/shop/new 1")
 
-	// A conflict stops the rewind after its first key. It is then repeated.
-	got := runBetween(t, environ, rewind+" --to 11 --apply --max-txn-ops 1 --exclude /registry/secrets/", func() { mustRun(t, environ, "put /registry/pods/shop/a 5") })
-	if got.code != 1 || !strings.Contains(got.stdout, "conflict       /registry/pods/shop/a") || !strings.Contains(got.stderr, "stopped after 1 of 3 keys") {
+	// A conflict stops the rewind after the other pod, which is written at the same time. The rewind is then repeated.
+	got := runBetween(t, environ, rewind+" --to 11 --apply --exclude /registry/secrets/", func() { mustRun(t, environ, "put /registry/pods/shop/a 5") })
+	if got.code != 1 || !strings.Contains(got.stdout, "conflict       /registry/pods/shop/a") || !strings.Contains(got.stderr, "stopped after 2 of 3 keys") {
 		t.Errorf("got %+v, want a conflict", got)
 	}
+	mustRun(t, environ, "del /registry/pods/shop/b")
 	wantOutput(t, environ, rewind+" --to 2020-01-01T00:11:30Z --only-deleted --apply", 0, "done for 1 key in")
 	wantKeys(t, environ, "/registry/", "/registry/namespaces/shop 1 /registry/pods/shop/a 5 /registry/pods/shop/b 2 /registry/secrets/shop/new 1")
 	wantOutput(t, environ, rewind+" --to 11 --apply", 0, "0 created again, 1 changed back, 1 deleted, 0 left alone, 2 as they were; done for 2 keys")

@@ -151,7 +151,7 @@ func testUndo(t *testing.T, h *harness) {
 	if now := stored(); !maps.Equal(keys, now) {
 		t.Errorf("the keys are %q, want %q", now, keys)
 	}
-	// Poll, because kube-apiserver may answer before it has applied all events of the rewind's revision.
+	// Poll, because kube-apiserver may answer before it has applied all events of the rewind.
 	h.await(t, "what was there", func(ctx context.Context) error {
 		_, after, err := list(ctx)
 		if err == nil && !maps.Equal(before, after) {
