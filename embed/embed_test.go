@@ -157,7 +157,7 @@ func TestTakesOverKine(t *testing.T) {
 		for i := range int64(2) {
 			s, c := start(t, embed.Config{Dir: strings.TrimSuffix(d.File, "state.db"), Postgres: d.URL})
 			assert.Equal(t, etcdtest.Get(t, c, "/3"), "v")
-			assert.Equal(t, etcdtest.Create(t, c, fmt.Sprint("/new", i), "v"), 5+i)
+			assert.Equal(t, etcdtest.Create(t, c, fmt.Sprint("/new", i), strings.Repeat("x", 1_800_000)), 5+i) // kine takes that much
 			stop(t, s)
 		}
 		// If it is unclear which store to use, Start must fail. It must not serve an empty store.

@@ -21,7 +21,7 @@ import (
 
 // options validates c and converts it to server options. It makes Dir and --backup-dir absolute, because the working directory may change later.
 func (c *Config) options() (config.Options, error) {
-	o, warnings, err := config.Parse(config.Input{Args: c.Flags})
+	o, warnings, err := config.Parse(config.Input{Args: append(c.limitsOfKine(), c.Flags...)})
 	t := c.TLS
 	switch {
 	case err != nil:
@@ -62,6 +62,20 @@ func (c *Config) options() (config.Options, error) {
 		o.DataDir = c.Dir
 	}
 	return o, err
+}
+
+// limitsOfKine returns the flags that keep kine's limits, if the store may have come from kine. A store in Postgres cannot be told from
+// any other once kine's table is dropped, so it keeps its quota.
+func (c *Config) limitsOfKine() (flags []string) {
+	file := filepath.Join(c.Dir, "state.db")
+	hasFile := c.Dir != "" && (exists(file) || exists(file+takeover.Suffix))
+	if hasFile {
+		flags = append(flags, "--quota-backend-bytes=-1")
+	}
+	if hasFile || c.Postgres != "" {
+		flags = append(flags, fmt.Sprint("--max-request-bytes=", takeover.MaxRequestBytes))
+	}
+	return flags
 }
 
 const socketName = "keelson.sock"

@@ -35,7 +35,8 @@ func (c Client) dial(ctx context.Context, endpoints string) (*etcdclient.Conn, e
 	return etcdclient.First(endpoints, func(endpoint string) (*etcdclient.Conn, error) { return c.dialOne(ctx, endpoint) })
 }
 
-func (c Client) options() etcdclient.Options {
+// Options returns the connection options, without endpoints.
+func (c Client) Options() etcdclient.Options {
 	return etcdclient.Options{
 		CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify, User: c.User,
 		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
@@ -49,7 +50,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn,
 	if c.Dialer != nil {
 		return c.Dialer.Reach(ctx, endpoint)
 	}
-	o := c.options()
+	o := c.Options()
 	_, secure, _ := o.Target(endpoint) // Open reports an error
 	if !secure {
 		o.CAFile, o.CertFile, o.KeyFile = "", "", "" // they may be meant for the other side

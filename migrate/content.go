@@ -26,6 +26,8 @@ type Content struct {
 	Users    int64 `json:"users"`
 	Roles    int64 `json:"roles"`
 	Alarms   int64 `json:"alarms"`
+	// Largest is the size of the largest key with its value.
+	Largest int64 `json:"-"`
 
 	hash     string
 	shared   int64 // changes that have the same revision as the previous change
@@ -94,6 +96,7 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 			delete(c.live, string(kv.Key))
 			continue
 		}
+		c.Largest = max(c.Largest, int64(len(kv.Key)+len(kv.Value)))
 		if kv.Version > 1 {
 			c.versions++
 		}

@@ -235,6 +235,9 @@ func (m *migration) approvePlan(ctx context.Context, t target, c *Content) error
 	if m.later == "" && (m.From.Kind == Endpoint || m.From.Kind == Datastore || m.From.Kind == Kine) {
 		p.Notes = append(p.Notes, "if the source still runs, stop its clients: what they write from now on is not copied")
 	}
+	if usual := int64(config.Default().MaxRequestBytes); m.toKeelson() && c.Largest > usual {
+		p.Notes = append(p.Notes, fmt.Sprintf("a key has %d bytes with its value, so its server needs a higher --max-request-bytes than the default of %d", c.Largest, usual))
+	}
 	if m.Plan != nil {
 		m.Plan(p)
 	}

@@ -79,6 +79,8 @@ type Result struct {
 	Alarms int
 	// Fenced is set if one of them is the fence of a cutover.
 	Fenced bool
+	// Largest is the size of the largest key with its value, and Bytes that of all. Only Preview sets them.
+	Largest, Bytes int64
 }
 
 // restoration is one restore. Its Revision is the final one.
@@ -131,8 +133,16 @@ func Preview(ctx context.Context, request Request) (Result, error) {
 		return Result{}, err
 	}
 	defer state.Close()
-	_, err = r.count(ctx, state)
-	return r.result, err
+	ix, err := r.count(ctx, state)
+	if err != nil {
+		return r.result, err
+	}
+	for key, v := range ix.Scan(mvcc.Everything, ix.Rev) {
+		size := int64(len(key)) + int64(v.Size)
+		r.result.Largest = max(r.result.Largest, size)
+		r.result.Bytes += size
+	}
+	return r.result, nil
 }
 
 // Check makes only those checks of Restore that do not open the moment.

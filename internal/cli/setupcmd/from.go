@@ -95,7 +95,9 @@ func (c *initCommand) previewRestore(ctx context.Context, o source.Options, r re
 	}
 	defer r.From.Close()
 	r.Opened = func(s *source.State) { c.p.Note(s.Notes...) }
-	return restore.Preview(ctx, r)
+	found, err := restore.Preview(ctx, r)
+	c.limits.fit(found.Largest, found.Bytes)
+	return found, err
 }
 
 func (c *initCommand) restore(ctx context.Context) (err error) {
@@ -174,6 +176,7 @@ func (c *initCommand) previewMigration(ctx context.Context, _ display.Printer, o
 	if len(plan.Lost) > 0 && !o.Accept {
 		return fmt.Errorf("%w (--yes accepts this): %s", migrate.ErrLoss, strings.Join(plan.Lost, "; "))
 	}
+	c.learnLimits(ctx, o.From, plan.Source)
 	if c.dryRun { // the real copy prints its plan
 		c.p.Note(fmt.Sprintf("The data comes from %s: %s at revision %d.", c.source.title, units.Count(plan.Source.Keys, "key"), plan.Source.Revision))
 		c.p.Note(slices.Concat(plan.Lost, plan.Notes)...)

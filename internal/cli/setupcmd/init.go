@@ -43,7 +43,7 @@ written to files that only the service can read.
 
 --from accepts every source that 'keelson restore' or 'keelson migrate' accepts. A backup or a snapshot file is restored: the
 store's revision is raised, so that all clients relist. Any other source is migrated, and the revisions stay the same. To migrate
-a snapshot instead of restoring it, write snapshot:FILE.
+a snapshot instead of restoring it, write snapshot:FILE. The server keeps those limits of the source that are above the defaults.
 
 --standby-of moves the data of a running etcd or Keelson to the new server without downtime. The new server copies that source and
 keeps replicating from it, until you run 'keelson cutover'.
@@ -74,6 +74,7 @@ type initCommand struct {
 	hasStore bool
 	// newRevision is that of a restored store, or 0 if restore chooses it.
 	newRevision int64
+	limits      limits
 }
 
 func (c *initCommand) Define(f *command.Flags) {
@@ -118,6 +119,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if err := c.check(ctx); err != nil {
 		return err
 	}
+	c.describeLimits()
 	if err := c.checkReplacement(ctx); err != nil {
 		return err
 	}
@@ -269,6 +271,7 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 	if c.source.from != "" {
 		c.file.section("keelson init took the data from " + strconv.Quote(c.source.identity()) + ".")
 	}
+	c.keepLimits()
 	return c.loadSettings()
 }
 

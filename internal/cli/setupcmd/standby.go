@@ -74,6 +74,7 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 	if err != nil {
 		return c.explainSource(err)
 	}
+	c.askForLimits(ctx, o)
 	product := found.Product
 	if product == "etcd" {
 		product += " " + found.Version

@@ -33,6 +33,24 @@ func PingLimit(flag time.Duration) time.Duration {
 	return cmp.Or(flag, grpcDefault)
 }
 
+// SettingsOf returns the settings of the first endpoint that tells them. The server need not be fit to be the source of a standby.
+func SettingsOf(ctx context.Context, o etcdclient.Options) (found *standbypb.Settings, err error) {
+	s := newSource(o, nil)
+	defer s.close()
+	err = s.unusable
+	for _, e := range s.endpoints {
+		ctx, cancel := context.WithTimeout(ctx, 3*checkTimeout) // one for each probe that may hang
+		defer cancel()
+		if name, password, logsIn := strings.Cut(o.User, ":"); logsIn {
+			_ = e.conn.Login(ctx, name, password) // a failure shows in the probes
+		}
+		if found, err = s.probeSettings(ctx, member{endpoint: e}); err == nil {
+			break
+		}
+	}
+	return found, plain(err)
+}
+
 // settingsOf returns the settings of each member. l is the endpoint that the copy follows.
 func (s *source) settingsOf(ctx context.Context, l *link, members []member) ([]*standbypb.Settings, error) {
 	all := make([]*standbypb.Settings, len(members))

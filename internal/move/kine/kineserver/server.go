@@ -81,9 +81,6 @@ type Config struct {
 	parseErr error // set by ParseConfig, returned by Start
 }
 
-// maxRequestBytes is kine's limit on request size. Keelson uses the same limit, because kine's table may have objects that large.
-const maxRequestBytes = 2 << 20
-
 // Start takes over kine's data and starts a server. It returns once the server is ready for clients.
 func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error) {
 	table, err := c.table(p.Host.Logger)

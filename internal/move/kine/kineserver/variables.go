@@ -33,7 +33,7 @@ func (c Config) input(environ []string) (in config.Input, warnings []config.Warn
 			in.Environ = append(in.Environ, entry)
 		}
 	}
-	for name, value := range map[string]any{"name": "kine", "quota-backend-bytes": -1, "max-request-bytes": maxRequestBytes} {
+	for name, value := range map[string]any{"name": "kine", "quota-backend-bytes": -1, "max-request-bytes": takeover.MaxRequestBytes} {
 		if !set[config.Variables(name)[0]] {
 			in.Args = append(in.Args, fmt.Sprint("--", name, "=", value))
 		}

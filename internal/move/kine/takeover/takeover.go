@@ -65,6 +65,9 @@ type tableAndStore struct {
 	newStore
 }
 
+// MaxRequestBytes is kine's limit on request size. A server with kine's data needs the same limit, because its objects may be that large.
+const MaxRequestBytes = 2 << 20
+
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
 // --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {

@@ -1,0 +1,72 @@
+package setupcmd_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/kinetest"
+)
+
+func (m *machine) putLarge() {
+	m.t.Helper()
+	m.stdin = strings.Repeat("x", 1_800_000)
+	m.client("put", "small", "v")
+	m.call("put", "large").want(m.t, 0)
+}
+
+func (m *machine) wantSettings(lines ...string) {
+	m.t.Helper()
+	settings := read(m.t, m.settings+"/keelson.yaml")
+	for _, line := range lines {
+		if !strings.Contains(settings, "\n"+line+"\n") {
+			m.t.Errorf("%s lacks the setting %q:\n%s", m.name, line, settings)
+		}
+	}
+}
+
+func TestInitKeepsTheLimitsOfKine(t *testing.T) {
+	t.Parallel()
+	kine, m := kinetest.File(t), inDir(t, "new")
+	kine.Fill(t, 3)
+	flags := []string{"--from=kine+sqlite:" + kine.File, "--yes", "--quiet-time=0s"}
+	m.init(flags...).want(t, 0)
+	m.wantSettings("max-request-bytes: 2097152", "quota-backend-bytes: -1")
+	m.init(flags...).want(t, 1, "has copied nothing")
+
+	// A run that continues an unfinished one has the limits only from the draft.
+	assert.OK(t, os.Rename(m.settings+"/keelson.yaml", m.settings+"/keelson.yaml.unfinished"))
+	m.init(flags...).want(t, 0)
+	m.serve()
+	m.putLarge()
+}
+
+func TestInitKeepsTheLimitsOfItsSource(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	old, backups := inDir(t, "old"), filepath.Join(t.TempDir(), "backups")
+	old.init("--backup-to", backups).want(t, 0)
+	limits, pki := []string{"max-request-bytes: 5000000", "max-txn-ops: 500", "quota-backend-bytes: 8000000000"}, old.state+"/pki/"
+	write(t, old.settings+"/keelson.yaml", with(read(t, old.settings+"/keelson.yaml"), limits...))
+	stop := old.serve()
+	old.putLarge()
+	for _, flags := range [][]string{
+		{"--from=https://" + old.address, "--cacert=" + pki + "ca.crt", "--cert=" + pki + "admin.crt", "--key=" + pki + "machine.key", "--quiet-time=0s"},
+		{"--standby-of=" + old.address, "--standby-cacert=" + pki + "ca.crt", "--standby-cert=" + pki + "admin.crt", "--standby-key=" + pki + "machine.key"},
+	} {
+		m := inDir(t, "new")
+		m.init(flags...).want(t, 0)
+		m.wantSettings(limits...)
+	}
+	stop()
+
+	// Files do not record the limits, but the server must accept what they hold.
+	for _, flags := range [][]string{{"--from", old.state + "/data"}, {"--from", backups}, {"--backup-to", backups, "--ca", pki + "ca-and-key.pem"}} {
+		m := inDir(t, "new")
+		m.init(flags...).want(t, 0, "max-request-bytes")
+		m.wantSettings("max-request-bytes: 3600010")
+	}
+}
