@@ -130,7 +130,7 @@ var allowed = map[string]string{
 		internal/status/bugreport internal/protocol/bugreportpb internal/cluster/sharedsettings internal/cluster/pki internal/cluster/trust
 		internal/cluster/equals internal/node/store internal/backup/restore internal/backup/source internal/node/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc internal/backup/destination`,
 	"internal/host":          "internal/backup/audit internal/protocol/healpb internal/status/health internal/status/reclaim internal/protocol/usagepb drivers etcdfile internal/cluster/equals/loss sqllog internal/host/admin internal/protocol/adminpb internal/backup/archive internal/backup/restore internal/backup/source sqllog/mvcc internal/host/catalog internal/host/catalogbackup internal/node/datastore internal/node/process server/config server/listen",
-	"internal/node/instance": "internal/node/process server/config",
+	"internal/node/instance": "internal/backup/archive/ship internal/node/process server/config",
 
 	"internal/backup/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
 
@@ -205,7 +205,7 @@ var allowed = map[string]string{
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
 		internal/node/process server server/config server/restore`,
-	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local
+	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local internal/move/kine/takeover
 		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
 		internal/cli/display internal/etcdclient internal/move/standby internal/backup/audit
