@@ -83,5 +83,10 @@ func (d *decoder) yaml(value []byte) ([]byte, error) {
 		return nil, err
 	}
 	object.GetObjectKind().SetGroupVersionKind(*kind)
-	return yaml.Marshal(object)
+	unknown, err := unknownFields(value, object)
+	if err != nil {
+		return nil, err
+	}
+	text, err := yaml.Marshal(object)
+	return append(text, unknown...), err
 }

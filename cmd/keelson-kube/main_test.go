@@ -3,11 +3,14 @@ package main
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	core "k8s.io/api/core/v1"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer/protobuf"
 )
 
@@ -59,5 +62,35 @@ func TestCutInput(t *testing.T) {
 		if err := serve(strings.NewReader(input), new(bytes.Buffer)); err == nil {
 			t.Errorf("%q: got no error", input)
 		}
+	}
+}
+
+// A newer Kubernetes may store fields that these types lack. A change to such a field must show in the YAML.
+func TestUnknownFields(t *testing.T) {
+	const unknownNumber = 900
+	field := func(number protowire.Number, content []byte) []byte {
+		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), content)
+	}
+	// The pod is encoded by hand, and lacks the empty fields that Kubernetes writes, as if it came from an older release too.
+	pod := func(inContainer, inSpec []byte) string {
+		containers := slices.Concat(field(2, field(1, []byte("first"))), field(2, append(field(1, []byte("second")), inContainer...)))
+		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: field(2, append(containers, inSpec...))}
+		encoded, err := stored.Marshal()
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := newDecoder().yaml(append([]byte("k8s\x00"), encoded...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	known := pod(nil, nil)
+	if strings.Contains(known, "keelsonUnknownFields") || pod(field(unknownNumber, nil), nil) != known {
+		t.Errorf("an object without unknown data is shown as\n%s", pod(field(unknownNumber, nil), nil))
+	}
+	got := pod(field(unknownNumber, []byte("new")), protowire.AppendVarint(protowire.AppendTag(nil, unknownNumber, protowire.VarintType), 7))
+	if rest, ok := strings.CutPrefix(got, known); !ok || !strings.HasSuffix(rest, "keelsonUnknownFields:\n  2.2[1].900: '\"new\"'\n  \"2.900\": \"7\"\n") {
+		t.Errorf("an object with unknown fields is shown as\n%s", got)
 	}
 }

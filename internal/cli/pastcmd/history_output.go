@@ -1,6 +1,7 @@
 package pastcmd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -41,7 +42,11 @@ func (c *historyOutput) show(ctx context.Context, item history.Item) error {
 	case c.query.Detail == history.WithPrevious && item.Previous == nil && change.Version > 1:
 		text += "# What it was before is not in the log any more.\n" + c.text(ctx, change)
 	case c.query.Detail == history.WithPrevious:
-		text += lineDiff(c.text(ctx, item.Previous), c.text(ctx, change))
+		hunks := lineDiff(c.text(ctx, item.Previous), c.text(ctx, change))
+		if hunks == "" && !bytes.Equal(item.Previous.GetValue(), change.Value) {
+			hunks = "# The value has changed in a part that is not shown.\n"
+		}
+		text += hunks
 	case c.format == formatYAML:
 		text = "# " + text + c.text(ctx, change) + "---\n"
 	}
