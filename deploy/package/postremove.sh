@@ -1,6 +1,7 @@
 # The data, the backups and the certificates always stay. So does the user who owns them.
-# So do the settings of "keelson init". Without them a new installation would refuse to serve those data.
-if [ "$1" = purge ] && ! installed_by_hand && ! grep -qsE '^[[:space:]]*(ETCD|KEELSON)_CONFIG_FILE=.*keelson\.yaml' $settings; then
+# So do settings other than the package's. Without them a new installation would serve those data with no TLS and no backup.
+edited() { grep -qsvE '^[[:space:]]*(#|$)|^ETCD_(LISTEN|ADVERTISE)_CLIENT_URLS=http://127\.0\.0\.1:2379$' $settings; }
+if [ "$1" = purge ] && ! installed_by_hand && ! edited; then
 	rm -f $settings
 	rmdir /etc/keelson 2>/dev/null || true
 fi
