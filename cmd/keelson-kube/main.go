@@ -8,6 +8,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -83,10 +84,13 @@ func (d *decoder) yaml(value []byte) ([]byte, error) {
 		return nil, err
 	}
 	object.GetObjectKind().SetGroupVersionKind(*kind)
-	unknown, err := unknownFields(value, object)
-	if err != nil {
-		return nil, err
-	}
 	text, err := yaml.Marshal(object)
-	return append(text, unknown...), err
+	// Kubernetes' decoders drop unknown fields without a word. The object is then smaller than what was stored.
+	var stored runtime.Unknown
+	if known, ok := object.(interface{ Size() int }); ok && stored.Unmarshal(bytes.TrimPrefix(value, []byte("k8s\x00"))) == nil {
+		if dropped := len(stored.Raw) - known.Size(); dropped > 0 {
+			text = fmt.Appendf(text, "keelsonLeftOut: %d bytes, in fields that keelson-kube does not know\n", dropped)
+		}
+	}
+	return text, err
 }

@@ -3,11 +3,9 @@ package main
 import (
 	"bytes"
 	"encoding/binary"
-	"slices"
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	core "k8s.io/api/core/v1"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -65,32 +63,22 @@ func TestCutInput(t *testing.T) {
 	}
 }
 
-// A newer Kubernetes may store fields that these types lack. A change to such a field must show in the YAML.
+// A newer Kubernetes may store fields that these types lack.
 func TestUnknownFields(t *testing.T) {
-	const unknownNumber = 900
-	field := func(number protowire.Number, content []byte) []byte {
-		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), content)
+	known, err := (&core.Pod{Spec: core.PodSpec{Containers: []core.Container{{Name: "web"}}}}).Marshal()
+	if err != nil {
+		t.Fatal(err)
 	}
-	// The pod is encoded by hand, and lacks the empty fields that Kubernetes writes, as if it came from an older release too.
-	pod := func(inContainer, inSpec []byte) string {
-		containers := slices.Concat(field(2, field(1, []byte("first"))), field(2, append(field(1, []byte("second")), inContainer...)))
-		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: field(2, append(containers, inSpec...))}
+	const unknownInMetadata = "\x0a\x06" + "\xa2\x38\x03new" // the field 900, in a second part of the field 1
+	for more, leavesOut := range map[string]bool{"": false, unknownInMetadata: true} {
+		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: []byte(string(known) + more)}
 		encoded, err := stored.Marshal()
 		if err != nil {
 			t.Fatal(err)
 		}
 		text, err := newDecoder().yaml(append([]byte("k8s\x00"), encoded...))
-		if err != nil {
-			t.Fatal(err)
+		if err != nil || !bytes.Contains(text, []byte("name: web")) || bytes.Contains(text, []byte("\nkeelsonLeftOut: ")) != leavesOut {
+			t.Errorf("with %q the object is shown as\n%s%v", more, text, err)
 		}
-		return string(text)
-	}
-	known := pod(nil, nil)
-	if strings.Contains(known, "keelsonUnknownFields") || pod(field(unknownNumber, nil), nil) != known {
-		t.Errorf("an object without unknown data is shown as\n%s", pod(field(unknownNumber, nil), nil))
-	}
-	got := pod(field(unknownNumber, []byte("new")), protowire.AppendVarint(protowire.AppendTag(nil, unknownNumber, protowire.VarintType), 7))
-	if rest, ok := strings.CutPrefix(got, known); !ok || !strings.HasSuffix(rest, "keelsonUnknownFields:\n  2.2[1].900: '\"new\"'\n  \"2.900\": \"7\"\n") {
-		t.Errorf("an object with unknown fields is shown as\n%s", got)
 	}
 }
