@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -176,7 +177,15 @@ func (c *initCommand) previewMigration(ctx context.Context, _ display.Printer, o
 	if len(plan.Lost) > 0 && !o.Accept {
 		return fmt.Errorf("%w (--yes accepts this): %s", migrate.ErrLoss, strings.Join(plan.Lost, "; "))
 	}
-	c.learnLimits(ctx, o.From, plan.Source)
+	switch o.From.Kind {
+	case migrate.Kine:
+		c.limits = limits{requestBytes: takeover.MaxRequestBytes, quota: -1}
+	case migrate.Endpoint:
+		client := o.Client.Options()
+		client.Endpoints, client.Machine = o.From.Where, c.p.Machine
+		c.askForLimits(ctx, client)
+	}
+	c.limits.fit(plan.Source.Largest, plan.Source.Bytes)
 	if c.dryRun { // the real copy prints its plan
 		c.p.Note(fmt.Sprintf("The data comes from %s: %s at revision %d.", c.source.title, units.Count(plan.Source.Keys, "key"), plan.Source.Revision))
 		c.p.Note(slices.Concat(plan.Lost, plan.Notes)...)

@@ -271,7 +271,9 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 	if c.source.from != "" {
 		c.file.section("keelson init took the data from " + strconv.Quote(c.source.identity()) + ".")
 	}
-	c.keepLimits()
+	if _, kept, found := strings.Cut(c.earlier.text, limitsHeading); found { // the source may be gone, and a run's text must not change
+		c.file.lines = append(c.file.lines, fixed(limitsHeading+strings.TrimSuffix(kept, "\n")))
+	}
 	return c.loadSettings()
 }
 
