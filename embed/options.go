@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -34,8 +35,9 @@ func (c *Config) options() (config.Options, error) {
 		return o, errors.New("TLS needs CertFile, KeyFile and CAFile")
 	}
 	if t.CertFile != "" { // detect a bad key pair now, before the takeover makes kine's table read-only
-		if _, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile); err != nil {
-			return o, fmt.Errorf("read CertFile and KeyFile: %w", err)
+		_, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile)
+		if err = cmp.Or(err, pemfile.Check(t.CertFile, t.KeyFile, t.CAFile, t.ClientCertFile)); err != nil {
+			return o, fmt.Errorf("read CertFile and KeyFile, and the other files in TLS: %w", err)
 		}
 	}
 	for _, w := range warnings {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
@@ -185,5 +186,24 @@ func TestUnusableCAFile(t *testing.T) {
 	_, _, err := Options{URL: "postgres://127.0.0.1/?sslmode=verify-full&sslrootcert=" + path}.parse()
 	if err == nil || !strings.Contains(err.Error(), "sslrootcert "+path+" has no readable BEGIN CERTIFICATE") {
 		t.Error(err)
+	}
+}
+
+func TestPartlyReadableTLSFile(t *testing.T) {
+	ca := testcert.Root("a")
+	key := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(key, []byte(ca.KeyPEM()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for param, whole := range map[string]string{"sslrootcert": ca.PEM(), "sslcrl": ca.RevocationList(), "sslkey=" + key + "&sslcert": ca.PEM()} {
+		for text, usable := range map[string]bool{whole: true, whole + whole[:99]: false} {
+			path := filepath.Join(t.TempDir(), "file")
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if _, _, err := (Options{URL: "postgres://127.0.0.1/?sslmode=require&" + param + "=" + path}).parse(); (err == nil) != usable {
+				t.Errorf("%s with %d of its blocks' bytes: got the error %v", param, len(text), err)
+			}
+		}
 	}
 }

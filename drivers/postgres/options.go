@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
@@ -142,6 +144,11 @@ func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	if err != nil {
 		// Drop the parser's error: it may show the password of a malformed URL.
 		return nil, nil, errors.New("cannot parse the database's URL: it must be postgres://user@host:port/database?parameter=value, or key=value pairs. It is not shown, because it may have a password")
+	}
+	if cc.TLSConfig != nil || slices.ContainsFunc(cc.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.TLSConfig != nil }) {
+		if err := pemfile.Check(o.parameter("sslrootcert"), o.parameter("sslcert")); err != nil {
+			return nil, nil, fmt.Errorf("the TLS files of the database's URL or environment cannot be used: %w", err)
+		}
 	}
 	if cc.ConnectTimeout == 0 {
 		cc.ConnectTimeout = 5 * time.Second

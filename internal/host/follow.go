@@ -40,7 +40,7 @@ func (h *Host) follow(ctx context.Context) error {
 func (h *Host) rereadTrust() error {
 	h.applying.Lock()
 	defer h.applying.Unlock()
-	next, err := h.trust.reread(h.settings.trust, true)
+	next, err := h.trust.reread(h.settings.trust)
 	if err == nil && next != h.trust {
 		h.trust = next
 		h.logger.Info("the CA files have changed")

@@ -21,7 +21,7 @@ type trustFiles struct {
 // trustPaths names those four files.
 type trustPaths struct{ clientCA, adminCA, crl, cert string }
 
-func readTrust(paths trustPaths) (*trustFiles, error) { return new(trustFiles).reread(paths, false) }
+func readTrust(paths trustPaths) (*trustFiles, error) { return new(trustFiles).reread(paths) }
 
 // trustFileError is the error of one file.
 type trustFileError struct {
@@ -31,8 +31,8 @@ type trustFileError struct {
 
 func (e *trustFileError) Unwrap() error { return e.error }
 
-// reread returns t itself if no file has changed. With whole set, it refuses a file that can be read only in part.
-func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
+// reread returns t itself if no file has changed.
+func (t *trustFiles) reread(paths trustPaths) (*trustFiles, error) {
 	next := new(trustFiles)
 	changed := false
 	sources := []struct {
@@ -61,9 +61,6 @@ func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
 			continue
 		}
 		f, err := pemfile.Read(s.path)
-		if err == nil && whole && !f.Same(t.files[i]) {
-			err = f.Damage()
-		}
 		if err != nil {
 			return nil, &trustFileError{s.path, fmt.Errorf("%s: %w", s.flag, err)}
 		}

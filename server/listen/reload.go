@@ -69,11 +69,6 @@ func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloa
 	if f.config, err = load(f.used); err != nil {
 		return nil, err
 	}
-	for _, file := range f.used {
-		if err := file.Damage(); err != nil {
-			f.log.Warn("a TLS file can be read only in part; that part is used", "error", err)
-		}
-	}
 	return f, nil
 }
 
@@ -154,7 +149,7 @@ func (f *reloader) reread(i int) (*pemfile.File, error) {
 	if err != nil || file.Same(f.used[i]) {
 		return f.used[i], err
 	}
-	return file, file.Damage() // reject a half-written file, even if some of its certificates are complete
+	return file, nil
 }
 
 func (f *reloader) use(files tlsFiles) error {

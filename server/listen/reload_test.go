@@ -2,6 +2,7 @@ package listen
 
 import (
 	"bytes"
+	"encoding/pem"
 	"log/slog"
 	"os"
 	"strings"
@@ -56,24 +57,30 @@ func TestHalfWrittenFiles(t *testing.T) {
 	}
 }
 
-// TestDamagedFromTheStart checks that the intact part of a truncated bundle is used, as in etcd. Other files must still reload.
-func TestDamagedFromTheStart(t *testing.T) {
+// The intact part of a revocation list would let a revoked client in, and that of a bundle would lock clients out.
+func TestPartlyReadableFileStopsTheStart(t *testing.T) {
 	a := newAuthority(t)
-	var log bytes.Buffer
 	o := a.options()
-	o.TrustedCAFile, o.Log = a.File("ca.crt"), slog.New(slog.NewTextHandler(&log, nil))
-	ca := content(t, o.TrustedCAFile)
-	if err := os.WriteFile(o.TrustedCAFile, append(ca, ca[:99]...), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	server := a.tls(o)
-	if !strings.Contains(log.String(), "can be read only in part") {
-		t.Errorf("the log has no warning about the truncated file: %s", log.String())
-	}
-	before := server.files.current()
-	a.Issue("server", "127.0.0.1")
-	if server.files.current() == before {
-		t.Errorf("the certificate is not renewed: %s", log.String())
+	o.TrustedCAFile, o.CRLFile = a.File("ca.crt"), a.File("crl")
+	a.Revoke()
+	for _, path := range []string{o.CertFile, o.TrustedCAFile, o.CRLFile} {
+		whole := content(t, path)
+		if path == o.CRLFile && whole[0] != '-' {
+			whole = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: whole})
+		}
+		for rest, usable := range map[string]bool{string(whole[:99]): false, "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n": false, "": true} {
+			if err := os.WriteFile(path, []byte(string(whole)+rest), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			_, serving := NewTLS(o)
+			_, dialing := LoadClientTLS(o, false)
+			if (serving == nil) != usable || (dialing == nil) != usable {
+				t.Errorf("%s ends with %q: got the errors %v and %v", path, rest, serving, dialing)
+			}
+		}
+		if err := os.WriteFile(path, whole, 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -42,7 +42,7 @@ func FuzzFile(f *testing.F) {
 			}
 			file, err := Read(path)
 			if err != nil {
-				t.Fatal(err)
+				return nil
 			}
 			if all, err := file.Certificates(x509.ExtKeyUsageServerAuth); (len(all) == 0) == (err == nil) {
 				t.Errorf("got %d certificates and error %v", len(all), err)

@@ -29,33 +29,44 @@ type File struct {
 	sum    [sha256.Size]byte
 	raw    []byte // the content if it is binary DER; otherwise nil
 	empty  bool
-	begun  int // number of BEGIN lines
 	blocks []*pem.Block
 }
 
 // derSequence is the first byte of every certificate, key and revocation list in DER.
 const derSequence = 0x30
 
-// Read reads a file. It does not check the content: the methods of File do that.
-func Read(path string) (*File, error) {
+// Read reads a file. It refuses one that is readable only in part, because the rest may revoke a client or vouch for one.
+// The methods of File check whether the content is of the right kind.
+func Read(path string) (*File, error) { return ReadAs(path, path) }
+
+// ReadAs is like Read, but errors about the content call the file name. It is for a path such as /proc/self/fd/9.
+func ReadAs(path, name string) (*File, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	f := &File{path: path, sum: sha256.Sum256(data)}
+	f := &File{path: name, sum: sha256.Sum256(data)}
 	text := normalize(data)
 	f.empty = len(text) == 0
 	if bytes.HasPrefix(data, []byte{derSequence}) && !utf8.Valid(data) {
 		f.raw = data
 	}
-	f.begun = bytes.Count(text, []byte("\n-----BEGIN "))
-	for rest := text; ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return f, nil
-		}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		f.blocks = append(f.blocks, block)
+		if isCertificate(block) {
+			der, _ := splitTrust(block, x509.ExtKeyUsageAny)
+			if _, err := x509.ParseCertificate(der); err != nil {
+				return nil, fmt.Errorf("%s: the certificate in PEM block %d cannot be read, so replace or remove it: %w", name, len(f.blocks), err)
+			}
+		}
 	}
+	// pem.Decode skips a damaged block. It leaves a marker without a block, or the start of a marker at the end of the file.
+	begin, end := []byte("\n-----BEGIN "), []byte("\n-----END ")
+	cutInMarker := !f.empty && f.raw == nil && bytes.HasPrefix(begin, text[bytes.LastIndexByte(text, '\n'):])
+	if cutInMarker || max(bytes.Count(text, begin), bytes.Count(text, end)) > len(f.blocks) {
+		return nil, fmt.Errorf("%s: %w", name, ErrDamaged)
+	}
+	return f, nil
 }
 
 // normalize converts data to UTF-8 without a byte-order mark. In the result, each line is trimmed and starts with a newline.
@@ -90,14 +101,6 @@ func (f *File) Same(other *File) bool {
 	return f.sum == other.sum
 }
 
-// Damage returns ErrDamaged if the file has an unreadable PEM block. The other blocks remain usable.
-func (f *File) Damage() error {
-	if f != nil && f.begun > len(f.blocks) {
-		return fmt.Errorf("%s: %w", f.path, ErrDamaged)
-	}
-	return nil
-}
-
 // missing returns the error for a file that lacks the wanted content. The error describes the actual content.
 func (f *File) missing(wanted string) error {
 	has := "it has no PEM block, which begins with -----BEGIN"
@@ -114,8 +117,6 @@ func (f *File) missing(wanted string) error {
 		has = "it is binary (DER or PKCS #12) but must be PEM; openssl can convert it"
 	case len(kinds) > 0:
 		has = "it has " + strings.Join(kinds, ", ")
-	case f.begun > 0:
-		return f.Damage()
 	}
 	return fmt.Errorf("%s: no %s: %s", f.path, wanted, has)
 }
@@ -141,31 +142,39 @@ func (f *File) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
 
 // Certificates returns the certificates that may have the given use, in the file's order. It fails if there is none.
 func (f *File) Certificates(use x509.ExtKeyUsage) (all []*x509.Certificate, _ error) {
-	var unusable error
+	distrusted := false
 	for _, block := range f.blocks {
 		if !isCertificate(block) {
 			continue
 		}
 		der, trusted := splitTrust(block, use)
 		if !trusted {
-			unusable = errors.New("the trust data of its certificates exclude this use")
+			distrusted = true
 			continue
 		}
-		cert, err := x509.ParseCertificate(der)
-		if err != nil {
-			// One unparsable certificate must not invalidate the rest of a bundle.
-			unusable = err
-			continue
-		}
+		cert, _ := x509.ParseCertificate(der) // Read has checked it
 		all = append(all, cert)
 	}
 	switch {
 	case len(all) > 0:
 		return all, nil
-	case unusable != nil:
-		return nil, fmt.Errorf("%s: no usable certificates: %w", f.path, unusable)
+	case distrusted:
+		return nil, fmt.Errorf("%s: no usable certificates: the trust data of its certificates exclude this use", f.path)
 	}
 	return nil, f.missing("certificates")
+}
+
+// Check returns an error if one of the files is readable only in part. It is for files that a library reads, which would use that part.
+// Check leaves a missing file to the library, and also a pipe, which can be read only once.
+func Check(paths ...string) error {
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+			if _, err := Read(path); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func isCertificate(b *pem.Block) bool {

@@ -99,18 +99,31 @@ func TestAuthorities(t *testing.T) {
 		"X509 CERTIFICATE":           slices.Concat(block("X509 CERTIFICATE", a.Raw), two),
 		"TRUSTED, without data":      slices.Concat(block("TRUSTED CERTIFICATE", a.Raw), two),
 		"a revocation list and keys": slices.Concat(one, block("X509 CRL", []byte{1}), block("DH PARAMETERS", []byte{1}), block("PRIVATE KEY", []byte{1}), two),
-		"one that Go does not read":  slices.Concat(one, block("CERTIFICATE", []byte{0x30, 0}), two),
 	} {
 		if got := trusts(t, data, x509.ExtKeyUsageClientAuth, a, b); !slices.Equal(got, []bool{true, true}) {
 			t.Errorf("%s: trusted = %v, want both true", what, got)
 		}
 	}
-	cut := read(t, both[:len(both)-40])
-	if err := cut.Damage(); !errors.Is(err, ErrDamaged) {
-		t.Errorf("truncated file: got %v, want ErrDamaged", err)
+}
+
+// TestPartOfAFileIsRefused cuts a file at each byte of its second block, and spoils that block in other ways.
+func TestPartOfAFileIsRefused(t *testing.T) {
+	ca := testcert.Root("a")
+	cert, list := ca.PEM(), ca.RevocationList(ca.Client("1").Certificate)
+	files := []string{cert[40:] + cert, cert + string(block("CERTIFICATE", []byte{0x30, 0})), list + strings.Replace(list, "\nM", "\n?", 1)}
+	for _, whole := range []string{cert, list} {
+		for n := 1; n < len(strings.TrimSpace(whole)); n++ {
+			files = append(files, whole+whole[:n])
+		}
 	}
-	if err := read(t, both).Damage(); err != nil {
-		t.Error(err)
+	path := write(t, nil)
+	for _, text := range files {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Read(path); err == nil || !strings.Contains(err.Error(), path) {
+			t.Fatalf("got %v, want an error that names the file, for:\n%s", err, text)
+		}
 	}
 }
 
@@ -206,7 +219,7 @@ func TestMessages(t *testing.T) {
 		{"cut off", string(certPEM[:99]), string(keyPEM), "cut off"},
 		{"another's", string(certPEM), testcert.Root("b").KeyPEM(), "does not match"},
 	} {
-		_, err := KeyPair(read(t, []byte(c.cert)), read(t, []byte(c.key)))
+		_, err := LoadKeyPair(write(t, []byte(c.cert)), write(t, []byte(c.key)))
 		if err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "file.pem") {
 			t.Errorf("%s: got %v, want an error that names the file and the problem", c.what, err)
 		}

@@ -103,7 +103,7 @@ func (s *storeSettings) read() (*adminpb.StoreSettings, error) {
 		return nil, command.UsageError("--server-cert-file and --server-key-file must be given together")
 	}
 	if s.caFile != "" {
-		file, err := readWholePEM(s.caFile)
+		file, err := readSmallPEM(s.caFile)
 		var certs []*x509.Certificate
 		if err == nil {
 			certs, err = file.Certificates(x509.ExtKeyUsageClientAuth)
@@ -124,10 +124,10 @@ func (s *storeSettings) read() (*adminpb.StoreSettings, error) {
 }
 
 func (s *storeSettings) readKeyPair(out *adminpb.StoreSettings) error {
-	cert, err := readWholePEM(s.certFile)
+	cert, err := readSmallPEM(s.certFile)
 	key := cert
 	if err == nil && s.keyFile != s.certFile {
-		key, err = readWholePEM(s.keyFile)
+		key, err = readSmallPEM(s.keyFile)
 	}
 	if err != nil {
 		return err
@@ -144,16 +144,12 @@ func (s *storeSettings) readKeyPair(out *adminpb.StoreSettings) error {
 	return err
 }
 
-// readWholePEM reads a file in which no block is damaged.
-func readWholePEM(path string) (*pemfile.File, error) {
+// readSmallPEM reads a file that is small enough for the catalog.
+func readSmallPEM(path string) (*pemfile.File, error) {
 	if info, err := os.Stat(path); err == nil && info.Size() > maxPEMFile {
 		return nil, fmt.Errorf("%s is larger than 1 MiB: give a file with only certificates or a key, in PEM", path)
 	}
-	file, err := pemfile.Read(path)
-	if err != nil {
-		return nil, err
-	}
-	return file, file.Damage()
+	return pemfile.Read(path)
 }
 
 func asPEM(kind string, der []byte) string {

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3discovery"
 
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/server/membership"
 )
 
@@ -49,6 +50,9 @@ func Find(ctx context.Context, o Options, logger *slog.Logger) (string, error) {
 // byService registers this member at the discovery service, and waits for the others.
 func byService(o Options, logger *slog.Logger) (string, error) {
 	d := o.Service
+	if err := pemfile.Check(d.CertFile, d.TrustedCAFile); err != nil {
+		return "", fmt.Errorf("read the files for --discovery-cert and --discovery-cacert: %w", err)
+	}
 	logger.Info("waiting for the other members at the discovery service", "discovery-endpoints", d.Endpoints, "discovery-token", d.Token)
 	id := membership.MemberID(o.PeerURLs.Strings(), d.Token)
 	self := types.URLsMap{o.Name: types.URLs(o.PeerURLs)}

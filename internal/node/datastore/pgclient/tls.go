@@ -2,6 +2,7 @@ package pgclient
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -13,6 +14,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // applyTLS applies the limits of the TLS version, and the revocation lists.
@@ -86,7 +89,7 @@ func (p params) revocationLists() (lists []*x509.RevocationList, err error) {
 // readLists reads a PEM file with at least one revocation list.
 func readLists(file string) (lists []*x509.RevocationList, err error) {
 	text, err := os.ReadFile(file)
-	if err != nil {
+	if err = cmp.Or(err, pemfile.Check(file)); err != nil {
 		return nil, err
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
