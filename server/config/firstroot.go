@@ -13,9 +13,9 @@ const initialRootPassword = "initial-root-password-file"
 func (f *flags) firstRoot(o *Options) {
 	g := f.begin("Keelson's own: authentication")
 	g.own, g.security = true, true
-	f.text(&o.InitialRootPasswordFile, initialRootPassword, "A file with a password of up to 72 bytes. If the store has never had a user or a role, the "+
-		"server creates the user root with this password and enables authentication before it serves clients. "+
-		"Any other store is left unchanged, and the server logs a warning if authentication is off or root has a different password.")
+	f.text(&o.InitialRootPasswordFile, initialRootPassword, "A file with root's password, of up to 72 bytes. If authentication is off at a start, the "+
+		"server enables it before it serves clients, and creates the user root if that is missing. "+
+		"The flag never changes a password: if authentication is off and root has a different password, the server serves no clients.")
 }
 
 // validateFirstRoot refuses a cluster that could never admit a member. It must run after validatePeers.

@@ -58,9 +58,6 @@ func (u *User) Has(role string) bool {
 	return found
 }
 
-// AuthUntouched reports whether the store has never had a user, a role or authentication.
-func (ix *Index) AuthUntouched() bool { return ix.AuthRev == 1 && !ix.AuthEnabled() }
-
 // User returns the user with this name, or nil.
 func (ix *Index) User(name string) *User {
 	u, _ := ix.users.get(name)

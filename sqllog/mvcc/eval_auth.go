@@ -15,8 +15,8 @@ import (
 // EnableAuth turns authentication on. If authentication is already on but has no token key, the request sets the key.
 type EnableAuth struct{ TokenKey []byte }
 
-// FirstRoot is an internal request that creates the user root with the role root, and turns authentication on. It does nothing unless
-// Index.AuthUntouched is true. The response is nil.
+// FirstRoot is an internal request that turns authentication on. It first creates the user root and the role root, as far as they
+// are missing. An existing user keeps its password. The request does nothing if authentication is on. The response is nil.
 type FirstRoot struct {
 	EnableAuth
 	// Hash is the hash of the password.
@@ -88,14 +88,21 @@ func (ev *evaluator) enableAuth(r *EnableAuth) error {
 }
 
 func (ev *evaluator) firstRoot(r *FirstRoot) error {
-	if !ev.b.ix.AuthUntouched() {
+	if ev.b.ix.AuthEnabled() {
 		return nil
 	}
-	if err := ev.writeRole(&authpb.Role{Name: []byte(RootName)}, ev.nextAuth()); err != nil {
-		return err
+	if ev.b.ix.Role(RootName) == nil {
+		if err := ev.writeRole(&authpb.Role{Name: []byte(RootName)}, ev.nextAuth()); err != nil {
+			return err
+		}
 	}
-	root := &authpb.User{Name: []byte(RootName), Password: r.Hash, Roles: []string{RootName}, Options: new(authpb.UserAddOptions)}
-	if err := ev.writeUser(root, ev.nextAuth()); err != nil {
+	var err error
+	if ev.b.ix.User(RootName) == nil {
+		err = ev.writeUser(&authpb.User{Name: []byte(RootName), Password: r.Hash, Roles: []string{RootName}, Options: new(authpb.UserAddOptions)}, ev.nextAuth())
+	} else {
+		err = ev.userGrantRole(&pb.AuthUserGrantRoleRequest{User: RootName, Role: RootName})
+	}
+	if err != nil {
 		return err
 	}
 	return ev.enableAuth(&r.EnableAuth)

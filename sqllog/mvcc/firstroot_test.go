@@ -8,19 +8,20 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-func TestFirstRootActsOnlyOnAnUntouchedStore(t *testing.T) {
+func TestFirstRootTurnsAuthenticationOn(t *testing.T) {
 	first := func(hash string) *FirstRoot { return &FirstRoot{EnableAuth: *NewEnableAuth(), Hash: []byte(hash)} }
 	for name, c := range map[string]struct {
 		before []any
 		hash   string // root's in the end
-		on     bool
 	}{
-		"empty":        {nil, "new", true},
-		"keys":         {[]any{&pb.PutRequest{Key: []byte("k")}}, "new", true},
-		"twice":        {[]any{first("old")}, "old", true},
-		"turned off":   {[]any{first("old"), &DisableAuth{}}, "old", false},
-		"root deleted": {[]any{first("old"), &DisableAuth{}, &pb.AuthUserDeleteRequest{Name: RootName}, &pb.AuthRoleDeleteRequest{Role: RootName}}, "", false},
-		"another user": {[]any{&pb.AuthUserAddRequest{Name: "ann"}}, "", false},
+		"empty":        {nil, "new"},
+		"keys":         {[]any{&pb.PutRequest{Key: []byte("k")}}, "new"},
+		"twice":        {[]any{first("old")}, "old"},
+		"turned off":   {[]any{first("old"), &DisableAuth{}}, "old"},
+		"root deleted": {[]any{first("old"), &DisableAuth{}, &pb.AuthUserDeleteRequest{Name: RootName}, &pb.AuthRoleDeleteRequest{Role: RootName}}, "new"},
+		"another user": {[]any{&pb.AuthUserAddRequest{Name: "ann"}}, "new"},
+		"a role":       {[]any{&pb.AuthRoleAddRequest{Name: "app"}}, "new"},
+		"no role root": {[]any{&pb.AuthUserAddRequest{Name: RootName, HashedPassword: "b2xk"}}, "old"},
 	} {
 		requests, env := append(c.before, first("new")), Env{}
 		for range requests {
@@ -36,8 +37,8 @@ func TestFirstRootActsOnlyOnAnUntouchedStore(t *testing.T) {
 		if root := ix.User(RootName); root != nil && root.Has(RootName) && ix.Role(RootName) != nil {
 			hash = string(root.Password)
 		}
-		if hash != c.hash || ix.AuthEnabled() != c.on || (len(ix.TokenKey()) > 0) != c.on || ix.AuthUntouched() {
-			t.Errorf("%s: got the hash %q and authentication %v, want %q and %v", name, hash, ix.AuthEnabled(), c.hash, c.on)
+		if hash != c.hash || !ix.AuthEnabled() || len(ix.TokenKey()) == 0 {
+			t.Errorf("%s: got the hash %q and authentication %v, want %q and true", name, hash, ix.AuthEnabled(), c.hash)
 		}
 	}
 }

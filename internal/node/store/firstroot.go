@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,15 +21,18 @@ import (
 
 // firstRoot implements Auth.InitialRootPassword. These rules hold:
 //
-//  1. The server answers no client, and is not ready, while its index has never had a user or a role.
-//  2. One request creates root and turns authentication on. So a crash leaves all of it or nothing. The evaluator ignores the request
-//     once the store has had a user or a role. So any number of servers may send it, and it never undoes an operator's change.
-//  3. The server warns whenever it finds that the password is not in force.
+//  1. After a start the server answers no client, and is not ready, until its index has authentication on.
+//  2. One request creates root if necessary, and turns authentication on. So a crash leaves all of it or nothing. The evaluator ignores
+//     the request while authentication is on, so any number of servers may send it.
+//  3. No password is ever changed. If root exists with another one, the server sends no request, because that could lock everybody out.
 type firstRoot struct {
 	*Store
-	admit   chan struct{}         // closed when rule 1 no longer holds the clients back
-	why     atomic.Pointer[error] // what the clients wait for
-	changed chan struct{}         // capacity 1; users, roles or authentication have changed
+	admit chan struct{}         // closed when rule 1 no longer holds the clients back
+	why   atomic.Pointer[error] // what the clients wait for
+
+	// Only run uses these fields. They have the last comparison with the password, because a comparison is slow.
+	compared []byte
+	same     bool
 }
 
 // An attempt to create root may take firstRootTimeout. The next one follows after firstRootRetry.
@@ -40,24 +44,18 @@ const (
 var errNoFirstRoot = errors.New("this server serves no clients until it has turned authentication on, as --initial-root-password-file asks")
 
 func (s *Store) newFirstRoot() *firstRoot {
-	r := &firstRoot{Store: s, admit: make(chan struct{}), changed: make(chan struct{}, 1)}
+	r := &firstRoot{Store: s, admit: make(chan struct{})}
 	r.why.Store(&errNoFirstRoot)
 	return r
 }
 
 // attach is called when the index has been loaded.
 func (r *firstRoot) attach() {
-	if r.Data.Index().AuthUntouched() {
+	if !r.Data.Index().AuthEnabled() {
 		r.logger.Info(errNoFirstRoot.Error())
 		return
 	}
 	close(r.admit)
-}
-
-func (r *firstRoot) observe(u sqllog.Update) {
-	if u.AuthAt != 0 {
-		wait.Nudge(r.changed)
-	}
 }
 
 // AwaitAdmission waits until the front may accept clients. It reports false if ctx ends first. Probes and metrics need not wait.
@@ -86,8 +84,8 @@ func (r *firstRoot) pending() error {
 	return *r.why.Load()
 }
 
-// run creates root if necessary, calls ready, and then warns until ctx ends. The server must have been announced: before that, it may
-// not know the other servers.
+// run turns authentication on if necessary, calls ready, and returns when ctx ends. The server must have been announced: before that,
+// it may not know the other servers.
 func (r *firstRoot) run(ctx context.Context, ready func()) error {
 	if r.pending() != nil {
 		if err := r.establish(ctx); err != nil || ctx.Err() != nil {
@@ -96,11 +94,12 @@ func (r *firstRoot) run(ctx context.Context, ready func()) error {
 		close(r.admit)
 	}
 	ready()
-	r.watch(ctx)
+	r.reportPassword(ctx)
+	<-ctx.Done()
 	return nil
 }
 
-// establish tries until the store has had a user or a role, or ctx ends.
+// establish tries until authentication is on, or ctx ends.
 func (r *firstRoot) establish(ctx context.Context) error {
 	cost := r.opts.Auth.BcryptCost
 	if cost > bcrypt.MaxCost { // bcrypt itself replaces a cost that is too low
@@ -113,7 +112,7 @@ func (r *firstRoot) establish(ctx context.Context) error {
 	var failing reminder.Reminder
 	for {
 		err := r.attempt(ctx, hash)
-		if !r.Data.Index().AuthUntouched() || ctx.Err() != nil {
+		if r.Data.Index().AuthEnabled() || ctx.Err() != nil {
 			return nil
 		}
 		if err != nil {
@@ -130,8 +129,11 @@ func (r *firstRoot) establish(ctx context.Context) error {
 func (r *firstRoot) attempt(ctx context.Context, hash []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, firstRootTimeout)
 	defer cancel()
-	if ix, err := r.Data.Linearizable(ctx); err != nil || !ix.AuthUntouched() {
+	switch ix, err := r.Data.Linearizable(ctx); {
+	case err != nil || ix.AuthEnabled():
 		return err
+	case ix.User(mvcc.RootName) != nil && !r.rootHasPassword(ix):
+		return errors.New("the user root exists with another password, or with none: put root's password into the file, and restart this server")
 	}
 	if err := r.mayEnableAuth(ctx); err != nil {
 		return err
@@ -151,19 +153,35 @@ func (r *firstRoot) attempt(ctx context.Context, hash []byte) error {
 	case err != nil:
 		return err
 	case status.Code(a.Err) == codes.Unimplemented:
-		return errors.New("the leader runs an older version: upgrade it too")
+		return errOldLeader
 	case a.Err != nil:
 		return errors.New(status.Convert(a.Err).Message())
 	default:
-		return r.Data.Await(ctx, a.Position)
+		// The caller ignores the error if authentication is on now. A leader with 0.6 ignores the request if the store has had users.
+		return cmp.Or(r.Data.Await(ctx, a.Position), errOldLeader)
 	}
+}
+
+var errOldLeader = errors.New("the leader runs an older version: upgrade it too")
+
+// rootHasPassword reports whether root exists, and has the password in the file.
+func (r *firstRoot) rootHasPassword(ix *mvcc.Index) bool {
+	var hash []byte
+	if root := ix.User(mvcc.RootName); root != nil {
+		hash = root.Password
+	}
+	if !bytes.Equal(hash, r.compared) {
+		r.compared = hash
+		r.same = bcrypt.CompareHashAndPassword(hash, []byte(r.opts.Auth.InitialRootPassword)) == nil
+	}
+	return r.same
 }
 
 // FirstRootMethod names the call with which a follower asks the leader for AddFirstRoot. The request is the hash.
 const FirstRootMethod = "/keelson.peer.v1.Peer/FirstRoot"
 
-// AddFirstRoot creates the user root and turns authentication on, unless the store has had a user or a role. hash is bcrypt's hash of
-// the password. It is a write, so it fails on a Raft follower.
+// AddFirstRoot turns authentication on, and creates the user root if it is missing. hash is bcrypt's hash of the password.
+// It is a write, so it fails on a Raft follower.
 func AddFirstRoot(ctx context.Context, data *sqllog.Store, hash []byte) error {
 	if _, err := bcrypt.Cost(hash); err != nil {
 		return errors.New("the initial password of root is not hashed with bcrypt")
@@ -176,46 +194,19 @@ func AddFirstRoot(ctx context.Context, data *sqllog.Store, hash []byte) error {
 // rootReadRetry is the pause after a failed read of the users.
 const rootReadRetry = time.Second
 
-// watch logs whether the password is in force: at the start, and whenever that changes.
-func (r *firstRoot) watch(ctx context.Context) {
-	var last string
-	var compared []byte // the last hash that was compared with the password, because a comparison is slow
-	var same bool
+// reportPassword logs whether root has the password in the file, with which the commands and the chart's hooks log in.
+func (r *firstRoot) reportPassword(ctx context.Context) {
 	for ctx.Err() == nil {
-		ix, err := r.Data.Linearizable(ctx) // a member that catches up must not judge an old state
-		if err != nil {
+		switch ix, err := r.Data.Linearizable(ctx); { // a member that catches up must not judge an old state
+		case err != nil:
 			wait.Sleep(ctx, rootReadRetry)
-			continue
-		}
-		var hash []byte
-		if root := ix.User(mvcc.RootName); root != nil {
-			hash = root.Password
-		}
-		if !bytes.Equal(hash, compared) {
-			compared = hash
-			same = bcrypt.CompareHashAndPassword(hash, []byte(r.opts.Auth.InitialRootPassword)) == nil
-		}
-		log := r.logger.Warn
-		text := ""
-		var advice []any
-		switch {
-		case !ix.AuthEnabled():
-			text = "authentication is OFF, although --initial-root-password-file is given: the flag acts only on a store that never had a user or a role"
-			advice = []any{"advice", "make sure that the user root exists and has the role root, and run 'etcdctl auth enable'. Or remove the flag"}
-		case !same:
-			text = "the password in --initial-root-password-file is not root's password: the flag never changes a password"
-			advice = []any{"advice", "set it with 'etcdctl user passwd root'. Or put root's password into the file, which is read at the next start"}
+		case r.rootHasPassword(ix):
+			r.logger.Info("root has the password in --initial-root-password-file")
+			return
 		default:
-			log = r.logger.Info
-			text = "authentication is on, and root has the password in --initial-root-password-file"
-		}
-		if text != last {
-			last = text
-			log(text, advice...)
-		}
-		select {
-		case <-r.changed:
-		case <-ctx.Done():
+			r.logger.Warn("the password in --initial-root-password-file is not root's password: the flag never changes a password",
+				"advice", "set it with 'etcdctl user passwd root'. Or put root's password into the file, which is read at the next start")
+			return
 		}
 	}
 }

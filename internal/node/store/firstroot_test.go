@@ -28,7 +28,6 @@ import (
 const (
 	inForce       = "root has the password in"
 	otherPassword = "is not root's password"
-	authOff       = "authentication is OFF"
 )
 
 func rootFlag(t *testing.T, password string) string {
@@ -65,7 +64,7 @@ func earlyRead(t *testing.T, url string) (check func()) {
 	}
 }
 
-func TestFirstRootNeverUndoesAChange(t *testing.T) {
+func TestFirstRootNeverChangesAPassword(t *testing.T) {
 	t.Parallel()
 	m, ctx := nt.NewMembers(t, 1), await.Context(t)
 	s := beginMember(t, m, 0, rootFlag(t, "root"))
@@ -75,7 +74,6 @@ func TestFirstRootNeverUndoesAChange(t *testing.T) {
 	root := nt.ClientAs(t, "root", m.Clients[0])
 	_, err := root.UserChangePassword(ctx, "root", "other")
 	assert.OK(t, err)
-	awaitLog(t, s, otherPassword)
 	assert.OK(t, s.Stop())
 
 	s = beginMember(t, m, 0, rootFlag(t, "hush-hush"), "--log-level=debug")
@@ -85,13 +83,31 @@ func TestFirstRootNeverUndoesAChange(t *testing.T) {
 	login := nt.Must[*pb.AuthenticateResponse](t)(auth.Authenticate(ctx, &pb.AuthenticateRequest{Name: "root", Password: "other"}))
 	_, err = auth.AuthDisable(nt.WithToken(ctx, login.Token), &pb.AuthDisableRequest{})
 	assert.OK(t, err)
-	awaitLog(t, s, authOff)
 	assert.OK(t, s.Stop())
 	assert.Equal(t, strings.Contains(s.Log.String(), "hush"), false)
 
+	// Nobody may know root's password, so authentication could lock everybody out. The server serves nobody instead.
+	s = beginMember(t, m, 0, rootFlag(t, "wrong"))
+	awaitLog(t, s, "root exists with another password")
+	assert.Equal(t, s.Log.Has("ready to serve client requests") == nil, false)
+	assert.OK(t, s.Stop())
+
 	s = beginMember(t, m, 0, rootFlag(t, "other"))
-	awaitLog(t, s, authOff)
-	assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), false)
+	assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
+}
+
+func TestFirstRootOnAStoreWithARole(t *testing.T) {
+	t.Parallel()
+	m := nt.NewMembers(t, 1)
+	s := beginMember(t, m, 0)
+	_, err := nt.ClientAs(t, "", s.Ready(t).Address()).RoleAdd(await.Context(t), "app")
+	assert.OK(t, errors.Join(err, s.Stop()))
+
+	s = beginMember(t, m, 0, rootFlag(t, "root"))
+	assert.OK(t, s.Opened(t))
+	earlyRead(t, m.Clients[0])()
+	_, err = nt.ClientAs(t, "root", m.Clients[0]).RoleGet(await.Context(t), "app")
+	assert.OK(t, err)
 }
 
 func TestFirstRootWaitsForAllMembers(t *testing.T) {
@@ -193,5 +209,5 @@ func TestFirstRootWithPeers(t *testing.T) {
 	assert.OK(t, s.Opened(t))
 	earlyRead(t, m.Clients[2])()
 	awaitLog(t, s, inForce)
-	assert.Equal(t, strings.Contains(s.Log.String(), authOff), false)
+	assert.Equal(t, strings.Contains(s.Log.String(), otherPassword), false)
 }
