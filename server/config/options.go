@@ -225,7 +225,7 @@ type Options struct {
 	AuthToken    string `json:"auth-token"`
 	AuthTokenTTL uint   `json:"auth-token-ttl"`
 	BcryptCost   uint   `json:"bcrypt-cost"`
-	// InitialRootPasswordFile names a file with the password that root gets in a store that never had a user or a role.
+	// InitialRootPasswordFile makes each start turn authentication on. A new user root gets the password in this file.
 	// The option exists only in Keelson.
 	InitialRootPasswordFile string `json:"initial-root-password-file"`
 
@@ -233,7 +233,7 @@ type Options struct {
 	EnablePprof bool `json:"enable-pprof"`
 	// Metrics is MetricsBasic or MetricsExtensive; the latter adds histograms of the RPCs.
 	Metrics string `json:"metrics"`
-	// MetricsNamePrefixes makes /metrics name prefixes of keys even while authentication is on. The option exists only in Keelson.
+	// MetricsNamePrefixes makes /metrics name prefixes of keys for every reader. The option exists only in Keelson.
 	MetricsNamePrefixes bool `json:"metrics-name-prefixes"`
 
 	// EnableDistributedTracing sends spans to the OpenTelemetry collector at DistributedTracingAddress. The program must import package

@@ -71,6 +71,8 @@ type Options struct {
 	Members Members
 	// Metrics provides the data for /metrics. Nil disables the endpoint.
 	Metrics *prometheus.Registry
+	// ClientPage replaces Metrics as the data for /metrics on the client URLs, and MetricsPage on the metrics URLs. Optional.
+	ClientPage, MetricsPage prometheus.Gatherer
 	// Gateway serves /v3/ and /v3beta/. Nil disables these endpoints.
 	Gateway http.Handler
 	// Answers is the budget of the gRPC server behind Gateway. A large answer stays in it until the HTTP client has it. Optional.
@@ -115,7 +117,7 @@ func (a *API) Client() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/version", a.version)
 	mux.HandleFunc("/debug/vars", a.vars)
-	a.observe(mux)
+	a.observe(mux, a.o.ClientPage)
 	if a.o.Gateway != nil {
 		mux.Handle("/v3/", a.webSockets(a.relayed(a.o.Gateway)))
 	}
@@ -128,7 +130,7 @@ func (a *API) Client() http.Handler {
 // Metrics returns the handler for metrics URLs. It checks neither host nor origin.
 func (a *API) Metrics() http.Handler {
 	mux := http.NewServeMux()
-	a.observe(mux)
+	a.observe(mux, a.o.MetricsPage)
 	return mux
 }
 
@@ -142,10 +144,10 @@ func (a *API) Peer() http.Handler {
 	return mux
 }
 
-func (a *API) observe(mux *http.ServeMux) {
+func (a *API) observe(mux *http.ServeMux, page prometheus.Gatherer) {
 	a.health(mux)
 	if a.o.Metrics != nil {
-		mux.Handle("/metrics", promhttp.InstrumentMetricHandler(a.o.Metrics, promhttp.HandlerFor(a.o.Metrics, promhttp.HandlerOpts{})))
+		mux.Handle("/metrics", promhttp.InstrumentMetricHandler(a.o.Metrics, promhttp.HandlerFor(cmp.Or[prometheus.Gatherer](page, a.o.Metrics), promhttp.HandlerOpts{})))
 	}
 }
 

@@ -135,6 +135,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		server:          serverOptionsOf(&a.opts, a.host),
 		web:             a.webOptions(o.Shared.Answers),
 		enableGateway:   a.opts.EnableGRPCGateway,
+		guardedMetrics:  protectionOf(a.opts.ClientTLS, a.opts.ListenMetricsURLs) >= protectionOf(a.opts.ClientTLS, a.opts.ListenClientURLs),
 		maxRequestBytes: int(min(a.opts.MaxRequestBytes, math.MaxInt)),
 		bugReport:       a.bugReport(&o),
 	}

@@ -23,6 +23,7 @@ type front struct {
 	server          listen.ServerOptions // for each endpoint
 	web             httpapi.Options      // without the gateway
 	enableGateway   bool
+	guardedMetrics  bool // the metrics URLs are as protected as the client URLs
 	maxRequestBytes int
 	bugReport       bugreportpb.BugReportServer
 
@@ -61,6 +62,9 @@ func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 	}
 	if f.enableGateway {
 		f.web.Gateway = f.gateway
+	}
+	if f.web.ClientPage = f.store.Prefixes.ForClients(f.metrics); f.guardedMetrics {
+		f.web.MetricsPage = f.web.ClientPage
 	}
 	web, err := httpapi.New(f.web)
 	if err != nil {

@@ -67,6 +67,24 @@ func (s tlsSettings) forClients(urls []url.URL) (*listen.TLS, error) {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
+// protectionOf ranks the least protected of the URLs. A higher rank lets fewer connect.
+func protectionOf(t config.TLS, urls config.URLs) int {
+	const anybody, thisMachine, socketUsers, certified = 0, 1, 2, 3
+	least := certified
+	for _, u := range urls {
+		switch {
+		case secure(u) && (t.ClientCertAuth || t.TrustedCAFile != ""):
+		case u.Scheme == "unix" || u.Scheme == "unixs":
+			least = min(least, socketUsers)
+		case u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback():
+			least = min(least, thisMachine)
+		default:
+			return anybody
+		}
+	}
+	return least
+}
+
 func selfSigns(t config.TLS) bool { return t.AutoTLS && t.Empty() }
 
 // certifiedHost returns the name that the certificate at a URL must have, or "".

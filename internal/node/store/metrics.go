@@ -44,7 +44,8 @@ func (s *Store) registerMetrics() error {
 	if err := s.registerRelaxedMetrics(r.Registry); err != nil {
 		return err
 	}
-	if err := r.Registry.Register(&usage.Collector{Counters: s.usage, Index: s.Data.Index, NamePrefixes: r.NamePrefixes}); err != nil {
+	s.Prefixes = &usage.Collector{Counters: s.usage, Index: s.Data.Index, NamePrefixes: r.NamePrefixes}
+	if err := r.Registry.Register(s.Prefixes); err != nil {
 		return err
 	}
 	return s.counted.Register(r.Registry, m)

@@ -151,7 +151,7 @@ type Auth struct {
 	Tokens         token.Provider
 	BcryptCost     int
 	ClientCertAuth bool
-	// InitialRootPassword is the password that root gets in a store that never had a user or a role. See firstroot.go. Default: none.
+	// InitialRootPassword makes the start turn authentication on. A new user root gets this password. See firstroot.go. Default: none.
 	InitialRootPassword string
 	// PlanForUser returns the plan for a client whose certificate has no user, or nil if that may be intended. Optional.
 	PlanForUser func(name string) remedy.Plan
@@ -165,7 +165,7 @@ type Reporting struct {
 	// Guest and Features are the fields of metrics.Sources.
 	Guest    bool
 	Features []metrics.Feature
-	// NamePrefixes makes the metrics name prefixes even while authentication is on.
+	// NamePrefixes makes the metrics name prefixes for every reader.
 	NamePrefixes bool
 	// Version is the version of etcd that Status reports. Default: that of the API.
 	Version string

@@ -34,6 +34,8 @@ type Store struct {
 	Tracer    Tracer // nil without tracing
 	// Snapshots is set by Run, before it starts any attachment.
 	Snapshots *snapshot.Maker
+	// Prefixes has the metrics by prefix. It is set by Run, before it attaches the front.
+	Prefixes *usage.Collector
 
 	strictUntil atomic.Pointer[string] // what Options.Relaxed waits for, or nil
 
@@ -113,7 +115,6 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	if o.Auth.InitialRootPassword != "" {
 		s.root = s.newFirstRoot()
-		data.Observers = append(data.Observers, s.root.observe)
 	}
 	for _, a := range o.Attachments {
 		if a.Observe != nil {

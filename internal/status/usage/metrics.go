@@ -3,11 +3,13 @@ package usage
 import (
 	"context"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -113,11 +115,11 @@ var (
 	writtenDesc  = prefixDesc("written_bytes_total", "The total size of the keys and values that were written under a prefix.")
 )
 
-// Collector exports the metrics by prefix.
+// Collector exports the metrics by prefix. It has only their totals, because anybody may be able to read them. See ForClients.
 type Collector struct {
 	Counters *Counters
 	Index    func() *mvcc.Index
-	// NamePrefixes makes the metrics name prefixes even while authentication is on.
+	// NamePrefixes makes the metrics name prefixes for every reader.
 	NamePrefixes bool
 
 	mu   sync.Mutex
@@ -131,8 +133,25 @@ func (c *Collector) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
+// ForClients returns the metrics of all, which has c, for readers that could also connect as clients. While authentication is off
+// those can read every key, so they get the prefixes.
+func (c *Collector) ForClients(all prometheus.Gatherer) prometheus.Gatherer {
+	named := prometheus.NewRegistry()
+	named.MustRegister(forClients{c})
+	return prometheus.Gatherers{named, prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+		families, err := all.Gather()
+		return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool { return strings.HasPrefix(f.GetName(), "keelson_prefix_") }), err
+	})}
+}
+
+type forClients struct{ *Collector }
+
+func (c forClients) Collect(out chan<- prometheus.Metric) { c.collect(out, true) }
+
 // Collect implements prometheus.Collector.
-func (c *Collector) Collect(out chan<- prometheus.Metric) {
+func (c *Collector) Collect(out chan<- prometheus.Metric) { c.collect(out, false) }
+
+func (c *Collector) collect(out chan<- prometheus.Metric, forClients bool) {
 	gauges := func(a amount, label ...string) {
 		out <- prometheus.MustNewConstMetric(keysDesc, prometheus.GaugeValue, float64(a.keys), label...)
 		out <- prometheus.MustNewConstMetric(bytesDesc, prometheus.GaugeValue, float64(a.bytes), label...)
@@ -144,7 +163,7 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	}
 	space, written := c.space(), c.Counters.writes.scrape(c.Counters.unixMS())
 	v := &viewer{ix: c.Index()} // after the counting, so that it has no key that was written after authentication came on
-	if v.ix.AuthEnabled() && !c.NamePrefixes {
+	if readsAllKeys := forClients && !v.ix.AuthEnabled(); !readsAllKeys && !c.NamePrefixes {
 		gauges(space.total, "all", "")
 		counters(written.all, "all", "")
 		return

@@ -234,7 +234,7 @@ func TestSyncTime(t *testing.T) {
 func TestLabels(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		w, registry, last := newWorld(t), prometheus.NewPedanticRegistry(), map[string]float64{}
-		registry.MustRegister(&Collector{Counters: w.Counters, Index: w.Index})
+		registry.MustRegister(&Collector{Counters: w.Counters, Index: w.Index, NamePrefixes: true})
 		for round := range 5 {
 			for i := range 150 {
 				w.write(fmt.Sprintf("\xff%d-%d/k", round, i), "", 1)

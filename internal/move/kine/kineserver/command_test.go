@@ -5,6 +5,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
+	"net/http"
 	"net/url"
 	"os"
 	"strings"
@@ -22,6 +24,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kit/shortdir"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
@@ -187,4 +190,27 @@ func TestCompaction(t *testing.T) {
 	})
 	_, err := c.Get(t.Context(), "0", clientv3.WithRev(rev-5))
 	assert.OK(t, err)
+}
+
+// kine has no JSON API, which any web page could call on a loopback address. Its metrics port, which is open to all, names no keys.
+func TestShowsNoKeysOverHTTP(t *testing.T) {
+	clients, metrics, log, done := ports.Address(t), ports.Address(t), new(testlog.Log), make(chan error, 1)
+	go func() {
+		done <- Program{Stderr: log}.Run(t.Context(), []string{"--endpoint=memory://", "--listen-address=" + clients, "--metrics-bind-address=" + metrics})
+	}()
+	t.Cleanup(func() { assert.OK(t, <-done) })
+	await.Success(t, "the server to start", func(context.Context) error { return log.Has("Kine available at") })
+	etcdtest.Create(t, etcdtest.Client(t, clientv3.Config{Endpoints: []string{clients}}), "tenant/k", "v")
+	read := func(resp *http.Response, err error) string {
+		assert.OK(t, err)
+		body, err := io.ReadAll(resp.Body)
+		assert.OK(t, errors.Join(err, resp.Body.Close()))
+		return resp.Status + "\n" + string(body)
+	}
+	if got := read(http.Post("http://"+clients+"/v3/kv/range", "text/plain", strings.NewReader(`{"key": "dGVuYW50L2s="}`))); !strings.HasPrefix(got, "404") {
+		t.Errorf("a JSON request gets %s", got)
+	}
+	if got := read(http.Get("http://" + metrics + "/metrics")); strings.Contains(got, "tenant") || !strings.Contains(got, `keelson_prefix_keys{prefix="all"`) {
+		t.Error("the metrics name the prefix, or lack the total")
+	}
 }

@@ -20,7 +20,7 @@ var decidedByKine = map[string]string{
 	"KEELSON_WATCH_PROGRESS_NOTIFY_INTERVAL": "--watch-progress-notify-interval",
 }
 
-// input returns the server's flags and variables. Like kine, it sets no quota by default, and ignores the ETCD_ variables.
+// input returns the server's flags and variables. Like kine, it has no quota and no JSON API by default, and ignores the ETCD_ variables.
 func (c Config) input(environ []string) (in config.Input, warnings []config.Warning) {
 	set := map[string]bool{}
 	for _, entry := range environ {
@@ -33,7 +33,7 @@ func (c Config) input(environ []string) (in config.Input, warnings []config.Warn
 			in.Environ = append(in.Environ, entry)
 		}
 	}
-	for name, value := range map[string]any{"name": "kine", "quota-backend-bytes": -1, "max-request-bytes": takeover.MaxRequestBytes} {
+	for name, value := range map[string]any{"name": "kine", "quota-backend-bytes": -1, "max-request-bytes": takeover.MaxRequestBytes, "enable-grpc-gateway": false} {
 		if !set[config.Variables(name)[0]] {
 			in.Args = append(in.Args, fmt.Sprint("--", name, "=", value))
 		}
