@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -106,7 +107,9 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if err != nil {
 		return nil, err
 	}
-	if !right || u == nil {
+	// Unlike etcd, the server refuses the empty password. bcrypt cannot tell it from one whose first 72 bytes are zeros.
+	empty := strings.Trim(r.Password[:min(len(r.Password), 72)], "\x00") == ""
+	if !right || u == nil || empty {
 		return nil, s.refuseLogin(ctx, r.Name, rpctypes.ErrGRPCAuthFailed)
 	}
 	// The password may have changed during the check. That is safe. The token is issued from ix, the state before the change,
