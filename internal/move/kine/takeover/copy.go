@@ -40,8 +40,8 @@ type newStore struct {
 	above int64
 	// replaced is the lineage of the store whose place it takes, or nil.
 	replaced *lineage.Lineage
-	// hadAuth and hasAuth say whether that store and the new one have authentication on.
-	hadAuth, hasAuth bool
+	// users has the users and roles of that store, and says whether it had authentication on. It may be nil.
+	users *mvcc.Metadata
 	// begins is the store's revision, and liveBytes the space that its keys take in a kept file. The copy sets both.
 	begins, liveBytes int64
 }
@@ -67,7 +67,7 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	if err != nil {
 		return err
 	}
-	s.hasAuth = settings.AuthEnabled
+	s.keepUsers(settings.Metadata)
 	c := &copier{tableAndStore: s, settings: settings, logged: start}
 	if s.status.Revision > 0 {
 		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())

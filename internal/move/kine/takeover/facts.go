@@ -186,7 +186,7 @@ func (s *tableAndStore) compare(l *lineage.Lineage, revision int64) {
 }
 
 // storeLineage reads the lineage of the stopped store. It is nil if it is unknown, or if the store is damaged.
-// It fails if a server runs on the store. It also sets hadAuth.
+// It fails if a server runs on the store. It also sets users, as far as the store can be read.
 func (s *tableAndStore) storeLineage(ctx context.Context) (*lineage.Lineage, error) {
 	unlock, err := directory{path: s.dataDir(), logger: slog.New(slog.DiscardHandler)}.lock(ctx)
 	if err != nil {
@@ -199,18 +199,21 @@ func (s *tableAndStore) storeLineage(ctx context.Context) (*lineage.Lineage, err
 	}
 	defer log.Close()
 	var reader mvcc.LineageReader
+	users := mvcc.NewIndex().Edit(false)
 	err = log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
 		for i := range entries {
 			if err := reader.Add(&entries[i]); err != nil {
 				return err
 			}
-			if entries[i].Kind == mvcc.KindAuth {
-				b := mvcc.NewIndex().Edit(false)
-				s.hadAuth = b.Load(entries[i:i+1]) == nil && b.Index(drivers.End{}).AuthEnabled()
+			if kind := entries[i].Kind; kind == mvcc.KindAuth || kind == mvcc.KindUser || kind == mvcc.KindRole {
+				if err := users.Load(entries[i : i+1]); err != nil {
+					return err
+				}
 			}
 		}
 		return nil
 	})
+	s.users = users.Index(drivers.End{}).Metadata()
 	end, endErr := log.ReadIndex(ctx)
 	if err != nil || endErr != nil {
 		return nil, ctx.Err()

@@ -179,10 +179,17 @@ func (s *tableAndStore) beforePublishing(ctx context.Context, draft string) erro
 		s.Logger.Warn(s.File+" "+s.decision.Why+", so Keelson starts from what is there now. "+
 			"Its previous store is set aside. Delete that when you no longer need it", "store", aside)
 	}
-	if err == nil && s.hadAuth && !s.hasAuth {
-		s.Logger.Warn("authentication is off now, although the previous store had it on. Every client can read and write all keys")
-	}
 	return err
+}
+
+// keepUsers gives a new store the users of the one that it replaces, if it has none or would lose authentication. Otherwise a reset
+// or an older file would open the store to every client, and a start cannot ask.
+func (s *tableAndStore) keepUsers(m *mvcc.Metadata) {
+	if old := s.users; old != nil && !m.AuthEnabled && (old.AuthEnabled || len(m.Users)+len(m.Roles) == 0) {
+		m.Users, m.Roles = old.Users, old.Roles
+		m.AuthEnabled = old.AuthEnabled
+		m.AuthRev = max(m.AuthRev, old.AuthRev)
+	}
 }
 
 // maxRevision leaves room for later raises.
@@ -219,7 +226,7 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 			if err := r.Add(&mvcc.Row{Main: s.begins}); err != nil {
 				return err
 			}
-			s.hasAuth = settings.AuthEnabled
+			s.keepUsers(settings.Metadata)
 			return settings.Finish(r, s.begins, s.replaced)
 		})
 		if err != nil {

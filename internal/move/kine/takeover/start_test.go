@@ -182,11 +182,42 @@ func TestKineRunsInBetween(t *testing.T) {
 	assert.Equal(t, fmt.Sprint(now.AuthEnabled(), now.Quotas(), now.Metadata().Users), fmt.Sprint(true, ix.Quotas(), ix.Metadata().Users))
 	assert.Equal(t, lineage.Compare(ix.Lineage(), now.Lineage()), lineage.Behind)
 	assert.Equal(t, setAside(t, d, ".keelson-replaced-*"), 1)
-	assert.Equal(t, s.log.Has("authentication is off") == nil, false)
+}
 
-	s.stop()
-	inDir(t, d, "rm state.db")
-	assert.OK(t, serve(t, d).log.Has("authentication is off"))
+// Neither a reset nor an older file may open the store, because a start cannot ask.
+func TestNewStoreKeepsTheUsers(t *testing.T) {
+	t.Parallel()
+	for change, keys := range map[string]string{"rm state.db": "", "cp kept state.db": "/a", "cp kines state.db": "/kine"} {
+		d := kinetest.File(t)
+		serve(t, d).stop()
+		_, err := Release(t.Context(), options(d))
+		assert.OK(t, err)
+		d.Query(t, "INSERT INTO kine (name, created, deleted, create_revision, prev_revision, lease, value) VALUES ('/kine', 1, 0, 0, 0, 0, 'v')")
+		inDir(t, d, "cp state.db kines")
+		s := serve(t, d).put("/a")
+		s.do(&pb.DeleteRangeRequest{Key: []byte("/kine")})
+		s.stop()
+		inDir(t, d, "cp state.db kept")
+
+		s = serve(t, d).put("/b")
+		s.do(&pb.AuthUserAddRequest{Name: "gone"}, &pb.AuthUserDeleteRequest{Name: "gone"}, &pb.AuthUserAddRequest{Name: "ann"}, &pb.AuthRoleAddRequest{Name: "app"},
+			&pb.AuthUserAddRequest{Name: "root"}, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}, mvcc.NewEnableAuth())
+		users := func() string {
+			m := s.store.Index().Metadata()
+			return fmt.Sprint(m.AuthEnabled, m.Users, m.Roles)
+		}
+		want := users()
+		s.stop()
+		// The last start shows that the file has got the users too.
+		for _, step := range []string{change, "true", "rm -r state.db.keelson"} {
+			inDir(t, d, step)
+			s = serve(t, d)
+			if got := users(); got != want || s.keys() != keys {
+				t.Errorf("%s, %s: got the keys %q and %s, want %q and %s", change, step, s.keys(), got, keys, want)
+			}
+			s.stop()
+		}
+	}
 }
 
 func TestOpenFileIsChanged(t *testing.T) {
