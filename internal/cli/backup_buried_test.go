@@ -103,3 +103,16 @@ func TestOtherStoreDecidesNoEncryption(t *testing.T) {
 	beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", "--backup-schedule=@every 1s")
 	await.Until(t, "a snapshot", func() bool { return len(snapshotsIn(t, place)) > 0 })
 }
+
+// The backups that may not be listed could be encrypted.
+func TestBackupCommandNeedsTheListings(t *testing.T) {
+	endpoint := nt.ServeNode(t)
+	for _, listable := range []string{"shop/keelson-", "nothing"} {
+		bucket := serveAsBucket(t, t.TempDir(), listable)
+		runLine(t, 1, "AccessDenied", "backup --dry-run --endpoints %s --backup-to s3://bucket/shop%s", endpoint, bucket)
+		runLine(t, 1, "--backup-unencrypted", "backup --endpoints %s --backup-to s3://bucket/shop%s", endpoint, bucket)
+		if listable != "nothing" {
+			runLine(t, 0, "", "backup --dry-run --backup-unencrypted --endpoints %s --backup-to s3://bucket/shop%s", endpoint, bucket)
+		}
+	}
+}

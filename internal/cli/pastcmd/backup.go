@@ -163,18 +163,19 @@ func (c *backupCommand) preview(ctx context.Context, p *command.Program, place b
 // listBefore returns the cluster's snapshots before the new one is taken. It refuses to end their encryption by mistake.
 func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, target backup.Target, cluster uint64) ([]backup.Backup, error) {
 	all, err := target.List(ctx)
-	if err != nil && c.dryRun && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	if err != nil { // credentials that may not list can still make backups
-		fmt.Fprintf(p.Stderr, "warning: the backup is not compared with earlier ones: %v\n", err)
-	}
 	undecided := len(c.place.Server.BackupRecipients) == 0 && !c.place.Server.BackupUnencrypted
 	encrypted := backup.LastEncrypted(all, cluster)
 	if undecided && err == nil && len(all) == 0 {
-		if encrypted, err = source.ContinuousEncrypted(ctx, target, 0); err != nil {
-			fmt.Fprintf(p.Stderr, "warning: the backup is not encrypted, even if a continuous backup in the same destination is: %v\n", err)
-		}
+		encrypted, err = source.ContinuousEncrypted(ctx, target, 0)
+	}
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case err == nil:
+	case undecided && !missing:
+		return nil, fmt.Errorf("without --backup-recipient or --backup-unencrypted, the command must see whether the other backups are encrypted: %w", err)
+	case c.dryRun && !missing:
+		return nil, err
+	default: // credentials that may not list can still make backups
+		fmt.Fprintf(p.Stderr, "warning: the backup is not compared with earlier ones: %v\n", err)
 	}
 	if undecided && encrypted {
 		return nil, fmt.Errorf("%w. Give that flag, or --backup-unencrypted", backup.ErrUnencrypted)

@@ -32,7 +32,7 @@ func (a *assembly) configureFeatures() error {
 	}
 	if continuous != nil {
 		continuous.Conditions, continuous.Buried, continuous.Rival = a.conditions, a.remedies.Timeline, a.remedies.Rival
-		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place, a.logger) }
+		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place) }
 	}
 	a.features.healing = a.healingOptions(continuous)
 	place := backupPlaceOf(f, a.host)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
@@ -42,26 +41,22 @@ func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([
 	return snapshots, err
 }
 
-// The first backup of one kind takes its encryption from the other kind, and all later ones follow it. So it waits for a listing that
-// fails. Only backups that it may not list count as plain: the credentials may be good for only one kind.
-func unlessForbidden(err error, logger *slog.Logger) error {
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, fs.ErrPermission):
-		logger.Warn("the other kind of backup in this destination may not be listed, so this one is not encrypted even if that one is", "error", err)
+// explainUnlisted explains a failed listing of the other kind of backup. The first backup of one kind takes its encryption from the other
+// kind, and all later ones follow it. So it waits for that listing, also if the credentials are good for only one kind.
+func explainUnlisted(err error) error {
+	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("without the setting backup-recipient or backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
 }
 
-func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog.Logger) (bool, error) {
+func snapshotsEncrypted(ctx context.Context, place archive.Objects) (bool, error) {
 	target, ok := place.(backup.Target)
 	if !ok {
 		return false, nil
 	}
 	all, err := source.Snapshots(ctx, target)
-	return backup.LastEncrypted(all, 0), unlessForbidden(err, logger)
+	return backup.LastEncrypted(all, 0), explainUnlisted(err)
 }
 
 // auditSettings returns what the promise of a restore needs to know of the flags.

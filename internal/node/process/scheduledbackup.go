@@ -112,7 +112,7 @@ func (b *scheduledBackups) runnerOptions() backup.Options {
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
 		OthersEncrypted: func(ctx context.Context) (bool, error) {
 			encrypted, err := source.ContinuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
-			return encrypted, unlessForbidden(err, b.logger)
+			return encrypted, explainUnlisted(err)
 		},
 	}
 }
