@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -76,6 +78,36 @@ func (u databaseURL) has(param string) bool {
 	}[param]
 }
 
+// addVariables adds the parameters that only the caller's variables have.
+func (u databaseURL) addVariables(p *command.Program) {
+	for _, v := range libpqVariables {
+		if param, value := v[0], p.Getenv(v[1]); value != "" && !u.has(param) {
+			u.params.Set(param, value)
+		}
+	}
+}
+
+// requireTLS adds sslmode=require to the URL of a database on another machine, unless the URL or a variable decides about TLS.
+// libpq's default would use clear text with a server that offers no TLS. Any other text is returned as it is.
+func requireTLS(text string, p *command.Program) string {
+	u, err := parseDatabaseURL(text)
+	if err != nil {
+		return text
+	}
+	u.addVariables(p)
+	decided := u.has("sslmode") || u.has("requiressl") || u.params.Get("sslrootcert") == "system" // the last implies verify-full
+	isRemote := func(item string) bool {
+		host := (&url.URL{Host: item}).Hostname()
+		isSocket := host == "" || host[0] == '/' || strings.HasPrefix(strings.ToUpper(host), "%2F")
+		return !isSocket && host != "localhost" && !net.ParseIP(host).IsLoopback() && !net.ParseIP(item).IsLoopback()
+	}
+	if decided || !slices.ContainsFunc(strings.Split(u.hosts+","+u.params.Get("host")+","+u.params.Get("hostaddr"), ","), isRemote) {
+		return text
+	}
+	p.Note("The database is on another machine, so it must offer TLS. To allow clear text, add sslmode=disable to its URL.")
+	return pgclient.With(text, "sslmode", "require")
+}
+
 // String leaves the password out.
 func (u databaseURL) String() string {
 	text := u.scheme + "://"
@@ -91,15 +123,11 @@ func (u databaseURL) String() string {
 
 // describeDatastore adds the database, with all that only the caller knows about it.
 func (s *setup) describeDatastore(o *config.Options) error {
-	u, err := parseDatabaseURL(o.Datastore)
+	u, err := parseDatabaseURL(requireTLS(o.Datastore, s.p))
 	if err != nil {
 		return command.UsageError("--datastore: %v", err)
 	}
-	for _, v := range libpqVariables {
-		if param, value := v[0], s.p.Getenv(v[1]); value != "" && !u.has(param) {
-			u.params.Set(param, value)
-		}
-	}
+	u.addVariables(s.p)
 	for _, param := range []string{"service", "servicefile", "sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key"} {
 		if u.params.Has(param) {
 			return command.UsageError("--datastore: the server cannot be set up with %s, from the URL or a variable. "+

@@ -15,7 +15,7 @@ import (
 
 var (
 	restoreFlags = []string{"to", "backup-store", "timeline", "skip-hash-check"}
-	migrateFlags = slices.Concat([]string{"yes"}, flaggroup.MigrationFlags, flaggroup.NetworkFlags, flaggroup.LoginFlags, flaggroup.TimingFlags)
+	migrateFlags = slices.Concat(flaggroup.MigrationFlags, flaggroup.NetworkFlags, flaggroup.LoginFlags, flaggroup.TimingFlags)
 )
 
 // dataSource is --from with its flags.
@@ -30,7 +30,7 @@ type dataSource struct {
 	at                  source.Moment
 	skipHash            bool
 
-	// These are for a migration. yes also confirms a new CA.
+	// These are for a migration. yes also confirms a new CA, and a restore that turns authentication off.
 	migration    migrate.Options
 	client       flaggroup.Client
 	passwordFile string
@@ -39,7 +39,7 @@ type dataSource struct {
 
 func (d *dataSource) define(f *command.Flags) {
 	f.Own("--from SOURCE", "start with the data from a backup, a snapshot, a data directory, a running etcd or kine", &d.from)
-	f.Own("--yes", "continue even if some of the source's data cannot be copied, or if a store in Postgres gets a new CA", &d.yes)
+	f.Own("--yes", "continue even if some of the source's data cannot be copied, if --to turns authentication off, or if a store in Postgres gets a new CA", &d.yes)
 	f.Under("Flags for --from", func() {
 		f.Own("--to MOMENT", "for a backup: a revision or a time, as for keelson restore; the newest if not given", func(text string) error {
 			d.to = text
@@ -58,7 +58,7 @@ func (d *dataSource) define(f *command.Flags) {
 // complete decides between a restore and a migration. All that can be restored is restored, because that raises the revision.
 func (d *dataSource) complete(f *command.Flags) error {
 	if !f.Given("from") {
-		unusable := slices.DeleteFunc(slices.Concat(restoreFlags, migrateFlags), func(name string) bool { return name == "yes" && f.Text("datastore") != "" })
+		unusable := slices.DeleteFunc(slices.Concat(restoreFlags, migrateFlags, []string{"yes"}), func(name string) bool { return name == "yes" && f.Text("datastore") != "" })
 		return refuseGiven(f, unusable, "needs --from")
 	}
 	if d.from == "" {
@@ -69,6 +69,7 @@ func (d *dataSource) complete(f *command.Flags) error {
 		return fmt.Errorf("--from: %w", err)
 	}
 	d.migration.From = from
+	d.migration.From.Where = requireTLS(from.Where, f.Program)
 	d.restores = (from.Kind == migrate.Backup || from.Kind == migrate.Snapshot) && from.Where == d.from
 	if !from.Database() && !strings.Contains(from.Where, "://") {
 		if from.Where, err = filepath.Abs(from.Where); err != nil {

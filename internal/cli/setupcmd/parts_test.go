@@ -1,12 +1,16 @@
 package setupcmd
 
 import (
+	"io"
 	"net/netip"
 	"strings"
 	"testing"
 	"unicode/utf8"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 func FuzzTextStaysText(f *testing.F) {
@@ -114,4 +118,39 @@ func FuzzDatabaseURL(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The test only reads the settings, and connects to no host.
+func TestRemoteDatabaseNeedsTLS(t *testing.T) {
+	for line, want := range map[string]string{
+		"db.example/k":                       "require",
+		"192.0.2.1:5432/k":                   "require",
+		"localhost,db.example/k":             "require",
+		"/k?host=db.example":                 "require",
+		"localhost/k?hostaddr=192.0.2.1":     "require",
+		"/k PGHOST=db.example":               "require",
+		"db.example/k?sslmode=disable":       "disable",
+		"db.example/k PGSSLMODE=verify-full": "verify-full",
+		"db.example/k?sslrootcert=system":    "",
+		"localhost:5432,127.0.0.1,[::1]:1/k": "",
+		"[::1],%2Frun%2Fpg/k":                "",
+		"/k?host=/run/postgresql":            "",
+		"/k":                                 "",
+	} {
+		words := strings.Fields(line)
+		text, p := "postgres://u:secret@"+words[0], &command.Program{Environ: words[1:], Stderr: io.Discard}
+		s := &setup{p: p, secrets: map[string][]byte{}}
+		if err := s.describeDatastore(&config.Options{Datastore: text}); err != nil {
+			t.Fatal(err)
+		}
+		var settings string
+		for _, l := range s.file.lines {
+			settings += l(inDirectory("/etc")) + "\n"
+		}
+		for _, got := range []string{settings, requireTLS(text, p) + " " + strings.ToLower(strings.Join(p.Environ, " "))} {
+			if strings.Contains(got, "sslmode=") != (want != "") || !strings.Contains(got, want) {
+				t.Errorf("%s: want the sslmode %q in\n%s", line, want, got)
+			}
+		}
+	}
 }

@@ -39,9 +39,9 @@ func PoolConfig(source string, config *pgconn.Config) (*pgxpool.Config, error) {
 	if err != nil {
 		// No connection string can unset PGSERVICE. But the source may name another service, or the file that has it.
 		for _, name := range []string{"pool_max_conn_lifetime", "pool_max_conn_lifetime_jitter", "pool_health_check_period"} {
-			source = with(source, name, "1h") // pgxpool does not take days
+			source = With(source, name, "1h") // pgxpool does not take days
 		}
-		if c, err = pgxpool.ParseConfig(with(source, "port", "5432")); err != nil {
+		if c, err = pgxpool.ParseConfig(With(source, "port", "5432")); err != nil {
 			return nil, &ParamError{"PGSERVICE", cmp.Or(errors.Unwrap(err), err)}
 		}
 	}

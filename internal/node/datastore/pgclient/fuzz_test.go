@@ -41,9 +41,9 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		got, err := pgconn.ParseConfig(with(source, "added", "a,b"))
+		got, err := pgconn.ParseConfig(With(source, "added", "a,b"))
 		if err != nil || got.RuntimeParams["added"] != "a,b" || got.Host != want.Host || got.User != want.User || got.Password != want.Password || got.Database != want.Database {
-			t.Errorf("%q is read differently from %q, with error %v", with(source, "added", "a,b"), source, err)
+			t.Errorf("%q is read differently from %q, with error %v", With(source, "added", "a,b"), source, err)
 		}
 	})
 }

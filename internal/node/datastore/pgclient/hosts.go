@@ -19,8 +19,8 @@ var (
 	lastIsEmpty = regexp.MustCompile(`(?s)^(?:[^=]*=[\s\v]*(?:'(?:\\.|[^'\\])*'|(?:\\.|[^\s\v'\\])(?:\\.|[^\s\v\\])*[\s\v]))*[^=]*=[\s\v]*$`)
 )
 
-// with returns source with one more parameter, which overrides an earlier one. The value must have no quotes, spaces or backslashes.
-func with(source, name, value string) string {
+// With returns source with one more parameter, which overrides an earlier one. The value must have no quotes, spaces or backslashes.
+func With(source, name, value string) string {
 	m := urlQuery.FindStringSubmatch(source)
 	if m == nil {
 		if n := len(source) - len(strings.TrimRight(source, `\`)); n%2 == 1 {
@@ -57,7 +57,7 @@ func WithoutParam(query, name string) string {
 // addressesAsHosts returns source with hostaddr as its hosts, if it names no hosts. pgconn would use a Unix socket, and no TLS.
 func addressesAsHosts(source string) (string, error) {
 	// Ignore the ports here. Their number must match that of the hosts, which is not known yet.
-	config, err := pgconn.ParseConfig(with(source, "port", "5432"))
+	config, err := pgconn.ParseConfig(With(source, "port", "5432"))
 	if err != nil {
 		return source, nil // the caller gets the same error
 	}
@@ -67,7 +67,7 @@ func addressesAsHosts(source string) (string, error) {
 	}
 	// pgconn's default is the directory of the sockets, or localhost if there is none.
 	if all := attempts(config); isSocket(config.Host) && len(all) == 1 || config.Host == "localhost" && len(addresses) > len(byHost(all)) {
-		return with(source, "host", strings.Join(addresses, ",")), nil
+		return With(source, "host", strings.Join(addresses, ",")), nil
 	}
 	return source, nil
 }
