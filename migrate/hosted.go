@@ -24,6 +24,7 @@ type hostedTarget struct {
 
 func (t *hostedTarget) upload(ctx context.Context, header *adminpb.StoreLoadHeader, file io.Reader) (*adminpb.StoreDataResponse, error) {
 	header.Name, header.Replace = t.To.Where, t.Replace
+	header.AcceptOpen = t.Accept
 	resp, err := adminpb.Upload(ctx, t.Host, header, file)
 	if err != nil {
 		return nil, errors.New(status.Convert(err).Message())

@@ -44,6 +44,7 @@ type replacement struct {
 	resp    *adminpb.StoreDataResponse
 	marked  int64            // the lost revision that the old data record, or 0
 	lineage *lineage.Lineage // of the old data, or nil
+	hadAuth bool             // the old data have authentication on
 }
 
 // call finds a store that may get new data, and calls fn. A panic ends only this call.
@@ -139,6 +140,7 @@ func (r *replacement) readOldData(ctx context.Context) (ix *mvcc.Index, err erro
 		r.resp.OldKeys = ix.Keys()
 		r.marked = loss.Marked(ix.Alarms())
 		r.lineage = ix.Lineage()
+		r.hadAuth = ix.AuthEnabled()
 	}
 	return ix, err
 }

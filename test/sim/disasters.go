@@ -120,7 +120,7 @@ var namedTimeline = regexp.MustCompile(`(?s)timeline (\d+-[0-9a-f]+).*--timeline
 func (w *world) tryRestore(n *node, flags ...string) error {
 	n.wipe()
 	dir := n.dataDir()
-	_, err := w.keelson(slices.Concat([]string{"restore", "--from=" + w.destination()}, w.dirFlags(dir), w.readerFlags(), w.identityFlags(n), flags)...)
+	_, err := w.keelson(slices.Concat([]string{"restore", "--yes", "--from=" + w.destination()}, w.dirFlags(dir), w.readerFlags(), w.identityFlags(n), flags)...)
 	if err == nil && dir != n.dataDir() {
 		return fmt.Errorf("%s has crashed during the restore", n)
 	}

@@ -140,6 +140,7 @@ func (a *Aside) putBack() error {
 type Present struct {
 	Revision int64
 	Members  int
+	HasAuth  bool
 }
 
 // Look reads the store in a data directory. The result is zero if there is no database.
@@ -157,5 +158,5 @@ func (s Target) Look(ctx context.Context) (Present, error) {
 		return Present{}, err
 	}
 	ix := loader.Finish(drivers.End{})
-	return Present{Revision: ix.Rev, Members: len(ix.Members())}, nil
+	return Present{Revision: ix.Rev, Members: len(ix.Members()), HasAuth: ix.AuthEnabled()}, nil
 }

@@ -68,6 +68,9 @@ type Source struct {
 	Histories []History
 	// Spans has the stretches that can be opened, the newest first.
 	Spans []Span
+	// KeepAuth makes Open refuse a moment that has authentication off, if the newest moment has it on, or if HadAuth is set.
+	// The caller sets both. HadAuth says that the store which it replaces has authentication on.
+	KeepAuth, HadAuth bool
 
 	kind       kind
 	neighbours []History // the part of Histories that Options.Neighbours has added
@@ -101,8 +104,30 @@ type Span struct {
 	Bases []int64
 }
 
+// ErrNoAuth means that a restore would open a store to every client. See Source.KeepAuth.
+var ErrNoAuth = errors.New("the store has authentication on, but the restored data has authentication off, so every client could read and " +
+	"write all keys. --yes accepts this")
+
 // Open returns the store at a moment. The caller must close the State before the Source.
-func (s *Source) Open(ctx context.Context, at Moment) (*State, error) { return s.OpenSince(ctx, at, 0) }
+func (s *Source) Open(ctx context.Context, at Moment) (*State, error) {
+	needAuth := s.KeepAuth && s.HadAuth
+	var last Moment // it names the newest of several timelines, because Options.Timeline may have chosen another
+	if n := len(s.Spans); n > 0 && s.Spans[0].Timeline != s.Spans[n-1].Timeline {
+		last.Timeline = s.Spans[0].Timeline
+	}
+	if s.KeepAuth && !needAuth && at != last {
+		// A newest moment that cannot be read is no obstacle, because that is a usual reason to restore an earlier one.
+		if newest, err := s.OpenSince(ctx, last, 0); err == nil {
+			needAuth = newest.hasAuth(ctx)
+			_ = newest.Close() // it was only read
+		}
+	}
+	state, err := s.OpenSince(ctx, at, 0)
+	if err == nil && needAuth && !state.hasAuth(ctx) && state.unreadable == nil {
+		return nil, errors.Join(ErrNoAuth, state.Close())
+	}
+	return state, err
+}
 
 // OpenSince is like Open. The log of the State has the changes from an earlier revision on, as far as the source has them.
 // With 0 the source decides where the log begins.

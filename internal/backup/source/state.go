@@ -37,6 +37,8 @@ type State struct {
 	view    *archive.View  // the log, if it has faster ways to the index and the live values
 	index   *mvcc.Index    // made on demand
 	written *etcdfile.File // by AsFile
+	// unreadable is why hasAuth got no index. Index then fails too, so that a second attempt cannot escape the check.
+	unreadable error
 }
 
 // Log returns the read-only log up to the moment. Its positions begin at 1, and have no holes.
@@ -60,6 +62,9 @@ func (s *State) NoSpill() {
 
 // Index returns the keys, leases and users at the moment.
 func (s *State) Index(ctx context.Context) (_ *mvcc.Index, err error) {
+	if s.unreadable != nil {
+		return nil, s.unreadable
+	}
 	if s.index == nil {
 		if s.index, err = s.loadIndex(ctx); err != nil {
 			return nil, err
@@ -69,6 +74,15 @@ func (s *State) Index(ctx context.Context) (_ *mvcc.Index, err error) {
 		return nil, fmt.Errorf("at this moment %w. Choose another moment", err)
 	}
 	return s.index, nil
+}
+
+func (s *State) hasAuth(ctx context.Context) bool {
+	if s.File != nil {
+		return s.File.Meta().Auth.Enabled
+	}
+	ix, err := s.Index(ctx)
+	s.unreadable = err
+	return err == nil && ix.AuthEnabled()
 }
 
 func (s *State) loadIndex(ctx context.Context) (*mvcc.Index, error) {

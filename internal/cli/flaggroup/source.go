@@ -162,9 +162,10 @@ func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Sou
 
 // BackupAsFile is a backup as the source of a migration. The caller must call Close when the migration has ended.
 type BackupAsFile struct {
-	Program *command.Program
-	Options source.Options
-	At      source.Moment
+	Program  *command.Program
+	Options  source.Options
+	At       source.Moment
+	KeepAuth bool // as in source.Source
 
 	opened []io.Closer
 }
@@ -179,6 +180,7 @@ func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
 	if err := from.CheckMoment(ctx, b.At); err != nil {
 		return nil, err
 	}
+	from.KeepAuth = b.KeepAuth
 	state, err := from.Open(ctx, b.At)
 	if err != nil {
 		return nil, err

@@ -46,7 +46,7 @@ it before moving it into place. If that directory is left behind, the next resto
 
 The command asks for confirmation if it would skip newer data in the source: a newer snapshot, or writes in another timeline
 (another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --timeline, or a
-revision as --to.
+revision as --to. It also asks if the restore would turn authentication off. To accept that, give --yes.
 
 For a cluster, restore one member first. The command prints the flags for restoring the other members. If the cluster runs with
 --peers (the server flag that lists all its servers), restore only the first peer in that list, unless you use --local or --dir
@@ -85,12 +85,12 @@ func (c *restoreCommand) Define(f *command.Flags) {
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Own("--new-revision N", "the revision after the restore. For the other members, use the value that the first member's restore printed", &c.request.Revision)
 	f.Own("--alone", "with --peers: restore on any one peer, which then serves without waiting for the others. Never start the others on their old data again", &c.request.Alone)
+	f.Own("--yes", "do not ask for confirmation of the plan of --local or --dir, or of a restore that turns authentication off", &c.yes)
 	f.Output("one object")
 	c.source.Define(f)
 	flaggroup.DefineDestination(f, &c.opts)
 	f.Under("Flags for a server on this machine", func() {
 		installed.DefineDir(f, &c.dir)
-		f.Own("--yes", "with --local or --dir: do not ask for confirmation", &c.yes)
 		f.Own("--rejoin", "with --local or --dir: instead of restoring, move this member's data aside and join the member that was restored", &c.rejoins)
 	})
 }
@@ -125,6 +125,7 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	defer r.From.Close()
+	r.From.KeepAuth = !c.yes
 	r.SeveralMembers = len(c.others) > 0
 	r.Opened = func(s *source.State) { c.announce(p, s) }
 	if c.dryRun {
@@ -134,6 +135,13 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 	if source.PassesOver(err) {
 		r.At.Timeline = askTimeline(ctx, p, err)
 		if r.At.Timeline != "" {
+			result, err = restoreTo(ctx, p, &c.opts, *r)
+		}
+	}
+	if errors.Is(err, source.ErrNoAuth) && p.CanAsk() {
+		p.Note("WARNING: " + source.ErrNoAuth.Error() + ".")
+		if err = p.Confirm(ctx); err == nil {
+			r.From.KeepAuth = false
 			result, err = restoreTo(ctx, p, &c.opts, *r)
 		}
 	}

@@ -175,6 +175,7 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 	}
 	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
 	preview := r.request
+	preview.From.KeepAuth, preview.From.HadAuth = true, r.present.HasAuth
 	preview.Opened = func(s *source.State) {
 		p.Note(s.Notes...)
 		if r.in.opts.StandbyOf != "" {
@@ -188,6 +189,11 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 			preview.At = r.request.At
 			r.shown, err = restore.Preview(ctx, preview)
 		}
+	}
+	preview.From.KeepAuth = false // the user confirms the rest with the plan
+	if errors.Is(err, source.ErrNoAuth) {
+		p.Note("WARNING: " + source.ErrNoAuth.Error() + ".")
+		r.shown, err = restore.Preview(ctx, preview)
 	}
 	return err
 }

@@ -187,6 +187,28 @@ func TestRestoreLocal(t *testing.T) {
 	}
 }
 
+// A snapshot knows nothing of what came later, so the installed server must tell, whether it runs or not.
+func TestRestoreLocalSaysThatItOpensTheStore(t *testing.T) {
+	b, _ := started(t, "10ms")
+	snapshot := filepath.Join(t.TempDir(), "snapshot")
+	b.client("snapshot save " + snapshot)
+	nodetest.Users(t, b.url)
+	const warning = "the restored data has authentication off"
+	b.systemctl("stop")
+	b.run("restore --local --from "+snapshot, 1, warning, "give --yes")
+
+	// The command logs in with this password, and the restored server turns authentication on again.
+	password := filepath.Join(t.TempDir(), "password")
+	b.must(os.WriteFile(password, []byte("root"), 0o600))
+	b.set("KEELSON_INITIAL_ROOT_PASSWORD_FILE=" + password)
+	b.systemctl("start")
+	b.tls = " --user root:root"
+	b.wantKeys("/a")
+	b.restore("--local --yes --from "+snapshot, warning)
+	b.run("get /a --endpoints "+b.url, 1, "user name is empty")
+	b.wantKeys("/a")
+}
+
 func TestRestoreLocalAndTheLastWrites(t *testing.T) {
 	b, _ := started(t, "1h")
 	b.client("put /b 1")

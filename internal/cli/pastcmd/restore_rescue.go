@@ -72,7 +72,12 @@ func (in *installation) look(ctx context.Context) (restore.Present, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	members, err := pb.NewClusterClient(conn).MemberList(ctx, new(pb.MemberListRequest))
-	return restore.Present{Revision: status.GetHeader().GetRevision(), Members: len(members.GetMembers())}, err
+	present := restore.Present{Revision: status.GetHeader().GetRevision(), Members: len(members.GetMembers())}
+	if err == nil && status.GetLeader() != 0 { // without a leader the request would only time out
+		auth, _ := pb.NewAuthClient(conn).AuthStatus(ctx, new(pb.AuthStatusRequest))
+		present.HasAuth = auth.GetEnabled()
+	}
+	return present, err
 }
 
 // rescue saves a snapshot, as "snapshot save --lost-quorum" does. The result is zero if no server serves.

@@ -96,6 +96,7 @@ func (c *initCommand) previewRestore(ctx context.Context, o source.Options, r re
 	}
 	defer r.From.Close()
 	r.Opened = func(s *source.State) { c.p.Note(s.Notes...) }
+	r.From.KeepAuth = !c.source.yes
 	found, err := restore.Preview(ctx, r)
 	c.limits.fit(found.Largest, found.Bytes)
 	return found, err

@@ -55,7 +55,7 @@ type storeRestoreCommand struct {
 	to          source.Moment
 	folder      string
 	newRevision int64
-	dryRun      bool
+	dryRun, yes bool
 }
 
 func (c *storeRestoreCommand) Define(f *command.Flags) {
@@ -64,6 +64,7 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Own("--backup-folder FOLDER", "restore from the backup of another store, or of a purged one. FOLDER is its folder under the host's --backup-to", &c.folder)
 	f.Own("--new-revision N", "the revision after the restore; the highest known revision plus 1000000000 if not given", &c.newRevision)
+	f.Own("--yes", "continue even if the store has authentication on, and the restored data has it off", &c.yes)
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Output("one object")
 	c.source.Define(f)
@@ -93,7 +94,7 @@ func (c *storeRestoreCommand) fromHostsPlace(ctx context.Context, p *command.Pro
 	choice := c.source.Named("")
 	r := &adminpb.StoreRestoreRequest{
 		Name: name, Folder: c.folder, BackupStore: choice.Store, Timeline: choice.Timeline, Revision: c.to.Revision,
-		NewRevision: c.newRevision, DryRun: c.dryRun,
+		NewRevision: c.newRevision, DryRun: c.dryRun, AcceptOpen: c.yes,
 	}
 	if !c.to.Time.IsZero() {
 		r.UnixMs = new(c.to.Time.UnixMilli())
@@ -125,6 +126,7 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 	if err := from.CheckMoment(ctx, c.to); err != nil {
 		return err
 	}
+	from.KeepAuth = !c.yes
 	state, err := from.Open(ctx, c.to)
 	if err != nil {
 		return err
@@ -137,6 +139,7 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 	}
 	header := &adminpb.StoreLoadHeader{
 		Name: name, Replace: true, Raise: true, NewRevision: c.newRevision, SeenRevision: from.Reached(), SkipHash: o.Hash.SkipHash, DryRun: c.dryRun,
+		AcceptOpen: c.yes,
 	}
 	return c.Call(ctx, func(ctx context.Context, _ adminpb.StoresClient) error {
 		resp, err := adminpb.Upload(ctx, c.Conn, header, io.NewSectionReader(file, 0, math.MaxInt64))

@@ -39,7 +39,9 @@ type StoreRestoreRequest struct {
 	// dry_run only checks the moment.
 	DryRun bool `protobuf:"varint,9,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// accept_loss says that an operator has named the moment. Without it, a moment or a timeline, the host refuses to pass over newer data.
-	AcceptLoss    bool `protobuf:"varint,10,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	AcceptLoss bool `protobuf:"varint,10,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	// accept_open allows data with authentication off, although the store or its newest backup has it on.
+	AcceptOpen    bool `protobuf:"varint,11,opt,name=accept_open,json=acceptOpen,proto3" json:"accept_open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -144,6 +146,13 @@ func (x *StoreRestoreRequest) GetAcceptLoss() bool {
 	return false
 }
 
+func (x *StoreRestoreRequest) GetAcceptOpen() bool {
+	if x != nil {
+		return x.AcceptOpen
+	}
+	return false
+}
+
 type StoreLoadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *StoreLoadHeader       `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -208,7 +217,9 @@ type StoreLoadHeader struct {
 	// dry_run changes nothing. The file may then be left out, to check only the store.
 	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// seen_revision is the highest revision in the backup that the file comes from. A raised revision lies above it.
-	SeenRevision  int64 `protobuf:"varint,7,opt,name=seen_revision,json=seenRevision,proto3" json:"seen_revision,omitempty"`
+	SeenRevision int64 `protobuf:"varint,7,opt,name=seen_revision,json=seenRevision,proto3" json:"seen_revision,omitempty"`
+	// accept_open allows data with authentication off, although the store has it on.
+	AcceptOpen    bool `protobuf:"varint,8,opt,name=accept_open,json=acceptOpen,proto3" json:"accept_open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +301,13 @@ func (x *StoreLoadHeader) GetSeenRevision() int64 {
 		return x.SeenRevision
 	}
 	return 0
+}
+
+func (x *StoreLoadHeader) GetAcceptOpen() bool {
+	if x != nil {
+		return x.AcceptOpen
+	}
+	return false
 }
 
 type StoreDataResponse struct {
@@ -602,7 +620,7 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"data.proto\x12\n" +
-	"keelson.v1\"\xc3\x02\n" +
+	"keelson.v1\"\xe4\x02\n" +
 	"\x13StoreRestoreRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
@@ -617,12 +635,14 @@ const file_data_proto_rawDesc = "" +
 	"\adry_run\x18\t \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vaccept_loss\x18\n" +
 	" \x01(\bR\n" +
-	"acceptLossB\n" +
+	"acceptLoss\x12\x1f\n" +
+	"\vaccept_open\x18\v \x01(\bR\n" +
+	"acceptOpenB\n" +
 	"\n" +
 	"\b_unix_ms\"[\n" +
 	"\x10StoreLoadRequest\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.keelson.v1.StoreLoadHeaderR\x06header\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\xd3\x01\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\xf4\x01\n" +
 	"\x0fStoreLoadHeader\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\x12\x14\n" +
@@ -630,7 +650,9 @@ const file_data_proto_rawDesc = "" +
 	"\fnew_revision\x18\x04 \x01(\x03R\vnewRevision\x12\x1b\n" +
 	"\tskip_hash\x18\x05 \x01(\bR\bskipHash\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12#\n" +
-	"\rseen_revision\x18\a \x01(\x03R\fseenRevision\"\x93\x03\n" +
+	"\rseen_revision\x18\a \x01(\x03R\fseenRevision\x12\x1f\n" +
+	"\vaccept_open\x18\b \x01(\bR\n" +
+	"acceptOpen\"\x93\x03\n" +
 	"\x11StoreDataResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12'\n" +
 	"\x0fsource_revision\x18\x02 \x01(\x03R\x0esourceRevision\x12$\n" +
