@@ -77,7 +77,7 @@ func TestResize(t *testing.T) {
 	}
 }
 
-// TestLosses deletes pods and volumes of a release without values.
+// TestLosses deletes pods and volumes of an open release.
 func TestLosses(t *testing.T) {
 	r := newRelease(t, 3)
 	all := []string{r.member(0), r.member(1), r.member(2)}
@@ -166,7 +166,10 @@ func TestUpgrade(t *testing.T) {
 	r.chart = releasedChart(t)
 	r.helm("install")
 	r.chart = chart
-	r.must(run(t.Context(), "", "helm", "-n", r.namespace, "upgrade", name, chart, "--reuse-values", "--dry-run=server"))
+	reuse := []string{"helm", "-n", r.namespace, "upgrade", name, chart, "--reuse-values", "--dry-run=server"}
+	_, err := run(t.Context(), "", reuse...)
+	r.refused("set allowOpenAccess=true", err)
+	r.must(run(t.Context(), "", append(reuse, "--set=allowOpenAccess=true")...))
 	r.startLoad(r.put)
 	r.settled("install", 3)
 
@@ -184,7 +187,7 @@ func TestUpgrade(t *testing.T) {
 	r.settled("TLS and authentication", 3)
 	r.helm("test")
 	r.must(r.exec(r.member(0), "keelson", "member", "list", "--user=root"))
-	_, err := r.exec(r.member(0), "keelson", "get", "key")
+	_, err = r.exec(r.member(0), "keelson", "get", "key")
 	r.refused("permission denied", err)
 	r.refused("", r.request("pods/https:"+r.member(1)+":2379/proxy/version", nil, nil))
 	r.awaitLog(r.member(1), "rejected connection on client endpoint.*didn't provide a certificate")

@@ -60,7 +60,31 @@ func addRecord(live map[string]string, alias, store string) {
 		record += fmt.Sprintf("-%.4x", sha256.Sum256([]byte("charts/"+alias+"/templates")))
 	}
 	live[corePath+"configmaps/"+record] = fmt.Sprintf(`{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": %q,
-		"annotations": {"keelson/fixed": "{\"name\": \"%s\"}", "keelson/size": "3"}}}`, record, store)
+		"annotations": {"keelson/fixed": "{\"name\": \"%s\"}", "keelson/size": "3",
+		"keelson/clients": "{\"enabled\": true}", "keelson/client-certificates": "true"}}}`, record, store)
+}
+
+// TestRenderChangeOfAccess upgrades releases whose clients connect in different ways. No default may change that way.
+func TestRenderChangeOfAccess(t *testing.T) {
+	const (
+		ask    = "set clientTLS.(enabled|requireCertificate) explicitly"
+		closed = "clientTLS: {enabled: true, requireCertificate: true}"
+		auth   = "auth: {existingSecret: root}"
+	)
+	for annotations, cases := range map[string]map[string]string{
+		`"keelson/clients": "{\"enabled\": false}"`: { // 0.6 without TLS
+			"{}": ask, "a: {allowOpenAccess: true}": passed, "a: {" + closed + "}": passed, "a: {" + auth + "}": passed,
+		},
+		`"keelson/clients": "{\"enabled\": true}"`: { // 0.6 with TLS
+			"a: {clientTLS: {enabled: true}}": ask, "a: {allowOpenAccess: true, clientTLS: {enabled: true}}": passed, "a: {" + closed + "}": passed,
+		},
+		`"keelson/clients": "{\"enabled\": true}", "keelson/client-certificates": "true"`: {
+			"{}": passed, "a: {" + auth + "}": ask, "a: {" + auth + ", " + closed + "}": passed,
+		},
+	} {
+		checkUpgrades(t, parent(t, chart, "a"), map[string]string{corePath + "configmaps/my-keelson-record": `{"apiVersion": "v1", "kind": "ConfigMap",
+			"metadata": {"name": "my-keelson-record", "annotations": {"keelson/fixed": "{\"name\": \"my-keelson\"}", "keelson/size": "3", ` + annotations + `}}}`}, cases)
+	}
 }
 
 // TestRenderOwnerOfData upgrades a release of one store to two copies. Only the operator knows which of them had the store.

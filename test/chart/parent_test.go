@@ -144,7 +144,7 @@ func TestCopies(t *testing.T) {
 	r.until("a write", func() error { return r.put(prefix + "old") })
 
 	r.chart = parent(t, chart, "a", "b")
-	const second = "--set=b.fullnameOverride=blue,b.replicas=1"
+	const second = "--set=b.fullnameOverride=blue,b.replicas=1,a.allowOpenAccess=true,b.allowOpenAccess=true"
 	r.refused("keep replicas=3", r.tryHelm("upgrade", second, "--set=a.replicas=1"))
 	r.refused("name=keelson, which cannot change", r.tryHelm("upgrade", second, "--set=a.fullnameOverride=red"))
 	for _, suffix := range []string{"", "-headless"} {

@@ -205,6 +205,7 @@ func (r *release) exec(pod string, args ...string) (string, error) {
 }
 
 // tryHelm runs a command of helm on the release. An install or upgrade has only the values in args.
+// The exception is allowOpenAccess for the present chart, because the tests write through kubectl proxy, which has no certificate.
 func (r *release) tryHelm(command string, args ...string) error {
 	all := []string{"helm", "-n", r.namespace, command, name}
 	switch command {
@@ -212,6 +213,9 @@ func (r *release) tryHelm(command string, args ...string) error {
 		all = append(all, r.chart)
 	case "upgrade":
 		all = append(all, r.chart, "--reset-values")
+	}
+	if r.chart == chart && (command == "install" || command == "upgrade") {
+		all = append(all, "--set=allowOpenAccess=true")
 	}
 	_, err := run(r.t.Context(), "", append(all, args...)...)
 	return err

@@ -120,9 +120,9 @@ func TestRenderFlags(t *testing.T) {
 	quoted := fmt.Sprintf("%q", odd)
 	for values, ok := range map[string]func(o config.Options) bool{
 		"{}": func(o config.Options) bool {
-			return o.Name == "keelson-0" && o.PeerTLS.ClientCertAuth && o.AdvertiseClientURLs.String() == "http://keelson-0.keelson-headless.ns.svc.cluster.local:2379"
+			return o.Name == "keelson-0" && o.PeerTLS.ClientCertAuth && o.AdvertiseClientURLs.String() == "https://keelson-0.keelson-headless.ns.svc.cluster.local:2379"
 		},
-		"{replicas: 1, peerTLS: {enabled: false}}": func(o config.Options) bool { return o.ListenPeerURLs.String() == "http://0.0.0.0:2380" },
+		"{replicas: 1, peerTLS: {enabled: false}, allowOpenAccess: true}": func(o config.Options) bool { return o.ListenPeerURLs.String() == "http://0.0.0.0:2380" },
 		"{replicas: 5, clusterDomain: k8s.example, clientTLS: {enabled: true, requireCertificate: true}, auth: {existingSecret: '1'}}": func(o config.Options) bool {
 			return o.ClientTLS.ClientCertAuth && o.AdvertiseClientURLs.String() == "https://keelson-0.keelson-headless.ns.svc.k8s.example:2379"
 		},
@@ -136,6 +136,48 @@ func TestRenderFlags(t *testing.T) {
 	} {
 		if opts, _ := render(t, name, values).options(t); !ok(opts) {
 			t.Errorf("%s is read as %+v", values, opts)
+		}
+	}
+}
+
+// TestRenderAccess checks what a client needs. Only allowOpenAccess gives a release that every pod can read.
+func TestRenderAccess(t *testing.T) {
+	const auth, refused = "auth: {existingSecret: root}", "set allowOpenAccess=true"
+	for values, want := range map[string]string{
+		"":                                    "TLS certificate",
+		"postgres: {existingSecret: db}":      "TLS certificate",
+		"clientTLS: {enabled: true}":          "TLS certificate",
+		"clientTLS: {existingSecret: own}":    "TLS certificate",
+		auth:                                  "password",
+		auth + ", clientTLS: {enabled: true}": "TLS password",
+		auth + ", clientTLS: {requireCertificate: true}":         "TLS certificate password",
+		"allowOpenAccess: true":                                  "",
+		"allowOpenAccess: true, clientTLS: {enabled: true}":      "TLS",
+		"clientTLS: {enabled: false}":                            refused,
+		"clientTLS: {enabled: true, requireCertificate: false}":  refused,
+		"clientTLS: {enabled: false, requireCertificate: false}": refused, // as after --reuse-values from 0.6
+		"peerTLS: {enabled: false}":                              refused,
+	} {
+		values = "{" + values + "}"
+		if _, err := template(t, name, values); err != nil || want == refused {
+			if err == nil || want != refused || !strings.Contains(err.Error(), refused) {
+				t.Errorf("%s gives the error %v, want %q", values, err, want)
+			}
+			continue
+		}
+		all := render(t, name, values)
+		o, _ := all.options(t)
+		var needs []string
+		for i, needed := range []bool{o.ClientTLS.CertFile != "", o.ClientTLS.ClientCertAuth, o.InitialRootPasswordFile != ""} {
+			if needed {
+				needs = append(needs, []string{"TLS", "certificate", "password"}[i])
+			}
+		}
+		if got := strings.Join(needs, " "); got != want {
+			t.Errorf("%s: a client needs %q, want %q", values, got, want)
+		}
+		if has := strings.Contains(all.find(t, "^Pod/").text, "ETCDCTL_CERT"); has != o.ClientTLS.ClientCertAuth {
+			t.Errorf("%s: the chart's own client has a certificate: %v", values, has)
 		}
 	}
 }
@@ -184,7 +226,7 @@ func TestRenderRefusals(t *testing.T) {
 		"{postgres: {existingSecret: x}, persistence: {size: 1Gi}}":  "persistence.size has no effect",
 		"{peerTLS: {enabled: false}, auth: {existingSecret: x}}":     "auth.existingSecret needs peerTLS",
 		"peerTLS: {existingSecret: x, issuerRef: {name: x}}":         "peerTLS.issuerRef has no effect",
-		"clientTLS: {requireCertificate: true}":                      "requireCertificate needs clientTLS.enabled",
+		"clientTLS: {enabled: false, requireCertificate: true}":      "requireCertificate needs clientTLS.enabled",
 		"auth: {key: x}":                                             "auth.key needs",
 		"backup: {interval: 1s}":                                     "backup.interval needs",
 		"backup: {existingClaim: x, interval: 2h}":                   "interval",

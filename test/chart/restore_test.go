@@ -13,6 +13,7 @@ import (
 func TestRenderRestore(t *testing.T) {
 	for values, want := range map[string]string{
 		"{restore: {to: 1000000007}, backup: {existingClaim: c}}":                         "restore --to=1000000007 --backup-dir=/backup/keelson ",
+		"{restore: {to: 1d}, backup: {existingClaim: c}, auth: {existingSecret: root}}":   " --yes ",
 		"{restore: {to: 1d, from: prod}, backup: {s3: {bucket: b, prefix: own}}}":         "--to=1d --backup-s3-bucket=b --backup-s3-prefix=prod ",
 		"{restore: {snapshot: a.db, existingClaim: c}, backup: {existingClaim: c}}":       "restore --from=/backup/a.db ",
 		"{restore: {snapshot: 's3://b/k'}, backup: {identitySecret: i, s3: {region: r}}}": "--backup-s3-region=r --backup-identity-file",

@@ -53,8 +53,10 @@ peerTLS:
   issuerRef: {}
 
 # TLS for clients. The chart generates certificates that are valid for ten years, unless you set existingSecret or issuerRef.
+# By default, clients need TLS and a certificate, unless you set auth or allowOpenAccess.
 clientTLS:
-  enabled: false
+  # If not set: true if clients need a certificate.
+  # enabled: true
   # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the usages serverAuth and clientAuth, and the names
   # *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
   existingSecret: ""
@@ -62,9 +64,13 @@ clientTLS:
   # Additional host names for the server certificate.
   extraNames: []
   # Accept only clients with a certificate from the CA in ca.crt. The certificate's common name is the client's user name.
-  requireCertificate: false
+  # If not set: true, unless you set auth or allowOpenAccess.
+  # requireCertificate: true
 
-# Set existingSecret to turn on authentication. A new cluster then gets the user root, with the password from that Secret.
+# Allow a release that every pod can read and write: one with neither client certificates nor auth, or one without peerTLS.
+allowOpenAccess: false
+
+# Set existingSecret to turn on authentication. The servers then create the user root, with the password from that Secret.
 # Changing the Secret later does not change the password. Run "etcdctl user passwd root", and then update the Secret too, because
 # the chart's hooks log in with it. To turn authentication off, run "etcdctl auth disable" first, and then remove these values.
 auth:

@@ -21,7 +21,7 @@
 {{- end -}}
 {{- end -}}
 
-{{- if not $v.clientTLS.enabled -}}
+{{- if not (include "keelson.clientTLS" .) -}}
 {{- range $key, $value := $v.clientTLS }}{{ include "keelson.refuse" (list "needs clientTLS.enabled" (dict (print "clientTLS." $key) $value)) }}{{ end -}}
 {{- end -}}
 {{- include "keelson.refuse" (list "has no effect with existingSecret: remove one of them" (dict
@@ -29,6 +29,15 @@
   "clientTLS.issuerRef" (and $v.clientTLS.existingSecret $v.clientTLS.issuerRef)
   "clientTLS.extraNames" (and $v.clientTLS.existingSecret $v.clientTLS.extraNames))) -}}
 {{- include "keelson.refuse" (list "needs auth.existingSecret" (dict "auth.key" (and (not $v.auth.existingSecret) (ne $v.auth.key "password")))) -}}
+
+{{- /* The permission is a value of its own, because --reuse-values makes the defaults of an older chart look like explicit values. */ -}}
+{{- if not $v.allowOpenAccess -}}
+{{- if not (or $v.auth.existingSecret (include "keelson.clientCertificates" .)) -}}
+{{- fail "every pod could read and write all data: set clientTLS.enabled=true and clientTLS.requireCertificate=true, or set auth.existingSecret. To accept that, set allowOpenAccess=true" -}}
+{{- end -}}
+{{- include "keelson.refuse" (list "is false, so every pod could join as a member and read all data: to accept that, set allowOpenAccess=true" (dict
+  "peerTLS.enabled" (not $v.peerTLS.enabled))) -}}
+{{- end -}}
 
 {{- include "keelson.checkWitness" . -}}
 {{- include "keelson.checkRestore" . -}}
@@ -95,6 +104,15 @@
 {{- end -}}
 
 {{- if eq .metadata.name (include "keelson.soleRecord" $root) }}{{ include "keelson.checkOwner" $root }}{{ end -}}
+
+{{- /* A default must neither lock the running clients out, nor drop their TLS. A record of 0.6 does not know about certificates. */ -}}
+{{- $had := dict "enabled" (get .metadata.annotations "keelson/clients" | fromJson).enabled "requireCertificate" (get .metadata.annotations "keelson/client-certificates") -}}
+{{- range $key, $now := dict "enabled" (include "keelson.clientTLS" $root) "requireCertificate" (include "keelson.clientCertificates" $root) -}}
+{{- if and (not (hasKey $root.Values.clientTLS $key)) (ne (empty $now) (empty (get $had $key))) -}}
+{{- fail (printf "clientTLS.%[1]s would change to %[2]t by default, and the clients could no longer connect: set clientTLS.%[1]s explicitly.%[3]s"
+  $key (not (empty $now)) (ternary "" " To keep a release open to every pod, set allowOpenAccess=true instead" (empty $now))) -}}
+{{- end -}}
+{{- end -}}
 
 {{- if and $size $root.Values.migrate.from -}}
 {{- fail (printf "migrate.from needs a new release, and this one has had members. Remove the value, or uninstall and delete the claims store-%s-*" $was.name) -}}

@@ -20,7 +20,18 @@
 {{ include "keelson.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{- define "keelson.scheme" }}{{ ternary "https" "http" .Values.clientTLS.enabled }}{{ end }}
+{{/* keelson.clientCertificates is "true" if clients need a certificate, and empty otherwise. By default they do, unless auth or allowOpenAccess is set. */}}
+{{- define "keelson.clientCertificates" -}}
+{{- $default := not (or .Values.auth.existingSecret .Values.allowOpenAccess) -}}
+{{- if dig "requireCertificate" (and $default (dig "enabled" true .Values.clientTLS)) .Values.clientTLS }}true{{ end -}}
+{{- end }}
+
+{{/* keelson.clientTLS is "true" if clients use TLS, and empty otherwise. By default they do if they need a certificate. */}}
+{{- define "keelson.clientTLS" -}}
+{{- if dig "enabled" (include "keelson.clientCertificates" .) .Values.clientTLS }}true{{ end -}}
+{{- end }}
+
+{{- define "keelson.scheme" }}http{{ if include "keelson.clientTLS" . }}s{{ end }}{{ end }}
 
 {{- define "keelson.url" }}{{ include "keelson.scheme" . }}://{{ include "keelson.host" . }}:2379{{ end }}
 

@@ -83,10 +83,10 @@ resources:
 
 {{/* keelson.fileEnv names the files of keelson.clientMounts for the commands. */}}
 {{- define "keelson.fileEnv" }}
-{{- if .Values.clientTLS.enabled }}
+{{- if include "keelson.clientTLS" . }}
 - {name: ETCDCTL_CACERT, value: /etc/keelson/client/ca.crt}
 {{- end }}
-{{- if .Values.clientTLS.requireCertificate }}
+{{- if include "keelson.clientCertificates" . }}
 - {name: ETCDCTL_CERT, value: /etc/keelson/client/tls.crt}
 - {name: ETCDCTL_KEY, value: /etc/keelson/client/tls.key}
 {{- end }}
@@ -97,7 +97,7 @@ resources:
 
 {{- define "keelson.clientMounts" -}}
 - {name: tmp, mountPath: /tmp}
-{{- if .Values.clientTLS.enabled }}
+{{- if include "keelson.clientTLS" . }}
 - {name: client-tls, mountPath: /etc/keelson/client, readOnly: true}
 {{- end }}
 {{- if .Values.auth.existingSecret }}
@@ -109,7 +109,7 @@ resources:
 {{- define "keelson.clientVolumes" -}}
 {{- $ := first . -}}
 - {name: tmp, emptyDir: {}}
-{{- if $.Values.clientTLS.enabled }}
+{{- if include "keelson.clientTLS" $ }}
 - name: client-tls
   secret: {secretName: {{ include "keelson.tlsSecret" (list $ "client") | quote }}, optional: {{ last . }}}
 {{- end }}

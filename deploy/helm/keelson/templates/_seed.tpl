@@ -39,6 +39,10 @@ The value restore is missing after --reuse-values from an older chart.
 {{- /* The access to S3 may be meant for the witness alone. */}}
 {{- if or $.Values.backup.s3.bucket (hasPrefix "s3://" (.snapshot | default "")) }}{{ include "keelson.s3Flags" $ }}{{ end }}
 {{- include "keelson.identityFlag" $ }}
+{{- /* The restored data may have authentication off. The servers then turn it on before they serve. */}}
+{{- if $.Values.auth.existingSecret }}
+- --yes
+{{- end }}
 {{- range .extraArgs }}
 - {{ toJson . }}
 {{- end }}

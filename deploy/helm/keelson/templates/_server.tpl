@@ -23,11 +23,11 @@
 - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "keelson.domain" . }}
 {{- end }}
 {{- end }}
-{{- if .Values.clientTLS.enabled }}
+{{- if include "keelson.clientTLS" . }}
 - --cert-file=/etc/keelson/client/tls.crt
 - --key-file=/etc/keelson/client/tls.key
 {{- end }}
-{{- if .Values.clientTLS.requireCertificate }}
+{{- if include "keelson.clientCertificates" . }}
 - --trusted-ca-file=/etc/keelson/client/ca.crt
 - --client-cert-auth
 {{- end }}
@@ -90,7 +90,7 @@ spec:
             secretKeyRef: {name: {{ quote .Values.postgres.existingSecret }}, key: {{ quote .Values.postgres.key }}}
         {{- end }}
         {{- /* For kubectl exec. etcdctl refuses a flag whose variable is set, so the user is left out. */}}
-        {{- if .Values.clientTLS.enabled }}
+        {{- if include "keelson.clientTLS" . }}
         {{- $own := printf "https://$(POD_NAME).%s:2379" (include "keelson.domain" .) }}
         - {name: ETCDCTL_ENDPOINTS, value: {{ ternary $own (include "keelson.url" .) $members | quote }}}
         {{- end }}

@@ -16,7 +16,7 @@ clients have separate authorities. All members share one certificate, so that a 
 {{- if and .Values.peerTLS.enabled (not .Values.postgres.existingSecret) }}
 {{- $_ := set $ports "peer" (dict "peer" (list $members)) }}
 {{- end }}
-{{- if .Values.clientTLS.enabled }}
+{{- if include "keelson.clientTLS" . }}
 {{- $_ := set $ports "client" (dict "server" $names "client" list) }}
 {{- end }}
 

@@ -10,7 +10,7 @@ and the hook in resize.yaml reads it.
 {{- if not .Values.postgres.existingSecret }}
 {{- $fixed = dict "name" $name "storage" "volumes" "clusterDomain" .Values.clusterDomain "peerTLS.enabled" (toString .Values.peerTLS.enabled) }}
 {{- end }}
-{{- $clients := toJson (pick .Values.clientTLS "enabled" "existingSecret" "issuerRef") }}
+{{- $clients := toJson (set (pick .Values.clientTLS "existingSecret" "issuerRef") "enabled" (not (empty (include "keelson.clientTLS" .)))) }}
 {{- include "keelson.checkChange" (dict "root" . "fixed" $fixed "size" $size "clients" $clients) }}
 {{- include "keelson.checkHeir" . }}
 {{- include "keelson.checkCopies" . }}
@@ -25,6 +25,7 @@ metadata:
     keelson/size: {{ quote $size }}
     keelson/seed: {{ include "keelson.seed" . | quote }}
     keelson/clients: {{ quote $clients }}
+    keelson/client-certificates: {{ include "keelson.clientCertificates" . | quote }}
 data:
   {{- range list "1" "2" "3" "5" }}
   RESIZE_TO_{{ . }}: {{ ternary "--help" (printf "--timeout=%ds" (int $.Values.resizeTimeoutSeconds)) (has $size (list "" .)) }}
