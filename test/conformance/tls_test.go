@@ -82,7 +82,7 @@ func (s *tlsServer) getHealth(pair listen.KeyPair) error {
 	return err
 }
 
-// TestTLSFiles tries common formats of certificate files. Keelson must accept every format that etcd accepts, and a few more.
+// TestTLSFiles tries common formats of certificate files. Keelson must accept every intact file that etcd accepts, and a few more.
 func TestTLSFiles(t *testing.T) {
 	s := newTLSServer(t)
 	cert, key := read(t, s.pair.CertFile), read(t, s.pair.KeyFile)
@@ -99,7 +99,6 @@ func TestTLSFiles(t *testing.T) {
 		{"text around", [][]byte{[]byte("subject=CN = ca\n"), cert, []byte("the end")}, false},
 		{"Windows line ends", [][]byte{bytes.ReplaceAll(cert, []byte("\n"), []byte("\r\n"))}, false},
 		{"twice", [][]byte{cert, cert}, false},
-		{"a second one cut off", [][]byte{cert, cert[:99]}, false},
 		{"X509 CERTIFICATE", [][]byte{as("X509 CERTIFICATE")}, false},
 		{"TRUSTED CERTIFICATE", [][]byte{as("TRUSTED CERTIFICATE")}, false},
 		{"TRUSTED CERTIFICATE with trust data", [][]byte{as("TRUSTED CERTIFICATE", 0x30, 0)}, true},
@@ -117,6 +116,11 @@ func TestTLSFiles(t *testing.T) {
 		if err == nil && s.getHealth(s.another) == nil {
 			t.Errorf("%s: an untrusted certificate was accepted", c.what)
 		}
+	}
+	// etcd uses the intact part of a file.
+	err := s.restart("--cert-file="+s.pair.CertFile, "--key-file="+s.pair.KeyFile, "--trusted-ca-file="+s.file("ca.pem", cert, cert[:99]))
+	if (err == nil) != (*server == "etcd") {
+		t.Errorf("a second certificate that is cut off: error %v, want the opposite outcome", err)
 	}
 }
 

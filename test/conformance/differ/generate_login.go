@@ -69,7 +69,8 @@ func (g *generator) somebody() string {
 func (g *generator) stepOfSomebody() Step {
 	switch n := g.IntN(40); {
 	case n < 3:
-		return Step{"login " + g.user() + pick(g, " p", " p", " q", "")}
+		// No login has the empty password, which only etcd accepts. TestEmptyPassword compares that.
+		return Step{"login " + g.user() + pick(g, " p", " p", " q", " wrong")}
 	case n == 3:
 		return g.toggleAuth()
 	}
