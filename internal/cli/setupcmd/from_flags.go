@@ -58,7 +58,9 @@ func (d *dataSource) define(f *command.Flags) {
 // complete decides between a restore and a migration. All that can be restored is restored, because that raises the revision.
 func (d *dataSource) complete(f *command.Flags) error {
 	if !f.Given("from") {
-		unusable := slices.DeleteFunc(slices.Concat(restoreFlags, migrateFlags, []string{"yes"}), func(name string) bool { return name == "yes" && f.Text("datastore") != "" })
+		unusable := slices.DeleteFunc(slices.Concat(restoreFlags, migrateFlags, []string{"yes"}), func(name string) bool {
+			return name == "yes" && f.Text("datastore") != ""
+		})
 		return refuseGiven(f, unusable, "needs --from")
 	}
 	if d.from == "" {
