@@ -118,6 +118,7 @@ func TestLifeCycle(t *testing.T) {
 
 			_, c = start(t, config)
 			assert.Equal(t, etcdtest.Get(t, c, "/a") == "v", !config.Memory)
+			assert.Equal(t, etcdtest.Create(t, c, "/low", "v") < 100, true)
 		})
 	}
 }

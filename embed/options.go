@@ -54,7 +54,7 @@ func (c *Config) options() (config.Options, error) {
 	}
 	switch {
 	case c.Memory:
-		o.Datastore = config.DatastoreMemory
+		o.Datastore, o.FromRevisionOne = config.DatastoreMemory, true
 	case c.Postgres != "":
 		if o.Datastore = c.Postgres; o.InMemory() {
 			err = errors.New("the URL in Postgres must begin with postgres://")

@@ -49,7 +49,10 @@ func (t *hostedTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	t.planLossless(c, p)
 	p.Notes = append(p.Notes, t.before.Notes...)
 	if t.before.OldKeys > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("the store's %s are replaced, and kept for a day. Restart its clients: their caches are of other data", units.Count(t.before.OldKeys, "key")))
+		p.Notes = append(p.Notes, fmt.Sprintf("the store's %s are replaced, and kept for a day", units.Count(t.before.OldKeys, "key")))
+	}
+	if t.before.OldRevision > 1 {
+		p.Notes = append(p.Notes, "the store has been used, so the copy's revision is then raised and compacted: clients list again, and older revisions cannot be read")
 	}
 	if c.auth {
 		p.Notes = append(p.Notes, "authentication stays on: a client needs a password, or a certificate whose common name is a user")
@@ -96,7 +99,7 @@ func (t *hostedTarget) write(ctx context.Context, f *etcdfile.File, c *Content) 
 func (t *hostedTarget) prove(_ context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
 	return Proof{
 		Of: "all revisions, keys and values, leases, alarms, users and roles, as the host has read them back", HashKV: t.after.Hashkv,
-		Source: c.digest(), Target: Digest{Revision: t.after.Revision, Rows: t.after.Rows, Keys: t.after.Keys, Hash: c.hash},
+		Source: c.digest(), Target: Digest{Revision: t.after.SourceRevision, Rows: t.after.Rows, Keys: t.after.Keys, Hash: c.hash},
 	}, nil
 }
 

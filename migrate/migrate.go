@@ -61,6 +61,8 @@ type Options struct {
 
 	// OpenBackup returns the data of a source of the kind Backup. The migration closes the file.
 	OpenBackup func(context.Context) (*etcdfile.File, error)
+	// Reached is called after OpenBackup. It returns the highest revision that the backup shows. Optional.
+	Reached func() int64
 	// IdentityFile names a file with secret keys of age. They decrypt an encrypted snapshot.
 	IdentityFile string
 	// TempDir is the directory for temporary files. The default is os.TempDir.
@@ -171,6 +173,9 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	defer func() { err = errors.Join(err, dir.Remove()) }()
 	m.dir = dir.Path
 	f, err := m.openFrom(ctx)
+	if err == nil && o.From.Kind == Backup && o.To.Kind != Endpoint && o.To.Kind != Snapshot {
+		f, err = m.raise(ctx, f)
+	}
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}

@@ -8,12 +8,15 @@ import (
 	"path/filepath"
 
 	"filippo.io/age"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/source/snapshotfile"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
@@ -90,6 +93,37 @@ func (m *migration) noteOtherMembers(f *etcdfile.File) {
 	}
 }
 
+// raise closes the file of a backup, and returns a copy that is raised and compacted. Unlike a live source, a backup lacks revisions
+// that clients have seen.
+func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File, error) {
+	defer f.Close() // it is only read
+	c, err := m.summarize(ctx, "reading the backup", f, 0)
+	if err != nil {
+		return nil, err
+	}
+	meta, path := *f.Meta(), m.temp()
+	if m.Reached != nil {
+		meta.Revision = max(meta.Revision, m.Reached())
+	}
+	meta.Revision = headroom.First(headroom.Restored, meta.Revision, m.Member.Machine.Now())
+	meta.Compact = meta.Revision
+	m.notes = append(m.notes, fmt.Sprintf("the source is a backup, so its revision %d is raised and compacted: clients list again", f.Meta().Revision))
+	complete(&meta)
+	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+		err := changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+			if c.live[string(kv.Key)] != row.Revision {
+				return ctx.Err()
+			}
+			return w.Add(*row)
+		})
+		return &meta, cmp.Or(err, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: meta.Revision}}))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return etcdfile.Open(path, etcdfile.Options{})
+}
+
 // openLog opens a Keelson log for reading.
 func (m *migration) openLog(ctx context.Context, p Place) (datastore.Log, error) {
 	o := m.member(p)
@@ -126,6 +160,9 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		if err := m.refuseStale(p, len(store.Index().Members()) > 1, log); err != nil {
 			return err
 		}
+	}
+	if lost := loss.Check(store.Index().Alarms()); lost != nil && !m.allowDamage && p == m.From && m.To.Kind != Snapshot {
+		return fmt.Errorf("%w, and a copy would use the lost revisions again: run keelson datastore accept first", lost)
 	}
 	if p == m.From {
 		m.logEnd = store.Index().End

@@ -78,7 +78,7 @@ func (s *Store) skipReserved(ctx context.Context) error {
 	return nil
 }
 
-// raiseOnce raises the revision. An attempt that has timed out may still take effect, so the next one waits behind it (X9).
+// raiseOnce raises the revision. An attempt that has timed out may still take effect, so the next one waits behind it.
 func (s *Store) raiseOnce(ctx context.Context) (err error) {
 	if s.raiseTo == 0 {
 		s.raiseTo = s.Index().Rev + ReservedRevisions

@@ -3,18 +3,20 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
-// TestSecondRestoreRaisesAgain restores from places that show an earlier restore. Its clients have seen revisions above 1000000000.
+// TestSecondRestoreRaisesAgain restores from places that show an earlier restore. Its clients have seen revisions above the clock's floor.
 func TestSecondRestoreRaisesAgain(t *testing.T) {
 	slow.Test(t)
-	const seen, raised = 1000000050, `"revision":2000000050`
+	const seen, raised = 500_000_000_000_050, `"revision":5000010` // the drift decides the other digits
 	old := contents(t, snapshotFile(t, 1, plain()))
 	place := backupOfThreeKeys(t)
 	first := addScheduled(t, place, backup.Backup{Revision: 2}, old)
@@ -28,7 +30,7 @@ func TestSecondRestoreRaisesAgain(t *testing.T) {
 		wantOutput(t, nil, "restore -w json --data-dir "+newPath(t)+" --from "+from, 0, raised)
 		wantOutput(t, nil, "restore --dry-run --new-revision 1000000004 --from "+from, 1, "too low")
 	}
-	wantOutput(t, nil, "restore -w json --dry-run --from "+object+serveAsBucket(t, place, "shop/continuous/"), 0, `"revision":1000000004`, "cannot be listed")
+	wantOutput(t, nil, "restore -w json --dry-run --from "+object+serveAsBucket(t, place, "shop/continuous/"), 0, "cannot be listed")
 	wantOutput(t, nil, "snapshot restore -w json --data-dir "+newPath(t)+" "+first, 0, `"revision":2,`)
 
 	url, _ := serveWith(t, "--restore-if-empty --backup-to "+place)
@@ -52,6 +54,10 @@ func TestMembersRestoreOneSnapshotToOneRevision(t *testing.T) {
 	runLine(t, 0, forOthers, member, 1, newPath(t), "--from "+place)
 	runLine(t, 0, "at revision 1000000004", member, 2, newPath(t), forOthers)
 	addScheduled(t, place, backup.Backup{Revision: 1000000009}, nil) // the first two run already
+	runLine(t, 0, "at revision 1000000004", member, 3, newPath(t), forOthers)
+	raised := lineage.Adopt(7, 4).Restore(1000000004).Point()
+	floored := addScheduled(t, place, backup.Backup{Revision: 9_000_000_000_000}, nil) // they have taken the floor
+	assert.OK(t, os.WriteFile(strings.TrimSuffix(floored, ".db")+".at-"+raised.String(), nil, 0o600))
 	runLine(t, 0, "at revision 1000000004", member, 3, newPath(t), forOthers)
 	addScheduled(t, place, backup.Backup{Revision: 2000000009}, nil) // they were restored again
 	runLine(t, 1, "too low", member, 3, newPath(t), forOthers)

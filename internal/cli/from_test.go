@@ -89,11 +89,11 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 	readers := map[string]func(t *testing.T, from string){
 		"restore": func(t *testing.T, from string) {
 			dir := newPath(t)
-			expectOutput(t, 0, "restore --dry-run --data-dir "+dir+" --from "+from, "would restore revision 4", "1 key, 1 lease", "revision 1000000004")
+			expectOutput(t, 0, "restore --dry-run --data-dir "+dir+" --from "+from, "would restore revision 4", "1 key, 1 lease", "would be at about revision")
 			_, err := os.Stat(dir)
 			assert.Equal(t, os.IsNotExist(err), true)
 			runLine(t, 0, "Restored revision 4", "restore --data-dir %s --from %s", dir, from)
-			assert.Equal(t, revisionIn(t, dir), 4+headroom.Revisions)
+			assert.Equal(t, revisionIn(t, dir) > 4+headroom.Revisions, true)
 		},
 		"at": func(t *testing.T, from string) {
 			_, flags, _ := startAt(t, nil, strings.Fields("--from "+from)...)
@@ -114,7 +114,9 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 		"migrate": func(t *testing.T, from string) {
 			dir := newPath(t)
 			runLine(t, 0, "equal", "migrate --to dir:%s --from %s", dir, from)
-			assert.Equal(t, revisionIn(t, dir), 4)
+			_, err := os.Stat(strings.Fields(from)[0])
+			isBackup := err != nil || strings.HasSuffix(t.Name(), "/continuous") || strings.HasSuffix(t.Name(), "/snapshots")
+			assert.Equal(t, revisionIn(t, dir) > 4, isBackup)
 		},
 		"store restore": func(t *testing.T, from string) {
 			runLine(t, 0, "1 key, 1 lease", "store restore red --dial-timeout=1m --data-dir %s --from %s", host.dir, from)

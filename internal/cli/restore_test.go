@@ -73,7 +73,7 @@ func TestRestoreRaisesAboveEveryTimeline(t *testing.T) {
 		client, stop := serveBackedUp(t, dir, place)
 		assert.Equal(t, etcdtest.Get(t, client, "k2")+etcdtest.Get(t, client, "k3")+etcdtest.Get(t, client, "k4")+etcdtest.Get(t, client, "after 3"), c.keys)
 		next := etcdtest.Create(t, client, "after "+c.to, "v")
-		assert.Equal(t, next, highest+headroom.Revisions+1)
+		assert.Equal(t, next > highest+headroom.Revisions, true)
 		highest = next
 		nt.AwaitBackup(t, place, next)
 		assert.OK(t, stop())

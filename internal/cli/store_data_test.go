@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -208,7 +209,7 @@ func testStoreRestore(t *testing.T, flags ...string) {
 	nodetest.AwaitBackup(t, filepath.Join(place, h.show("red").Id), h.all("red").Header.Revision)
 	h.want(0, "--backup-folder: "+red.Id, "store restore red --dry-run %s", key)
 	h.want(0, "Restored", "store restore red --backup-folder %s %s", red.Id, key)
-	rev = h.wantRaised("red", "fourth", rev-1e9)
+	rev = h.wantRaised("red", "fourth", rev-2e9) // the folder does not show the last restore
 	h.put("red", "fifth")
 	nodetest.AwaitBackup(t, filepath.Join(place, h.show("red").Id), rev)
 	h.want(0, "Restored", "store restore red %s", key)
@@ -266,10 +267,10 @@ func TestMigrateToStore(t *testing.T) {
 	h.want(1, "no key begins", "%s --prefix /red/none/ --yes", asRed)
 	h.want(1, "binds a value to its key", "migrate --from %s --to store:red --prefix /red2/ --new-prefix /registry/ --yes", whole)
 	h.want(1, "LOST  the history", "%s --prefix /red/", asRed)
-	for _, line := range []string{asRed, "migrate --to store:red --replace --from " + whole} {
+	for replaced, line := range []string{asRed, "migrate --to store:red --replace --from " + whole} {
 		h.want(0, "equal:", "%s --prefix /red/ --new-prefix /registry/ --yes", line)
 		got := h.all("red")
-		if len(got.Kvs) != len(want.Kvs) || got.Header.Revision != want.Header.Revision {
+		if len(got.Kvs) != len(want.Kvs) || cmp.Compare(got.Header.Revision, want.Header.Revision) != replaced {
 			t.Fatalf("got %d keys at %v, want %d at %v", len(got.Kvs), got.Header, len(want.Kvs), want.Header)
 		}
 		for i, kv := range got.Kvs {

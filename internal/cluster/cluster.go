@@ -228,6 +228,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	c.RaiseTerm(lowestTermOf(ix))
 	c.log.StartInTerm(lowestTermOf(ix))
 	c.learnOfCutLog()
+	c.learnOfRestore()
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
 		if len(ix.Members()) == 0 && c.known() == nil && !c.log.Alone() {
 			if err := c.seedAddresses(ctx, id.Cluster); err != nil {

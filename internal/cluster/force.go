@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,10 +44,7 @@ func newForcing(f *Flags, step start.Step) *forcing {
 	forced := &forcing{bump: f.ForceNewClusterBump, recovery: step.Action == start.Recover, done: make(chan struct{})}
 	switch {
 	case forced.recovery:
-		// Clients of a history that is given up have seen its revisions.
 		forced.revived = readSupersession(f.DataDir)
-		ahead := max(forced.revived.GetRevision()-forced.revived.GetOwn().GetRevision(), 0)
-		forced.bump = cmp.Or(forced.bump, uint64(headroom.Revisions+ahead))
 	case !f.ForceNewCluster:
 		return nil
 	}
@@ -178,9 +174,11 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if other := lineage.Decode(c.forcing.revived.GetLineage()); other != nil {
 		requests = append(requests, &mvcc.Waive{Other: other})
 	}
-	if ix.Standby().Active() { // a standby raises nothing, but notes the loss
-		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
-	} else if c.forcing.bump > 0 {
+	if c.forcing.recovery && c.forcing.bump == 0 {
+		known := max(ix.Rev, c.forcing.revived.GetRevision()) // clients of a history that is given up have seen its revisions
+		c.forcing.bump = uint64(headroom.First(headroom.Restored, known, opts.Machine.Now()) - ix.Rev)
+	}
+	if c.forcing.bump > 0 || ix.Standby().Active() { // a standby raises nothing, but notes the loss
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	}
 	return requests

@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -71,6 +72,41 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 		assert.Equal(t, n.Data.Index().Identity().Restored, c.revision+headroom.Revisions)
 		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "root", c.Clients[i]), "k"), "v")
 	}
+}
+
+// The members restore one backup twice, each at a time of its own. They get one log, and then take the floor from the clock.
+func TestClusterComesBackAboveItsLastRestore(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)))
+		c := newBackedCluster(t)
+		c.lose(t, 0, 1, 2)
+		old, seen := c.place, c.revision
+		for range 2 {
+			c.place = t.TempDir()
+			assert.OK(t, os.CopyFS(c.place, os.DirFS(old)))
+			for i := range c.running {
+				c.begin(t, i)
+				time.Sleep(time.Second)
+			}
+			c.restored(t, 0, 1, 2)
+			client := nt.ClientAs(t, "root", c.Clients[0])
+			var next int64
+			await.Success(t, "a write", func(ctx context.Context) error { // the term follows the raise
+				resp, err := client.Put(ctx, "later", "v")
+				if err == nil {
+					next = resp.Header.Revision
+				}
+				return err
+			})
+			if next <= seen || next > headroom.Floor(time.Now()) {
+				t.Errorf("a write gets revision %d after %d, want one raise to the floor", next, seen)
+			}
+			seen = next
+			c.lose(t, 0, 1, 2)
+		}
+	})
 }
 
 // All members lose their disks, twice. The first time, one of them comes after the others have begun a new timeline.

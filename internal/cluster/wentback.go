@@ -6,6 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/lineage/raise"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
@@ -47,6 +48,13 @@ func (c *Cluster) leaveLowTerm(ctx context.Context, term uint64) bool {
 func (c *Cluster) learnOfCutLog() {
 	if revision, lost := datadir.LostAfter(c.flags.DataDir, c.store.Index().Rev); lost {
 		c.guard.Learn(raise.Of(raise.History{Name: "the end of its Raft log", Revision: revision, Lost: true}))
+	}
+}
+
+// learnOfRestore finishes a restore of several members, each of which has left out the floor. The first raise ends that for all.
+func (c *Cluster) learnOfRestore() {
+	if revision := datadir.UnraisedAt(c.flags.DataDir); revision > 0 && headroom.Floor(c.flags.Machine.Now()) > 0 {
+		c.guard.Learn(raise.Of(raise.History{Name: "any writes that followed its backup", Revision: revision, Lost: true, Unknown: true}))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
@@ -120,9 +121,10 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 func (r *replacement) loadRequest(ctx context.Context, header *adminpb.StoreLoadHeader, f *etcdfile.File) restore.Request {
 	request := restore.Request{From: source.FromFile(f, ""), AsIs: !header.Raise, Revision: header.NewRevision}
 	request.From.KeepAuth, request.From.HadAuth = !header.AcceptOpen, r.hadAuth
-	if header.Raise {
-		request.Seen, request.Replaced = r.seen(ctx)
-		request.Seen = max(request.Seen, header.SeenRevision)
+	request.Seen, request.Replaced = r.seen(ctx)
+	request.Seen = max(request.Seen, header.SeenRevision)
+	if request.AsIs && request.Seen > 1 { // the store's clients have cached other data, so even a move must make them list again
+		request.Revision = headroom.First(headroom.Restored, max(request.Seen, f.Meta().Revision), r.hosting.Now())
 	}
 	return request
 }

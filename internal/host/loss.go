@@ -159,7 +159,7 @@ func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
 		defer stop()
 		data := p.Store().Data
 		kept := data.Index().Rev
-		revision = max(kept, seen) + headroom.Revisions
+		revision = headroom.First(headroom.Restored, max(kept, seen), h.hosting.Now())
 		_, failed = data.Do(sqllog.WithCaller(running, mvcc.ServerItself), &mvcc.Bump{By: revision - kept}, 0)
 	}
 	if err := h.serve(running, t, events{ready: raise, diverged: func(error) {}, panicked: stop}); err != nil || failed != nil {
@@ -174,12 +174,13 @@ func (h *Host) lostRevision(ctx context.Context, s *catalog.Store) int64 {
 	if location == "" {
 		return s.Lost
 	}
-	// The lost restore had raised the revision, and the hosts that have served it may be gone.
-	revision := max(s.Lost, headroom.Revisions)
+	// The lost restore had raised the revision at least as far as one without a clock, and the hosts that have served it may be gone.
+	var kept int64
 	t := tenantOf(s)
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
-		revision = max(revision, ix.Rev+headroom.Revisions)
+		kept = ix.Rev
 	}
+	revision := max(s.Lost, headroom.First(headroom.Restored, kept, time.Time{}))
 	t.Location = location
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
 		revision = max(revision, ix.Rev)

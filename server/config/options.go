@@ -22,6 +22,8 @@ type Options struct {
 	origin *origin `json:"-"`
 	// Machine replaces the system's network and wall clock. It has no flag: only tests set it.
 	Machine machine.Machine `json:"-"`
+	// FromRevisionOne makes a store in memory begin at revision 1. It has no flag: it is for a store whose clients end with it.
+	FromRevisionOne bool `json:"-"`
 	// Name is this member's name, the key of its entry in InitialCluster.
 	Name string `json:"name"`
 	// DataDir is where the server keeps its files; empty means "<name>.etcd" in the working directory.

@@ -147,6 +147,10 @@ func (b *Builder) load(e *drivers.Entry) error {
 			b.applyRest(rest, e.Position)
 			break
 		}
+		if home, ok := HomeIn(e); ok {
+			b.applyHome(home, e.Position)
+			break
+		}
 		if b.applyDescent(e.Meta, e.Position) || b.applyInventory(e.Meta, e.Position) || b.applyTrust(e.Meta, e.Position) ||
 			b.applyStandby(e.Meta, e.Position) {
 			break

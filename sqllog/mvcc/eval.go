@@ -99,7 +99,7 @@ type Result struct {
 //   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
 //     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
 //   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Skip, *Identity, *Quota, *EnableAuth, *DisableAuth,
-//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *SwapTrust, *Mirror and the membership requests.
+//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *Home, *SwapTrust, *Mirror and the membership requests.
 //
 // Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
@@ -209,6 +209,8 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 			return nil, nil
 		}
 		return nil, ev.bump(r)
+	case *Home:
+		return nil, ev.moveHome(r)
 	case *Skip:
 		return nil, ev.skip(r)
 	case *Mirror:

@@ -67,6 +67,9 @@ type Index struct {
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64
+	// homePos is the position of the entry that holds home.
+	home    HomeRecord
+	homePos int64
 	// descent has the lineage, unless it is pending.
 	descent descent
 	pending *lineage.Pending

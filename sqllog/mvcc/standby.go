@@ -201,7 +201,7 @@ func (ix *Index) isFence(a Alarm) bool {
 // standbyTakes reports whether a standby evaluates a request. It takes only those that concern its own servers.
 func standbyTakes(request any) bool {
 	switch request.(type) {
-	case *Mirror, *Bump, *pb.AlarmRequest, *Barrier, *Identity, *Inventory, *SwapTrust, *WantedSize, *Resize, *Rest, *Waive,
+	case *Mirror, *Bump, *pb.AlarmRequest, *Barrier, *Identity, *Inventory, *SwapTrust, *WantedSize, *Resize, *Rest, *Waive, *Home,
 		*Member, *Founding, *Bootstrap, *AddMember, *RemoveMember, *PromoteMember, *UpdateMember, *PublishMember:
 		return true
 	}

@@ -150,7 +150,7 @@ var allowed = map[string]string{
 	"embed/s3":      "internal/backup/destination/s3",
 	"embed/tracing": "internal/node/process internal/node/tracing server/config",
 	"migrate/kine":  "internal/move/kine/kinetable",
-	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
+	"migrate": `internal/cluster/equals/loss internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
 		internal/backup/source internal/backup/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
 	// The module with kine's path only forwards.

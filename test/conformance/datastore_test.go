@@ -2,14 +2,22 @@ package conformance
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"log"
+	"log/slog"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
@@ -22,7 +30,40 @@ var database struct {
 	names atomic.Int64
 }
 
+// fromRevisionOne is the name under which this program is a server in memory that begins at revision 1, as the scripts expect.
+const fromRevisionOne = "keelson"
+
+func linkFromRevisionOne(tb testing.TB) string {
+	tb.Helper()
+	self, err := os.Executable()
+	assert.OK(tb, err)
+	link := filepath.Join(tb.TempDir(), fromRevisionOne)
+	assert.OK(tb, os.Symlink(self, link))
+	return link
+}
+
+func serveFromRevisionOne() error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	opts, _, err := config.Load(config.Input{Args: os.Args[1:]})
+	if err != nil {
+		return err
+	}
+	opts.FromRevisionOne = true
+	n, err := nodetest.Open(ctx, opts, slog.Default())
+	if err != nil {
+		return err
+	}
+	return errors.Join(n.Run(ctx), n.Close())
+}
+
 func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == fromRevisionOne {
+		if err := serveFromRevisionOne(); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 	code := m.Run()
 	if database.Server != nil {
 		if err := database.Close(); err != nil {

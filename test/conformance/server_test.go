@@ -44,6 +44,9 @@ func (p *process) Restart(ctx context.Context, kill bool) error {
 func starter(name string) script.StartFunc {
 	return func(tb testing.TB, flags []string) script.Server {
 		tb.Helper()
+		if name == "keelson" && *datastore == "memory" {
+			return start(tb, linkFromRevisionOne(tb), flags)
+		}
 		return start(tb, launch.Binary(tb, name), flags)
 	}
 }

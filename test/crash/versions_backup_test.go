@@ -221,7 +221,11 @@ func testBackup(t *testing.T, recipient, identity []string) {
 	s = newServer(t, t.TempDir(), slices.Concat(serverFlags(lost), identity, []string{"--restore-if-empty"})...)
 	assert.OK(t, s.Start(t.Context()))
 	last.check(t, s)
-	raised := last.revision + 1_000_000_000
+	ctx, client := connect(t, s)
+	read, err := client.Get(ctx, "/label")
+	assert.OK(t, err)
+	raised := read.Header.Revision
+	assert.Equal(t, raised >= last.revision+raise, true)
 	lost.awaitList(t, old, span("restored", raised, raised))
 	restored := advance(t, s, "restored")
 	lost.awaitList(t, old, span("restored", raised, restored.revision))

@@ -13,9 +13,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
@@ -24,7 +26,7 @@ import (
 // These tests run members of the released version and of this version at the same time. They cover what members tell each other outside
 // of Raft, the orders of the operator, and the notes in a data directory.
 
-// raise is what a recovery or a restore adds to the revision.
+// raise is the least that a recovery or a restore adds to the revision.
 const raise = 1_000_000_000
 
 // releasedHasFlag reports whether the released server has a flag, which the early versions and the versions in lacking do not have.
@@ -170,8 +172,8 @@ func (r roster) wantRejoined(t *testing.T, now roster, rejoined ...*server) {
 // wantRaised checks that a revision was raised exactly once.
 func wantRaised(t *testing.T, revision int64) {
 	t.Helper()
-	if revision/raise != 1 {
-		t.Fatalf("the revision is %d, want it raised once by %d", revision, raise)
+	if floor := headroom.Floor(time.Now()); revision/raise != 1 && (revision > floor || revision < floor-raise) {
+		t.Fatalf("the revision is %d, want it raised once: by %d, or to the floor", revision, raise)
 	}
 }
 

@@ -299,6 +299,7 @@ func TestNewDataAreLost(t *testing.T) {
 func TestHarmlessFailover(t *testing.T) {
 	m := newMishap(t, 2, "--idle-time=100ms")
 	m.create("probe", "red")
+	m.mustPut(1, "red") // a host that has never served a store cannot vouch for it, and raises its revision
 	for i, event := range []func(){
 		m.db.SwitchOver,
 		func() { assert.OK(t, errors.Join(m.db.Primary.Stop(t.Context()), m.db.Primary.Restart(t.Context()))) },

@@ -25,8 +25,6 @@ type Options struct {
 	Place string
 	// Audit has the settings for the promise of a restore.
 	Audit audit.Settings
-	// Note is the file in which a relaxed store with a backup notes how far that reaches.
-	Note string
 }
 
 // Set is the backups of one store.
@@ -52,10 +50,6 @@ func Attach(to *store.Options, o Options) *Set {
 		b.scheduled = attachScheduled(to, o, b.continuous)
 	}
 	to.Reporting.RepairBackup = func() remedy.Plan { return audit.Repair(o.Place, b.failure()) }
-	if to.Relaxed != nil {
-		note := readNote(o.Note)
-		to.CheckRelax = func(revision int64) (string, error) { return note.check(revision, b.revision()) }
-	}
 	return b
 }
 
@@ -66,14 +60,6 @@ func restoreProof(subject string, proof condition.Proof) []store.Prover {
 func auditOptions(s *store.Store, settings audit.Settings) audit.Options {
 	o := s.Options()
 	return audit.Options{Settings: settings, Store: s.Data, InCharge: s.Group.InCharge, Tenure: s.Tenure, Now: o.Machine.Now, Conditions: o.Conditions}
-}
-
-// revision returns the revision from which a restore would count, or 0 if it is unknown.
-func (b *Set) revision() int64 {
-	if b.continuous != nil {
-		return b.continuous.Revision()
-	}
-	return b.scheduled.revision()
 }
 
 // failure returns the errors of the last attempts, or nil.

@@ -65,14 +65,6 @@ func (s *scheduled) run(ctx context.Context) error {
 	return s.runner.Load().Run(ctx)
 }
 
-// revision returns the revision of the last snapshot, or 0.
-func (s *scheduled) revision() int64 {
-	if runner := s.runner.Load(); runner != nil {
-		return runner.Stats().Last.Revision
-	}
-	return 0
-}
-
 func (s *scheduled) state() *usagepb.BackupState {
 	if s.runner.Load() == nil {
 		return nil

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"math"
 	"slices"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -32,7 +32,7 @@ type Request struct {
 	At   source.Moment
 	// AcceptLoss allows the newest moment to pass over other data. See source.Source.CheckMoment.
 	AcceptLoss bool
-	// Revision is that of the new store, which is compacted there. If it is 0, it lies far above Seen and all histories of the source.
+	// Revision is that of the new store, which is compacted there. If it is 0, package headroom chooses it.
 	Revision int64
 	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
 	Seen int64
@@ -57,6 +57,9 @@ type Request struct {
 	Progress func(step string, done, total int64)
 	// Confirm is called when the new store is verified. An error keeps the store from being moved into place. Optional.
 	Confirm func() error
+
+	// unfinished is set if the members take the floor later. Their clocks differ, and they must get the same log.
+	unfinished bool
 }
 
 // WantsNewest reports whether nobody has named a moment, or accepted a loss.
@@ -101,11 +104,13 @@ const attempts = 4
 // A directory must be empty. It may be a mount point or a symlink. The work is done in a subdirectory "restoring", or in a schema with
 // the suffix ".restoring". A kill may leave that behind, and the next restore removes it.
 func (s Target) Restore(ctx context.Context, request Request) (Result, error) {
-	r, err := plan(ctx, request)
+	if others, _ := s.Flags.Others(); len(others) > 0 && s.Flags.Datastore == "" && !request.AsIs { // toDir reports the error
+		request.unfinished = true
+	}
+	r, err := plan(ctx, request, s.Flags.Machine)
 	if err != nil {
 		return Result{}, err
 	}
-	r.machine = s.Flags.Machine
 	for attempt := 1; ; attempt++ {
 		r.opened = false
 		err := s.write(ctx, r)
@@ -124,7 +129,7 @@ func (s Target) Restore(ctx context.Context, request Request) (Result, error) {
 
 // Preview returns what Restore would make. It makes the same checks of the request, but reads no values of a continuous backup.
 func Preview(ctx context.Context, request Request) (Result, error) {
-	r, err := plan(ctx, request)
+	r, err := plan(ctx, request, machine.Machine{})
 	if err != nil {
 		return Result{}, err
 	}
@@ -147,13 +152,13 @@ func Preview(ctx context.Context, request Request) (Result, error) {
 
 // Check makes only those checks of Restore that do not open the moment.
 func Check(ctx context.Context, request Request) error {
-	_, err := plan(ctx, request)
+	_, err := plan(ctx, request, machine.Machine{})
 	return err
 }
 
 // plan checks a request, and chooses the new revision.
-func plan(ctx context.Context, request Request) (*restoration, error) {
-	r := &restoration{Request: request}
+func plan(ctx context.Context, request Request, on machine.Machine) (*restoration, error) {
+	r := &restoration{Request: request, machine: on}
 	if !r.AcceptLoss {
 		if err := r.From.CheckMoment(ctx, r.At); err != nil {
 			return nil, sourceError{err}
@@ -170,18 +175,21 @@ type sourceError struct{ error }
 
 func (e sourceError) Unwrap() []error { return []error{e.error, ErrSource} }
 
-// MaxRevision is the highest revision that can be raised, or asked for.
-const MaxRevision = math.MaxInt64 / 2
-
 // chooseRevision sets the revision of the new store, or checks the one that was asked for. Only the history that the other members have
 // begun from that revision may lie above it.
 func (r *restoration) chooseRevision() error {
 	reached := max(r.From.Reached(), r.Seen)
-	if reached > MaxRevision || r.Revision > MaxRevision && !r.AsIs {
-		return fmt.Errorf("revision %d is too large to be raised", max(reached, r.Revision))
+	var now time.Time
+	if !r.unfinished {
+		now = r.machine.Now()
 	}
-	if r.Revision == 0 {
-		r.Revision = reached + headroom.Revisions
+	switch first := headroom.First(headroom.Restored, reached, now); {
+	case reached > headroom.MaxKnown:
+		return fmt.Errorf("revision %d is too large to be raised", reached)
+	case r.Revision == 0:
+		r.Revision = first
+	case r.Revision >= headroom.Exact && r.Revision > first && !r.AsIs:
+		return fmt.Errorf("--new-revision %d is too large: it must be below 2^53", r.Revision)
 	}
 	for _, h := range append([]source.History{{Name: "the store or its backup", Reached: r.Seen}}, r.From.Histories...) {
 		if h.Reached >= r.Revision && !r.begunByOthers(h) {
@@ -193,7 +201,8 @@ func (r *restoration) chooseRevision() error {
 
 // begunByOthers reports whether a history is that of the members that have restored before this one.
 func (r *restoration) begunByOthers(h source.History) bool {
-	return r.SeveralMembers && h.Began >= r.Revision && h.Began < r.Revision+headroom.Revisions
+	same := func(p lineage.Point) bool { return p.Restored == r.Revision } // they may have taken the floor before their first backup
+	return r.SeveralMembers && h.Began >= r.Revision && (h.Began < r.Revision+headroom.Revisions || slices.ContainsFunc(h.Points, same))
 }
 
 // waiver returns the function that gives up the writes which this restore has seen, and passes over (rule LI6). It may return nil.
@@ -281,6 +290,11 @@ func (s Target) write(ctx context.Context, r *restoration) error {
 		}
 		if err := writePendingLineage(work.DataDir, r.pending); err != nil {
 			return err
+		}
+		if r.unfinished {
+			if err := datadir.NoteUnraised(work.DataDir, r.Revision); err != nil {
+				return err
+			}
 		}
 		if r.Alone {
 			const note = "This member was restored with --alone, and serves without its peers.\n"

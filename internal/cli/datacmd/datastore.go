@@ -100,7 +100,7 @@ func (c *datastoreAcceptCommand) accept(ctx context.Context) (loss.Accepted, err
 	if err != nil {
 		return loss.Accepted{}, err
 	}
-	a, err := loss.Accept(ctx, log, 0)
+	a, err := loss.Accept(ctx, log, 0, c.opts.Machine.Now())
 	return a, errors.Join(err, log.Close())
 }
 
@@ -110,6 +110,6 @@ func (c *datastoreAcceptCommand) preview(ctx context.Context) (loss.Accepted, er
 	if err != nil {
 		return loss.Accepted{}, err
 	}
-	a, err := loss.Preview(ctx, log)
+	a, err := loss.Preview(ctx, log, c.opts.Machine.Now())
 	return a, errors.Join(err, log.Close())
 }

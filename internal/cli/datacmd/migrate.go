@@ -68,6 +68,7 @@ SOURCE and TARGET are one of:
 With --local, the source is the server that runs on this machine. Its certificates and password are not used for the target.
 
 From a continuous backup, the command copies the keys as of one point in time, without their history.
+A store that is made from a backup gets a raised revision, so that all clients list again.
 
 A password on the command line is visible in the process list. Put it into a file and use --from-password-file or
 --to-password-file. The command also reads etcdctl's environment variables, such as ETCDCTL_PASSWORD. ETCDCTL_USER applies only to
@@ -235,10 +236,10 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 		return err
 	}
 	backup := flaggroup.BackupAsFile{Program: p, Options: c.source.Named(c.opts.From.Where), At: c.at}
-	backup.Options.TempDir = c.opts.TempDir
+	backup.Options.TempDir, backup.Options.Neighbours = c.opts.TempDir, true
 	backup.KeepAuth = !c.opts.Accept && !c.check && c.opts.To.Kind != migrate.Endpoint // a running server keeps its own users
 	defer backup.Close()
-	c.opts.OpenBackup = backup.Open
+	c.opts.OpenBackup, c.opts.Reached = backup.Open, backup.Reached
 	if c.check {
 		return CheckMigration(ctx, p.Printer(), c.opts)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -127,7 +128,7 @@ func CompletePeers(f *command.Flags, o *config.Options) error {
 
 // CheckNewRevision checks the value of --new-revision. An empty store has revision 1.
 func CheckNewRevision(f *command.Flags, revision int64) error {
-	if f.Given("new-revision") && (revision <= 1 || revision > restore.MaxRevision) {
+	if f.Given("new-revision") && (revision <= 1 || revision > headroom.MaxKnown) {
 		return command.UsageError("--new-revision %d is out of range", revision)
 	}
 	return nil

@@ -167,8 +167,12 @@ type BackupAsFile struct {
 	At       source.Moment
 	KeepAuth bool // as in source.Source
 
-	opened []io.Closer
+	opened  []io.Closer
+	reached int64
 }
+
+// Reached is for migrate.Options.Reached.
+func (b *BackupAsFile) Reached() int64 { return b.reached }
 
 // Open is for migrate.Options.OpenBackup.
 func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
@@ -176,7 +180,7 @@ func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.opened = append(b.opened, from)
+	b.opened, b.reached = append(b.opened, from), from.Reached()
 	if err := from.CheckMoment(ctx, b.At); err != nil {
 		return nil, err
 	}
@@ -187,8 +191,7 @@ func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
 	}
 	b.opened = append(b.opened, state)
 	b.Program.Note(state.Notes...)
-	b.Program.Note("The source is "+state.Title+".", display.DescribeAge(state.At.Time),
-		"A migration keeps the revision. If clients have seen later ones, restart them, or use keelson restore.")
+	b.Program.Note("The source is "+state.Title+".", display.DescribeAge(state.At.Time))
 	return state.AsFile(ctx, b.Options.TempDir)
 }
 

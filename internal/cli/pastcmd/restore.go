@@ -233,7 +233,7 @@ func (c *restoreCommand) preview(ctx context.Context, p *command.Program) error 
 
 func (c *restoreCommand) describePreview(r restore.Result) string {
 	from := c.request.From
-	return fmt.Sprintf("This would restore %s of the %s %s: %s, %s.\n%s\nThe new store would be at revision %d.\n", display.Point(r.At),
+	return fmt.Sprintf("This would restore %s of the %s %s: %s, %s.\n%s\nThe new store would be at about revision %d.\n", display.Point(r.At),
 		from.Noun, printable.Name(from.Name), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), display.DescribeAge(r.At.Time), r.Revision)
 }
 
@@ -266,12 +266,12 @@ func (c *restoreCommand) report(r restore.Result) string {
 	moment := fmt.Sprintf("--backup-store=%s --timeline=%s --to=%d", r.Store, r.Timeline, r.At.Revision)
 	if r.Timeline == "" {
 		moment = condition.Command("--from=" + from.Name)
-		fmt.Fprintf(&b, "A %s has no record of later restores. If a later restore has already raised the revision this far, restore again with a higher --new-revision.\n", from.Noun)
 	}
 	b.WriteString(describeAlarms(r))
 	if len(c.others) > 0 {
 		fmt.Fprintf(&b, "\nRestore %s too, with the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n"+
-			"Give them exactly this moment, or the members refuse each other:\n  %s --new-revision=%d\n", strings.Join(c.others, ", "), moment, r.Revision)
+			"Give them exactly this moment, or the members refuse each other:\n  %s --new-revision=%d\n"+
+			"The members raise the revision once more when they start.\n", strings.Join(c.others, ", "), moment, r.Revision)
 	}
 	server := c.opts
 	if c.request.Alone {

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -68,7 +69,7 @@ func (c *snapshotRestoreCommand) Run(ctx context.Context, p *command.Program, ar
 	switch {
 	case c.bump > 0 != c.markCompacted:
 		return command.UsageError("--mark-compacted required if --bump-revision > 0, and disallowed otherwise")
-	case c.bump > restore.MaxRevision:
+	case c.bump > headroom.MaxKnown:
 		return command.UsageError("--bump-revision %d is too large", c.bump)
 	}
 	if err := flaggroup.RefuseRunning(p.Flags); err != nil {

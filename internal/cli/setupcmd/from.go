@@ -19,7 +19,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
@@ -61,7 +60,7 @@ func (c *initCommand) restoreOfSource() (source.Options, restore.Request) {
 	o := c.backupOptions(d.from, c.sourceAccess())
 	o.Store, o.Timeline = d.store, d.timeline
 	o.Hash = etcdfile.Options{NeedHash: !d.skipHash, SkipHash: d.skipHash}
-	return o, restore.Request{At: d.at, Revision: c.newRevision}
+	return o, restore.Request{At: d.at, Seen: c.reached}
 }
 
 // member returns the settings that say for which server the data is written.
@@ -143,10 +142,7 @@ func (c *initCommand) checkSource(ctx context.Context) error {
 		return err
 	}
 	c.p.Note(fmt.Sprintf("The data comes from %s: %s.", c.source.title, describeRestore(found)))
-	reached, err := c.takeOverBackup(ctx)
-	if least := reached + headroom.Revisions; reached > 0 && least > found.Revision { // clients may have seen the backup's revisions
-		c.newRevision = least
-	}
+	c.reached, err = c.takeOverBackup(ctx)
 	return err
 }
 
@@ -163,7 +159,7 @@ func (c *initCommand) migrate(ctx context.Context, do func(context.Context, disp
 	backup := flaggroup.BackupAsFile{Program: c.p, Options: c.backupOptions(o.From.Where, c.sourceAccess())}
 	backup.Options.TempDir = o.TempDir
 	defer backup.Close()
-	o.OpenBackup = backup.Open
+	o.OpenBackup, o.Reached = backup.Open, backup.Reached
 	return do(ctx, display.Printer{Stdout: c.p.Stderr, Bar: c.p.Progress()}, o)
 }
 

@@ -72,9 +72,9 @@ type initCommand struct {
 	copied, restores bool
 	// hasStore is set if the database in --datastore has the store already.
 	hasStore bool
-	// newRevision is that of a restored store, or 0 if restore chooses it.
-	newRevision int64
-	limits      limits
+	// reached is the highest revision in the place for backups. Clients may have seen it.
+	reached int64
+	limits  limits
 }
 
 func (c *initCommand) Define(f *command.Flags) {

@@ -63,7 +63,7 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	c.Bulk = true
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Own("--backup-folder FOLDER", "restore from the backup of another store, or of a purged one. FOLDER is its folder under the host's --backup-to", &c.folder)
-	f.Own("--new-revision N", "the revision after the restore; the highest known revision plus 1000000000 if not given", &c.newRevision)
+	f.Own("--new-revision N", "the revision after the restore; far above all earlier revisions if not given", &c.newRevision)
 	f.Own("--yes", "continue even if the store has authentication on, and the restored data has it off", &c.yes)
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Output("one object")

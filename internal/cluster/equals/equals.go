@@ -43,6 +43,7 @@ type Remote interface {
 	io.Closer
 	Claim(ctx context.Context, self drivers.Server, ended drivers.BatchID) ([]drivers.Server, error)
 	Now(ctx context.Context) (time.Time, error)
+	Home(ctx context.Context) (int64, error)
 	Polled() (end drivers.End, at time.Time)
 	Locked(ctx context.Context) bool
 	Shrink(ctx context.Context) error
@@ -61,6 +62,8 @@ type Options struct {
 	LossPlan remedy.Plan
 	// Seen is what this process has served of the log earlier. Start fails if the log lacks it. Optional.
 	Seen loss.Seen
+	// Forgetful is set for a log in memory whose clients may remember the revisions of an earlier run. Optional.
+	Forgetful bool
 	// Self describes this server. It is called once, when the store runs.
 	Self func() Self
 }
@@ -86,6 +89,8 @@ type Group struct {
 	conditions *condition.List
 	lossPlan   remedy.Plan
 	seen       loss.Seen
+	forgetful  bool
+	epoch      uint64      // in which the log's home was last recorded
 	diverged   chan func() // gets the argument of Diverged
 
 	// The next three fields are nil for a store in memory.
@@ -100,7 +105,7 @@ var _ store.Equals = (*Group)(nil)
 func New(opts Options) *Group {
 	e := &Group{
 		log: opts.Log, logger: opts.Logger, self: opts.Self,
-		conditions: opts.Conditions, lossPlan: opts.LossPlan, seen: opts.Seen, diverged: make(chan func(), 1),
+		conditions: opts.Conditions, lossPlan: opts.LossPlan, seen: opts.Seen, forgetful: opts.Forgetful, diverged: make(chan func(), 1),
 	}
 	o := roster.Options{
 		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
@@ -139,6 +144,9 @@ func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
 		return nil, err
 	}
 	cluster := resp.(*mvcc.Member).ClusterID
+	if err := e.raiseAtStart(ctx); err != nil {
+		return nil, err
+	}
 	host, err := os.Hostname()
 	if err != nil {
 		return nil, fmt.Errorf("find this machine's name: %w", err)
@@ -179,6 +187,7 @@ func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(cont
 		spawn(e.link.run)
 		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
 		spawn(e.keepMarked)
+		spawn(e.followHome)
 		spawn(func(ctx context.Context) error {
 			e.db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
 			<-ctx.Done()

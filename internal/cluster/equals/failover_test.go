@@ -14,7 +14,9 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
@@ -72,7 +74,7 @@ func TestFailover(t *testing.T) {
 	}
 	stop()
 
-	nt.Must[loss.Accepted](t)(loss.Accept(t.Context(), log, 0))
+	nt.Must[loss.Accepted](t)(loss.Accept(t.Context(), log, 0, time.Time{}))
 	n, stop = startShared(t, proxy.URL("postgres"))
 	defer stop()
 	if err := put("again"); err != nil {
@@ -80,6 +82,49 @@ func TestFailover(t *testing.T) {
 	}
 	if rev := n.Data.Index().Rev; rev != 4+headroom.Revisions {
 		t.Errorf("the revision is %d", rev)
+	}
+}
+
+// No server remembers what the database has lost, and there is no backup.
+func TestDatabaseGoesBackWhileNoServerRuns(t *testing.T) {
+	slow.Test(t)
+	db := pg.RunService(t)
+	var seen int64
+	// run starts a server, checks whether it has raised the revision, writes 50 times, and stops it.
+	run := func(wantRaise bool, meanwhile func(*nt.Node)) {
+		t.Helper()
+		n, stop := startShared(t, db.URL())
+		defer stop()
+		if ix := n.Data.Index(); ix.Rev < seen || wantRaise != (ix.Compact > seen) {
+			t.Fatalf("the server is at revision %d, compacted at %d, and clients have seen %d", ix.Rev, ix.Compact, seen)
+		}
+		for range 50 {
+			nt.Must[any](t)(n.Data.Do(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}, 1))
+		}
+		seen = n.Data.Index().Rev
+		meanwhile(n)
+	}
+	nothing := func(*nt.Node) {}
+	run(false, nothing)
+	failOver := db.Fork()
+	run(false, nothing)
+	failOver()
+	run(true, nothing)
+
+	// A server that runs through a failover vouches for the new primary, and a crash of the database loses nothing.
+	run(false, func(n *nt.Node) {
+		end := n.Data.Index().End
+		db.SwitchOver()
+		await.Until(t, "the record of the new primary", func() bool { return n.Data.Index().End != end })
+	})
+	assert.OK(t, errors.Join(db.Primary.Kill(), db.Primary.Restart(t.Context())))
+	run(false, nothing)
+
+	putBack := db.Dump()
+	for range 2 {
+		run(false, nothing)
+		putBack()
+		run(true, nothing)
 	}
 }
 
@@ -111,4 +156,21 @@ func startShared(t *testing.T, url string) (n *nt.Node, stop func()) {
 			t.Errorf("stop: %v", err)
 		}
 	}
+}
+
+// A managed database may hide its timeline and its system identifier. The tables then still show a dump.
+func TestDumpIsNoticedWithoutPrivileges(t *testing.T) {
+	slow.Test(t)
+	db := pg.RunService(t)
+	nt.Must[string](t)(db.Primary.Query(t.Context(), `CREATE ROLE guest LOGIN PASSWORD 'guest'; GRANT CREATE ON DATABASE postgres TO guest;
+		REVOKE EXECUTE ON FUNCTION pg_control_system() FROM PUBLIC`))
+	revision := func() int64 {
+		n, stop := startShared(t, "postgres://guest:guest@"+db.Primary.Address()+"/postgres?sslmode=disable")
+		defer stop()
+		return n.Data.Index().Rev
+	}
+	assert.Equal(t, revision(), 1)
+	assert.Equal(t, revision(), 1)
+	db.Dump()()
+	assert.Equal(t, revision() > headroom.Unattended, true)
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -173,10 +175,16 @@ func (r Report) String() (text string) {
 	return text
 }
 
+// stoppedClock gives a preview and its repair the same first revision.
+type stoppedClock time.Time
+
+func (c stoppedClock) Now() time.Time { return time.Time(c) }
+
 // repair runs a repair without and then with Apply. The first must change nothing, and announce what the second does.
 func (s *store) repair(from *source.Source) (Report, error) {
 	s.Helper()
 	o, before := Options{DataDir: s.dir, WALDir: s.walDir, From: from}, fingerprint(s.dir)
+	o.Machine.Clock = stoppedClock(time.Now())
 	announced, dryErr := Run(s.Context(), o)
 	if fingerprint(s.dir) != before {
 		s.Fatal("a repair without Apply has changed the files")
@@ -234,7 +242,7 @@ func (s *store) compare(r Report) {
 			inRange := i.Outcome == Unknown && i.Key == "" && i.Revision > 0 && i.Revision <= want.rev && (i.Until == 0 || want.rev <= i.Until)
 			return inRange || i.Key == key && i.Outcome != Mended
 		})
-		if !announced || !r.Loses || rev < raise || r.Store.Compact != rev {
+		if !announced || !r.Loses || rev < headroom.Revisions || r.Store.Compact != rev {
 			s.Errorf("key %q is %.20q of revision %d, want %.20q of %d. The store is at %d, and the report is:\n%v", key, got.value, got.rev, want.value, want.rev, rev, r)
 		}
 	}

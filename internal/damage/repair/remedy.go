@@ -17,9 +17,6 @@ import (
 
 // This file decides what to do about what cannot be recovered.
 
-// raise is added to the revision after a loss (RP4). Lost writes may have had any number of revisions.
-const raise = headroom.Revisions
-
 // changes maps a key to its new state. nil deletes the key.
 type changes map[string]*mvccpb.KeyValue
 
@@ -210,7 +207,7 @@ func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 	if p.source.meta != nil {
 		rev = max(rev, p.source.meta.Revision)
 	}
-	rev += raise
+	rev = headroom.First(headroom.Restored, rev, p.machine.Now()) // RP4
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
 		if from := c[key]; from != nil {

@@ -1,15 +1,74 @@
-// Package headroom says how far the revision and the Raft term are raised after a store has gone back, or has changed hands.
+// Package headroom chooses the first revision of a store that is restored, replaced, or found to have gone back.
+//
+// [First] takes the highest revision that anybody knows. The clock stands in for the revisions that nobody knows.
+//
+//	HR1  The result is at least the known revision plus a fixed distance, whatever the clock says.
+//	HR2  The floor rises faster than any store writes. So the floor is above every revision of a store that began at or below it.
+//	HR3  The clock adds less than 2^48. A clock that is far ahead leaves room for millions of restores below 2^53.
+//	HR4  A store may be above the floor, because of HR1 or a wrong clock. The drift then keeps two raises from one revision apart.
+//	HR5  A raise for a Shown loss is below every restore of the lost history, whatever the clocks say. Two such raises together are
+//	     below half of Revisions, at which all releases take a raise for an operator's recovery.
+//
+// The package reads no clock.
 package headroom
 
-// Revisions covers the lost revisions that clients may have seen: a week at 1,500 writes a second.
-//
-// Restores, recoveries and repairs all use this distance. Earlier releases recognize them by it, so it must not change.
-const Revisions = 1_000_000_000
+import (
+	"math"
+	"time"
+)
 
-// Unattended is the distance by which a server raises its own store, when it finds that the store has gone back. It is shorter than
-// Revisions for two reasons. An operator may still restore the lost history, and that restore must land far above this raise without
-// knowing of it. And earlier releases must not take this raise for a recovery.
-const Unattended = Revisions / 5
+const (
+	// Revisions is the distance of a restore: a week at 1,500 writes a second. Earlier releases recognize a restore by it.
+	Revisions = 1_000_000_000
+	// Unattended is the distance by which a server raises its own store.
+	Unattended = Revisions / 5
+	// Terms covers the elections that a store may have held since its term was read.
+	Terms = 1_000_000
 
-// Terms covers the elections that a store may have held since its term was read.
-const Terms = 1_000_000
+	// Exact is the limit below which JSON and Prometheus keep every digit of a revision.
+	Exact = 1 << 53
+	// MaxKnown is the highest revision that can be raised. Only an operator's flag or another program takes a store above Exact.
+	MaxKnown = math.MaxInt64 / 2
+)
+
+// Stored revisions depend on these values, so the floor of a given time must never fall. It reaches maxFloor in 2061.
+const (
+	floorBegins    = 1_767_225_600_000 // 1 January 2026, in Unix milliseconds
+	floorPerMilli  = 250
+	maxFloor       = 1 << 48
+	driftWrapsFrom = Unattended / 4 // the drift is 1 for each millisecond, and wraps after 14 hours
+)
+
+// Cause says why a store needs a first revision.
+type Cause int
+
+const (
+	// Restored is a restore, a recovery, a repair or a replacement.
+	Restored Cause = iota
+	// Suspected is a server's own raise, when nothing shows how far the store had got.
+	Suspected
+	// Shown is a server's own raise above a history that a backup, a peer or a file shows. It takes no floor (HR5).
+	Shown
+)
+
+// First returns the first revision of a store whose clients may have seen the known one. The zero time stands for no clock.
+func First(cause Cause, known int64, now time.Time) int64 {
+	floor := Floor(now)
+	known += floor / floorPerMilli % driftWrapsFrom
+	switch cause {
+	case Restored:
+		return max(known+Revisions, floor)
+	case Suspected:
+		return max(known+Unattended, floor)
+	}
+	return known + Unattended
+}
+
+// Floor returns the revision that stands for a time. It is 0 if the clock must be wrong. A capped value would put all later
+// restores below this one.
+func Floor(now time.Time) int64 {
+	if ms := now.UnixMilli() - floorBegins; ms > 0 && ms < maxFloor/floorPerMilli {
+		return ms * floorPerMilli
+	}
+	return 0
+}

@@ -26,6 +26,7 @@ type Store interface {
 	Index() *mvcc.Index
 	Linearizable(context.Context) (*mvcc.Index, error)
 	HasLeader() bool
+	Now() time.Time
 	// Bump commits the request at the leader, and returns when Index has the result.
 	Bump(context.Context, *mvcc.Bump) error
 	// SkipTerms raises the Raft term by so much, if this server leads.
@@ -117,7 +118,11 @@ func (g *Guard) raiseAbove(ctx context.Context, all []Evidence) error {
 		g.store.SkipTerms(headroom.Terms)
 		return nil
 	}
-	if err := g.store.Bump(ctx, &mvcc.Bump{By: headroom.Unattended, Above: lost.Revision}); err != nil {
+	cause, known := headroom.Shown, max(ix.Rev, lost.Revision)
+	if l.unknown {
+		cause = headroom.Suspected
+	}
+	if err := g.store.Bump(ctx, &mvcc.Bump{By: headroom.First(cause, known, g.store.Now()) - known, Above: lost.Revision}); err != nil {
 		return fmt.Errorf("raise the revision above %s: %w", lost.Name, err)
 	}
 	g.logger.Warn("the store has gone back, so its revision was raised and compacted. Clients that watch will list again",

@@ -20,6 +20,8 @@ type History struct {
 	Lost bool
 	// Outlasted is set if the backup shows that the store has gone on after a server could see this history (RA6).
 	Outlasted bool
+	// Unknown is set if the history stands for all that may have followed Revision. The raise then takes the floor from the clock.
+	Unknown bool
 }
 
 // Evidence returns the histories that a store must be compared with. It must not wait for the network.
@@ -51,6 +53,7 @@ type loss struct {
 	// furthest is the lost history with the highest revision, or nil.
 	furthest *History
 	settings bool
+	unknown  bool
 }
 
 func lossIn(ctx context.Context, all []Evidence, ix *mvcc.Index) (l loss) {
@@ -59,6 +62,7 @@ func lossIn(ctx context.Context, all []Evidence, ix *mvcc.Index) (l loss) {
 			if h.LostIn(ix) && (l.furthest == nil || h.Revision > l.furthest.Revision) {
 				l.furthest = &h
 			}
+			l.unknown = l.unknown || h.Unknown && h.LostIn(ix)
 			l.settings = l.settings || h.settingsLostIn(ix)
 		}
 	}

@@ -48,7 +48,7 @@ func (a *attachment) open(s *store.Store, source *etcdclient.Options, startOver 
 	o := s.Options()
 	equals, shared := s.Group.(store.Equals)
 	a.Standby = New(Options{
-		Source: source, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: o.Relaxed != nil, Logger: o.Logger,
+		Source: source, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: o.Relaxed != nil, Logger: o.Logger, Machine: o.Machine,
 		Settings:       settingsForClients(&o),
 		StartOver:      startOver,
 		MayLoseCommits: shared && equals.Database() != nil,

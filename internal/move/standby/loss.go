@@ -25,7 +25,8 @@ func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.Cu
 		}
 		record = s.record()
 	}
-	raise := max(seen-s.store.Index().Rev, 0) + headroom.Revisions
+	kept := s.store.Index().Rev
+	raise := headroom.First(headroom.Restored, max(kept, seen), s.opts.Machine.Now()) - kept
 	// The fence needs an attempt of its own. A server with an older record may still lift those of the earlier attempts.
 	owner := mvcc.Standby{Phase: mvcc.Owner, ID: record.ID, Attempt: min(record.Attempt, math.MaxUint16-1) + 1, Source: record.Source, Unfenced: true}
 	if err := s.commit(ctx, &mvcc.Mirror{Expect: record, Raise: raise, Next: &owner}); err != nil {
@@ -85,7 +86,7 @@ func (s *Standby) returnToWhole(ctx context.Context, record mvcc.Standby, seen i
 	}
 	ix := s.store.Index()
 	w := s.newWriter(ix, nil)
-	revision := max(ix.Rev, seen) + headroom.Revisions
+	revision := headroom.First(headroom.Restored, max(ix.Rev, seen), s.opts.Machine.Now())
 	for key, now := range ix.Scan(mvcc.Everything, ix.Rev) { // a copy deletes keys only when it becomes whole
 		if now.Main <= record.Whole {
 			continue

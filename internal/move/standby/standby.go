@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
@@ -47,6 +48,7 @@ type Options struct {
 	// Settings are this server's. A cutover compares them with those of the source.
 	Settings *standbypb.Settings
 	Logger   *slog.Logger
+	Machine  machine.Machine
 }
 
 // Standby is one server's part of a standby. Every store has one, because another server may make the store a standby.

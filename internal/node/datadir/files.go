@@ -40,18 +40,19 @@ var (
 	Reserved   = file(BesideRaft, "/reserved-v1", withRaftLog)
 	Committed  = file(BesideRaft, "/committed-v1", withRaftLog) // an entry that the Raft log must have
 
-	Removed    = file(inMember, "removed", kept)     // marks the data of a former member
-	Superseded = file(inMember, "superseded", kept)  // marks the data of a history that serves no more
-	Recovering = file(inMember, "recovering", stray) // keeps an accepted order to recover across a crash
-	Alone      = file(inMember, "alone-v1", stray)   // marks the result of "keelson restore --alone", until the log has a wanted size
-	Lineage    = file(inMember, "lineage-v1", stray) // left by a restore of several members, for the first leader
-	Lost       = file(inMember, "lost-v1", stray)    // marks a loss of acknowledged writes, until it is accepted
-	Repairing  = file(inMember, "repairing", kept)   // exists while a repair exchanges the store's files
-	Notes      = file(inMember, "notes", kept)       // the forks of the history, and the URLs that were left behind
-	Discovered = file(inMember, "discovered", kept)  // the result of discovery
-	BackedUp   = file(inMember, "backed-up", kept)   // a revision that the backup has reached
-	Suspects   = file(inMember, "suspects", kept)    // the positions of damaged entries
-	etcdGuard  = file(inMember, "snap", kept)        // see Guard
+	Removed    = file(inMember, "removed", kept)      // marks the data of a former member
+	Superseded = file(inMember, "superseded", kept)   // marks the data of a history that serves no more
+	Recovering = file(inMember, "recovering", stray)  // keeps an accepted order to recover across a crash
+	Alone      = file(inMember, "alone-v1", stray)    // marks the result of "keelson restore --alone", until the log has a wanted size
+	Lineage    = file(inMember, "lineage-v1", stray)  // left by a restore of several members, for the first leader
+	Unraised   = file(inMember, "unraised-v1", stray) // has the revision of a restore of several members, which lacks the clock's floor
+	Lost       = file(inMember, "lost-v1", stray)     // marks a loss of acknowledged writes, until it is accepted
+	Repairing  = file(inMember, "repairing", kept)    // exists while a repair exchanges the store's files
+	Notes      = file(inMember, "notes", kept)        // the forks of the history, and the URLs that were left behind
+	Discovered = file(inMember, "discovered", kept)   // the result of discovery
+	_          = file(inMember, "backed-up", kept)    // of the releases up to 0.6
+	Suspects   = file(inMember, "suspects", kept)     // the positions of damaged entries
+	etcdGuard  = file(inMember, "snap", kept)         // see Guard
 
 	// KineRecord says what the store has last written into kine's file. Release 0.5 has the other two files instead.
 	KineRecord = file(inMember, "kine-record-v1", kept)

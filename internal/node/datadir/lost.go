@@ -34,3 +34,15 @@ func LostAfter(dataDir string, now int64) (revision int64, lost bool) {
 	_ = WriteFile(Lost.In(dataDir), fmt.Appendf([]byte(lostText), lostAfterFormat, now)) // otherwise the next start raises once more
 	return now, true
 }
+
+// NoteUnraised writes the note Unraised.
+func NoteUnraised(dataDir string, revision int64) error {
+	return WriteFile(Unraised.In(dataDir), fmt.Appendln(nil, revision))
+}
+
+// UnraisedAt returns the revision in the note Unraised, or 0.
+func UnraisedAt(dataDir string) (revision int64) {
+	text, _ := os.ReadFile(Unraised.In(dataDir)) // most members have none
+	_, _ = fmt.Sscan(string(text), &revision)
+	return revision
+}

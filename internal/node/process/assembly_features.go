@@ -5,11 +5,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/backups"
-	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/damage/healing"
 	"github.com/keelson-io/keelson/internal/move/standby"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -40,7 +38,6 @@ func (a *assembly) configureFeatures() error {
 		Continuous: continuous,
 		Place:      place.String(),
 		Audit:      place.auditSettings(a.remedies, f.BackupIdentityFile, f.BackupRecipients),
-		Note:       restore.Absolute(datadir.BackedUp.In(f.DataDir)),
 	}
 	a.features.backups.Audit.Keyless = len(f.BackupRecipients) == 0 && !f.BackupUnencrypted
 	if !a.hosted && (continuous != nil || a.schedule != nil) {

@@ -24,6 +24,7 @@ func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) erro
 		a.logger.Warn("all data is in memory: it is lost when the server stops")
 		log := memory.NewDatastore()
 		a.closer = log
+		equal.Forgetful = !a.opts.FromRevisionOne
 		a.useSharedLog(log, equal)
 		return nil
 	}

@@ -3,6 +3,7 @@ package process
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
@@ -22,10 +23,13 @@ func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64,
 	return revision, err
 }
 
+// Now reads the wall clock.
+func (h *Hosting) Now() time.Time { return h.opts.Machine.Now() }
+
 // Accept is loss.Accept for the store's log.
 func (h *Hosting) Accept(ctx context.Context, t Tenant, seen int64) (a loss.Accepted, err error) {
 	err = h.withLog(ctx, t, func(log drivers.Shared) (err error) {
-		a, err = loss.Accept(ctx, log, seen)
+		a, err = loss.Accept(ctx, log, seen, h.Now())
 		return err
 	})
 	return a, err

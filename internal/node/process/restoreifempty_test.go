@@ -103,7 +103,7 @@ func TestSecondLossIsRestoredLikeTheFirst(t *testing.T) {
 		n = s.Ready(t)
 		assert.OK(t, s.Log.Has("alarms_left_out=1"))
 		ix := n.Data.Index()
-		assert.Equal(t, ix.Rev, last+headroom.Revisions)
+		assert.Equal(t, ix.Rev >= last+headroom.Revisions, true)
 		assert.Equal(t, ix.Keys(), int64(2+loss))
 		assert.Equal(t, archive.StoreID(ix.Identity().Store), id)
 		c = nt.ClientAs(t, "root", n.Address())

@@ -93,16 +93,13 @@ type Options struct {
 
 	// Attachments are the features of the store.
 	Attachments []Attachment
-	// The next fields are the three decisions in which a feature can have a say. Each is optional, and is used only after the
+	// The next fields are the two decisions in which a feature can have a say. Each is optional, and is used only after the
 	// attachments have been opened.
 
 	// Relay may answer the clients in the store's place. A store needs one if any server of its group may copy another store.
 	Relay Relay
 	// Hold holds the scrubber back, as far as the quota and the disk allow.
 	Hold Hold
-	// CheckRelax returns an error if a store at this revision must not begin with relaxed writes. It may also say what ends that.
-	// A store with Relaxed calls it every few seconds, from one goroutine at a time.
-	CheckRelax func(revision int64) (until string, _ error)
 }
 
 // A Relay passes the calls of clients to another store, while this one is a copy of it.

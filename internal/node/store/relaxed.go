@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,14 +56,14 @@ func (s *Store) relax(ctx context.Context) Task {
 	r := &relaxer{store: s}
 	r.step(ctx)
 	return func(ctx context.Context) error {
-		for pause := time.Second; (!r.relaxed || s.opts.CheckRelax != nil) && wait.Sleep(ctx, pause); pause = min(2*pause, relaxAgain) {
+		for pause := time.Second; !r.relaxed && wait.Sleep(ctx, pause); pause = min(2*pause, relaxAgain) {
 			r.step(ctx)
 		}
 		return nil
 	}
 }
 
-// relaxer turns relaxed writes on as soon as that is safe, and goes on calling Options.CheckRelax.
+// relaxer turns relaxed writes on as soon as the database can be written.
 type relaxer struct {
 	store   *Store
 	relaxed bool
@@ -73,19 +72,7 @@ type relaxer struct {
 
 func (r *relaxer) step(ctx context.Context) {
 	s := r.store
-	var until string
-	var err error
-	if check := s.opts.CheckRelax; check != nil {
-		until, err = check(s.Data.Index().Rev)
-	}
-	switch {
-	case r.relaxed: // a failed check only makes the next start more careful
-		return
-	case err == nil:
-		err = s.Data.Relax(ctx)
-	case drivers.IsReserved(s.log): // the next crash must not raise the revision
-		err = errors.Join(err, s.Data.End(ctx))
-	}
+	err := s.Data.Relax(ctx)
 	if err == nil {
 		r.relaxed = true
 		s.strictUntil.Store(nil)
@@ -93,7 +80,7 @@ func (r *relaxer) step(ctx context.Context) {
 		s.logger.Info("heartbeats and events are acknowledged before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
 		return
 	}
-	until = cmp.Or(until, "the database can be written")
+	until := "the database can be written"
 	s.strictUntil.Store(&until)
 	if ctx.Err() == nil && r.failing.Due(err.Error()) {
 		s.logger.Warn("all writes are strict until "+until, "error", err)

@@ -3,8 +3,6 @@ package store_test
 import (
 	"context"
 	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -15,11 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -56,54 +51,11 @@ func (b *board) options() config.Options {
 	return o
 }
 
-func (b *board) afterPowerCut() *board {
-	synctest.Wait()
-	dir := b.t.TempDir()
-	b.disk.Image(simdisk.PowerCut, dir)
-	assert.OK(b.t, b.stop())
-	return startBoard(b.t, dir, b.flags...)
-}
-
 func (b *board) wantStrictUntil(want string) {
 	b.t.Helper()
 	if m := overviewOf(b.t, b.Client(b.t)).SyncMode; m.StrictUntil != want || (m.IntervalMs > 0) != (want == "") {
 		b.t.Errorf("the mode is {%v}, want strict_until %q", m, want)
 	}
-}
-
-func TestCrashesStayWithinReachOfARestore(t *testing.T) {
-	slow.Test(t)
-	for name, flag := range map[string]string{"continuous": "--backup-continuous=5s", "scheduled": "--backup-schedule=@every 1m"} {
-		t.Run(name, func(t *testing.T) { bubble.Test(t, func(t *testing.T) { crashWithoutBackup(t, flag) }) })
-	}
-}
-
-func crashWithoutBackup(t *testing.T, flag string) {
-	share := t.TempDir()
-	unmount := func() {
-		synctest.Wait()
-		assert.OK(t, os.Rename(share, share+".away"))
-		assert.OK(t, os.WriteFile(share, nil, 0o600))
-	}
-	b := startBoard(t, t.TempDir(), flag, "--backup-dir="+filepath.Join(share, "backups"))
-	time.Sleep(90 * time.Second)
-	unmount()
-	const earlierCrashes = 248
-	_, err := b.Data.Do(sqllog.WithCaller(t.Context(), mvcc.ServerItself), &mvcc.Bump{By: earlierCrashes * sqllog.ReservedRevisions}, 0)
-	assert.OK(t, err)
-	b = b.afterPowerCut()
-	b.wantStrictUntil("")
-	b = b.afterPowerCut().afterPowerCut()
-	b.wantStrictUntil("the next backup succeeds")
-	assert.Equal(t, b.Data.Index().Rev, 1+headroom.Revisions/4)
-
-	synctest.Wait()
-	assert.OK(t, os.Remove(share))
-	assert.OK(t, os.Rename(share+".away", share))
-	time.Sleep(90 * time.Second)
-	b.wantStrictUntil("")
-	unmount()
-	b.afterPowerCut().wantStrictUntil("")
 }
 
 func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"time"
 
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -16,6 +17,7 @@ type guarded struct{ s *Store }
 
 func (g guarded) Index() *mvcc.Index { return g.s.Data.Index() }
 func (g guarded) HasLeader() bool    { return g.s.Group.HasLeader() }
+func (g guarded) Now() time.Time     { return g.s.opts.Machine.Now() }
 func (g guarded) Copies() bool       { return g.s.opts.Relay != nil && g.s.opts.Relay.Copies() }
 
 func (g guarded) Linearizable(ctx context.Context) (*mvcc.Index, error) {

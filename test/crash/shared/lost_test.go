@@ -211,13 +211,17 @@ func (s setback) restartAndAccept(witness plain) {
 	if len(started) > 0 {
 		s.t.Fatalf("the start has ended: %v", <-started)
 	}
+	if out, err := exec.CommandContext(s.t.Context(), launch.Binary(s.t, "keelson"), "migrate", "--from="+s.db.URL(), "--to=dir:"+s.t.TempDir()).CombinedOutput(); err == nil ||
+		!strings.Contains(string(out), "datastore accept first") {
+		s.t.Errorf("a migration says %q (%v)", out, err)
+	}
 	guest := "postgres://guest:guest@" + s.db.Primary.Address() + "/postgres?sslmode=disable"
 	if out := s.keelson("datastore", "accept", "--datastore="+guest); !strings.Contains(out, "had revision 2, and clients had seen 5") {
 		s.t.Errorf("accept says %q", out)
 	}
 	s.ok(await.Value(s.t, "the start", started))
 	s.awaitCondition(witness, 0)
-	if revision := s.mustPut(witness); revision != 1_000_000_006 {
+	if revision := s.mustPut(witness); revision < 1_000_000_006 {
 		s.t.Errorf("the revision is %d", revision)
 	}
 	err = s.call(witness, func(ctx context.Context, kv pb.KVClient) error {

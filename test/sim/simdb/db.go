@@ -58,6 +58,7 @@ type DB struct {
 	state    State
 	store    *memory.Store // has the result of state
 	timeline uint64
+	moves    int64
 	servers  []presence
 	space    space
 	backends map[*backend]bool
@@ -114,6 +115,10 @@ func (s State) WithoutLastScrubs() (State, bool) {
 	}
 	return State{slices.Clip(s.commits[:n])}, n < len(s.commits)
 }
+
+// Move makes Log.Home show that the database is another one. A real failover always does that. But a start may then raise the
+// revision, which the history of an era has no room for. So only the disasters call Move.
+func (db *DB) Move() { db.locked(func() { db.moves++ }) }
 
 // FailOver replaces the database by a promoted standby. The argument gets the present state, and returns the standby's.
 // All transactions end. So do all connections, unless a pooler keeps the idle ones.

@@ -209,6 +209,14 @@ func (l *Log) Now(ctx context.Context) (time.Time, error) {
 	return ask(ctx, l, func(*backend) (time.Time, error) { return time.Now(), nil })
 }
 
+// Home implements equals.Remote. Only DB.Move changes the result.
+func (l *Log) Home(ctx context.Context) (int64, error) {
+	return ask(ctx, l, func(b *backend) (home int64, _ error) {
+		b.db.locked(func() { home = b.db.moves + 1 })
+		return home, nil
+	})
+}
+
 // CheckTables finds no fault, if the database answers.
 func (l *Log) CheckTables(ctx context.Context) (fault string, _ error) {
 	_, err := l.Now(ctx)

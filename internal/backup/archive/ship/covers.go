@@ -1,13 +1,5 @@
 package ship
 
-// Revision returns the revision that the backup reaches, or 0 while that is unknown.
-func (s *Shipper) Revision() int64 {
-	if c := s.current().cursor; c != nil {
-		return c.rev
-	}
-	return 0
-}
-
 // Covers reports whether this server has seen that the backup has all changes of clients up to a position. It also works after Run.
 func (s *Shipper) Covers(position int64) bool {
 	st := s.current()

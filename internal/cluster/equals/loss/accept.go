@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -29,9 +30,9 @@ type Accepted struct {
 
 // Accept settles the loss of a log (L4). seen is a lost revision that the caller knows of by other means, or 0.
 // Without that and without a mark, Accept changes nothing.
-func Accept(ctx context.Context, log drivers.Log, seen int64) (a Accepted, err error) {
+func Accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (a Accepted, err error) {
 	for range acceptAttempts {
-		if a, err = accept(ctx, log, seen); !errors.Is(err, drivers.ErrConflict) {
+		if a, err = accept(ctx, log, seen, now); !errors.Is(err, drivers.ErrConflict) {
 			break
 		}
 	}
@@ -39,34 +40,34 @@ func Accept(ctx context.Context, log drivers.Log, seen int64) (a Accepted, err e
 }
 
 // Preview returns what Accept would return for the log's own marks. It only reads.
-func Preview(ctx context.Context, log drivers.Log) (Accepted, error) {
+func Preview(ctx context.Context, log drivers.Log, now time.Time) (Accepted, error) {
 	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return Accepted{}, err
 	}
 	defer store.Close()
-	return plan(store.Index(), 0), nil
+	return plan(store.Index(), 0, now), nil
 }
 
-func plan(ix *mvcc.Index, seen int64) Accepted {
+func plan(ix *mvcc.Index, seen int64, now time.Time) Accepted {
 	a := Accepted{Kept: ix.Rev, Seen: max(seen, Marked(ix.Alarms())), Standby: ix.Standby().Active()}
 	switch {
 	case a.Seen > 0 && a.Standby:
 		a.Revision = a.Kept
 	case a.Seen > 0:
-		a.Revision = max(a.Kept, a.Seen) + headroom.Revisions
+		a.Revision = headroom.First(headroom.Restored, max(a.Kept, a.Seen), now)
 	}
 	return a
 }
 
-func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) {
+func accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (Accepted, error) {
 	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return Accepted{}, err
 	}
 	defer store.Close()
 	ix := store.Index()
-	a := plan(ix, seen)
+	a := plan(ix, seen, now)
 	if a.Seen == 0 {
 		return a, nil
 	}
@@ -77,6 +78,15 @@ func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) 
 		}
 	}
 	requests = append(requests, &mvcc.Bump{By: max(a.Revision, a.Kept+1, a.Seen+1) - ix.Rev}) // a standby only notes that revision
+	if db, ok := log.(interface {
+		Home(context.Context) (int64, error)
+	}); ok { // or the next start would raise again (L6)
+		name, err := db.Home(ctx)
+		if err != nil {
+			return Accepted{}, err
+		}
+		requests = append(requests, &mvcc.Home{Name: name})
+	}
 	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }, NewGeneration: lineage.NewID}
 	for range requests {
 		env.Callers = append(env.Callers, mvcc.ServerItself)

@@ -74,6 +74,7 @@ type Detector struct {
 	// These fields summarize the log up to end. marks is nil until the log is read. An index would double the server's memory.
 	end              drivers.End
 	revision, raised int64
+	home             mvcc.HomeRecord
 	marks            map[int64]bool
 	descent          mvcc.LineageReader
 }
@@ -135,7 +136,7 @@ func (w *Detector) markDue(ctx context.Context, end drivers.End) (bool, error) {
 		return false, err
 	}
 	switch seen := w.seen.Revision; {
-	case w.raised > seen, w.marked() >= min(seen, maxRevision):
+	case w.home.Settles(w.raised) > seen, w.marked() >= min(seen, maxRevision):
 		return false, nil
 	case w.revision < seen, w.descent.Lineage(w.end).Judge(w.seen.Point).Lost():
 		return true, nil
@@ -171,6 +172,7 @@ func (w *Detector) read(ctx context.Context, end drivers.End) error {
 	}
 	// The log is read for the first time, or was scrubbed or replaced.
 	w.revision, w.raised, w.marks, w.descent = 1, 0, map[int64]bool{}, mvcc.LineageReader{}
+	w.home = mvcc.HomeRecord{}
 	bounds, err := w.log.Load(ctx, false, w.add)
 	if w.end = bounds.End; err != nil {
 		w.marks = nil
@@ -183,6 +185,9 @@ func (w *Detector) add(entries []drivers.Entry) error {
 		r, err := mvcc.Decode(&entries[i])
 		if err = cmp.Or(err, w.descent.Add(&entries[i])); err != nil {
 			return err
+		}
+		if home, ok := mvcc.HomeIn(&entries[i]); ok {
+			w.home = home
 		}
 		w.raised = max(w.raised, r.Marker, mvcc.StandbyIn(&entries[i]).Raised)
 		w.revision = max(w.revision, w.raised, r.Compact)

@@ -11,6 +11,8 @@
 //     the raised one in its record instead.
 //   - L4. Accept raises the revision, compacts there and removes the marks in one batch.
 //   - L5. An empty log is never marked. It may be a dump that is still being read in.
+//   - L6. The log records the database in which it lies (mvcc.Home). A server that starts in another one, and remembers nothing, raises
+//     the revision. That raise settles no loss: nobody has reported one, so a detector still marks the log.
 //
 // The package knows no SQL, flag or running server. Its functions may run beside a store that has the same log open and does not append.
 package loss

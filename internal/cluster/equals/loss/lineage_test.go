@@ -3,6 +3,7 @@ package loss
 import (
 	"errors"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -59,7 +60,7 @@ func TestLineageOutlastsAScrub(t *testing.T) {
 			if after := SeenIn(d.index()).Point; after != before || !after.Known {
 				t.Errorf("the detector has changed the point from %+v to %+v", before, after)
 			}
-			must(Accept(t.Context(), d.Open(), 0))
+			must(Accept(t.Context(), d.Open(), 0, time.Time{}))
 			if d.testify(seen) != 0 || d.index().Lineage().Judge(before) != lineage.Has {
 				t.Errorf("after Accept the alarms are %v, and the lineage is %+v", d.index().Alarms(), d.index().Lineage())
 			}

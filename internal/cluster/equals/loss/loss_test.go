@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -75,11 +76,11 @@ func TestTestify(t *testing.T) {
 			if got != c.want || Marked(d.index().Alarms()) != c.want || d.testify(Seen{}) != c.want || d.testify(seen) != c.want {
 				t.Fatalf("got %d and the alarms %v, want %d", got, d.index().Alarms(), c.want)
 			}
-			previewed := must(Preview(t.Context(), d.Open()))
+			previewed := must(Preview(t.Context(), d.Open(), time.Time{}))
 			if d.Bounds().End != end {
 				t.Error("a preview or a second look has appended")
 			}
-			a, ix := must(Accept(t.Context(), d.Open(), 0)), d.index()
+			a, ix := must(Accept(t.Context(), d.Open(), 0, time.Time{})), d.index()
 			if a != previewed {
 				t.Errorf("got %+v after the preview %+v", a, previewed)
 			}
@@ -103,8 +104,25 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 	}
 	d.testify(low)
 	d.testify(high)
-	if a := must(Accept(t.Context(), d.Open(), 0)); a.Revision != high.Revision+headroom.Revisions || len(d.index().Alarms()) != 1 {
+	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a.Revision != high.Revision+headroom.Revisions || len(d.index().Alarms()) != 1 {
 		t.Errorf("%+v, alarms %v", a, d.index().Alarms())
+	}
+}
+
+// A server that starts on the new primary raises the revision on suspicion. One that knows of the loss must still report it.
+func TestSuspicionSettlesNoLoss(t *testing.T) {
+	d := database{memory.NewStore(), t}
+	kept, lost := d.do(&mvcc.Home{Name: 1, Raise: 100}, put), d.do(put)
+	must(0, d.Rewind(kept.End.Position))
+	if d.do(&mvcc.Home{Name: 2, Raise: 100}); d.index().Rev != 102 {
+		t.Fatalf("the revision is %d, want one raise", d.index().Rev)
+	}
+	if got := d.testify(lost); got != lost.Revision {
+		t.Fatalf("the mark is %d, want %d", got, lost.Revision)
+	}
+	must(Accept(t.Context(), d.Open(), 0, time.Time{}))
+	if d.do(&mvcc.Home{Name: 3, Raise: 100}, &mvcc.Home{Name: 4, Raise: 100}); d.testify(lost) != 0 {
+		t.Error("later suspicions have brought back a loss that was accepted")
 	}
 }
 
@@ -121,7 +139,7 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 	must(0, d.Rewind(kept.End.Position))
 	d.testify(lost)
 	want := Accepted{Kept: 2, Seen: 3, Revision: 2, Standby: true}
-	if a := must(Accept(t.Context(), d.Open(), 0)); a != want || d.index().Rev != 2 || len(d.index().Alarms()) > 0 {
+	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a != want || d.index().Rev != 2 || len(d.index().Alarms()) > 0 {
 		t.Errorf("%+v at revision %d, with the alarms %v; want %+v", a, d.index().Rev, d.index().Alarms(), want)
 	}
 	if revision := d.testify(lost); revision != 0 {
@@ -140,7 +158,7 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 	if d.testify(lost) == 0 {
 		t.Fatal("the loss of the cutover is not marked")
 	}
-	must(Accept(t.Context(), d.Open(), 0))
+	must(Accept(t.Context(), d.Open(), 0, time.Time{}))
 	if revision := d.testify(lost); revision != 0 || d.index().Standby().Diverged == "" {
 		t.Errorf("the mark has revision %d, and the record is %+v; want no mark, and a stopped copy", revision, d.index().Standby())
 	}
@@ -163,7 +181,7 @@ func TestAwaitRenewsTheMark(t *testing.T) {
 		steps := []func(){
 			func() { d.do(markRequest(pb.AlarmRequest_DEACTIVATE, 3)) },
 			func() { must(0, d.Rewind(kept.End.Position)) },
-			func() { must(Accept(context.Background(), d.Open(), 0)) },
+			func() { must(Accept(context.Background(), d.Open(), 0, time.Time{})) },
 		}
 		err := NewDetector(d.Open(), seen).Await(t.Context(), func(revision int64, err error) {
 			if revision != 3 || Marked(d.index().Alarms()) != 3 {

@@ -120,7 +120,7 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, restorer *mvcc.
 	}
 	c.liveBytes = mirror.Bytes(converter.Live())
 	if c.begins = meta.Revision; c.above > 0 {
-		if c.begins, err = raisedAbove(c.above, meta.Revision); err != nil {
+		if c.begins, err = c.raisedAbove(max(c.above, meta.Revision)); err != nil {
 			return err
 		}
 		if err := restorer.Bump(c.begins); err != nil {

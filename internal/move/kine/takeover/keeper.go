@@ -241,8 +241,9 @@ func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 	switch {
 	case s.facts.File == statefile.Dropped && s.marks.ID != 0 && s.facts.FileAhead && s.marks.Revision >= ix.Raised():
 		s.Logger.Warn("the store lacks writes that kine's file has had, so the revision is raised, and all clients list again", "file_revision", s.marks.Revision)
-		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.Unattended, Above: s.marks.Revision}, 0)
-	case s.marks.Seen > ix.Rev && s.marks.Seen < maxRevision:
+		known := max(ix.Rev, s.marks.Revision)
+		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Shown, known, s.Machine.Now()) - known, Above: s.marks.Revision}, 0)
+	case s.marks.Seen > ix.Rev && s.marks.Seen < headroom.MaxKnown:
 		_, err = k.store.Do(ctx, &mvcc.Skip{To: s.marks.Seen}, 0)
 	}
 	if err != nil {

@@ -192,18 +192,12 @@ func (s *tableAndStore) keepUsers(m *mvcc.Metadata) {
 	}
 }
 
-// maxRevision leaves room for later raises.
-const maxRevision = 1 << 62
-
-// raisedAbove returns the revision with which a store begins that has gone back (rule B6 of internal/lineage).
-func raisedAbove(revisions ...int64) (raised int64, _ error) {
-	for _, r := range revisions {
-		if r > maxRevision {
-			return 0, fmt.Errorf("revision %d is too large to be raised", r)
-		}
-		raised = max(raised, r+headroom.Revisions)
+// raisedAbove returns the revision with which a store begins that has gone back. It is only for SQLite, whose IDs have 64 bits.
+func (o *Options) raisedAbove(known int64) (int64, error) {
+	if known > headroom.MaxKnown {
+		return 0, fmt.Errorf("revision %d is too large to be raised", known)
 	}
-	return raised, nil
+	return headroom.First(headroom.Restored, known, o.Machine.Now()), nil
 }
 
 // restoreFile makes the store from a kept file.
@@ -212,7 +206,7 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 	if err := s.completeFile(ctx); err != nil {
 		return err
 	}
-	if s.begins, err = raisedAbove(s.marks.Revision, s.marks.Top, s.marks.Seen, s.highestRevision()); err != nil {
+	if s.begins, err = s.raisedAbove(max(s.marks.Revision, s.marks.Top, s.marks.Seen, s.highestRevision())); err != nil {
 		return err
 	}
 	s.Logger.Info("restoring the store from kine's file, which "+d.Why, "file", s.File, "revision", s.marks.Revision)

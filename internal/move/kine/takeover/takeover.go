@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
@@ -31,6 +32,8 @@ type Options struct {
 	// its own: it is empty, or its rows were taken over before. Optional.
 	Restore func(ctx context.Context, name string) error
 	Logger  *slog.Logger
+	// Machine has the wall clock. Only tests set it.
+	Machine machine.Machine
 
 	refuseLookAlike bool // only Run does, so that the way back to kine stays open
 }

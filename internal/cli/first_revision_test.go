@@ -1,0 +1,98 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+)
+
+// servesAbove starts a server, and checks that a client which has seen a revision must list again. It returns the revision after 50 writes.
+func servesAbove(t *testing.T, flags string, seen int64) (last int64) {
+	t.Helper()
+	url, _ := serveWith(t, flags)
+	c := nt.ClientAs(t, "", url)
+	if first := etcdtest.Create(t, c, "first", "v"); first <= seen {
+		t.Fatalf("a write gets revision %d, and clients have seen %d", first, seen)
+	}
+	if seen > 0 {
+		_, err := c.Get(t.Context(), "first", clientv3.WithRev(seen))
+		assert.Fails(t, err, rpctypes.ErrCompacted.Error())
+	}
+	for i := range 49 {
+		last = etcdtest.Create(t, c, fmt.Sprint("more/", i), "v")
+	}
+	return last
+}
+
+func TestSameSnapshotIsRestoredTwice(t *testing.T) {
+	file, seen := snapshotFile(t, 4, plain()), int64(5)
+	for range 2 {
+		dir := newPath(t)
+		runLine(t, 0, "Restored", "restore --from %s --data-dir %s", file, dir)
+		seen = servesAbove(t, "--data-dir="+dir, seen)
+	}
+	runLine(t, 1, "below 2^53", "restore --from %s --data-dir %s --new-revision %d", file, newPath(t), int64(1)<<53)
+}
+
+func TestServerInMemoryGoesOnAboveItsLastRun(t *testing.T) {
+	servesAbove(t, "--datastore=memory:", servesAbove(t, "--datastore=memory:", 0))
+}
+
+func TestMigrationFromBackupRaises(t *testing.T) {
+	slow.Test(t)
+	place, dir, kine := backupOfThreeKeys(t), newPath(t), "kine+sqlite:"+filepath.Join(t.TempDir(), "state.db")
+	const seen = 500_000_000_000_000 // above the clock's floor
+	addScheduled(t, place, backup.Backup{Revision: seen, Mark: backup.Accepted}, nil)
+	from := "migrate --yes --at 3 --from " + place
+	runLine(t, 0, "raised and compacted", "%s --to dir:%s", from, dir)
+	runLine(t, 0, "", "migrate --check --at 3 --from %s --to dir:%s", place, dir)
+	servesAbove(t, "--data-dir="+dir, seen)
+
+	runLine(t, 0, "equal", "%s --to %s", from, kine)
+	dir = newPath(t)
+	runLine(t, 0, "equal", "migrate --yes --from %s --to dir:%s", kine, dir)
+	servesAbove(t, "--data-dir="+dir, seen)
+
+	// A snapshot is no store yet. It keeps the revision, as a migration of that snapshot does.
+	file := newPath(t)
+	runLine(t, 0, "equal", "%s --to snapshot:%s", from, file)
+	dir = newPath(t)
+	runLine(t, 0, "equal", "migrate --from snapshot:%s --to dir:%s", file, dir)
+	assert.Equal(t, servesAbove(t, "--data-dir="+dir, 0), 53)
+}
+
+func TestMigrationOverUsedStoreRaises(t *testing.T) {
+	slow.Test(t)
+	h, file := startHost(t), snapshotFile(t, 6, plain())
+	h.create("red")
+	h.want(0, "equal", "migrate --from snapshot:%s --to store:red", file)
+	assert.Equal(t, h.all("red").Header.Revision, 7)
+	seen := h.put("red", "v")
+	h.want(0, "raised and compacted", "migrate --from snapshot:%s --to store:red --replace", file)
+	if r := h.all("red"); r.Header.Revision <= seen || len(r.Kvs) != 6 {
+		t.Errorf("the store has %d keys at revision %d, and clients have seen %d", len(r.Kvs), r.Header.Revision, seen)
+	}
+}
+
+// Nothing but the backup may decide the log of a member, although the commands run at different times.
+func TestMembersRestoreWithoutTheClock(t *testing.T) {
+	file := snapshotFile(t, 3, plain())
+	for member := 1; member <= 2; member++ {
+		out := runLine(t, 0, "", "restore -w json --from %s --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2 "+
+			"--name m%d --initial-advertise-peer-urls http://127.0.0.1:%[2]d --data-dir %s", file, member, newPath(t))
+		var got struct{ Revision int64 }
+		assert.OK(t, json.NewDecoder(strings.NewReader(out.stdout)).Decode(&got))
+		assert.Equal(t, got.Revision, 1_000_000_004)
+	}
+}

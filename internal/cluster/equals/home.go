@@ -1,0 +1,55 @@
+package equals
+
+import (
+	"context"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// raiseAtStart raises the revision if the log may have gone back while no server remembered it (rule L6 of package loss).
+func (e *Group) raiseAtStart(ctx context.Context) (err error) {
+	ctx = sqllog.WithCaller(ctx, mvcc.ServerItself)
+	before, now := e.store.Data.Index(), e.store.Options().Machine.Now()
+	by := headroom.First(headroom.Suspected, before.Rev, now) - before.Rev
+	switch {
+	case e.db == nil && e.forgetful && headroom.Floor(now) > 0: // without a clock, each run would get the same revisions anyway
+		_, err = e.store.Data.Do(ctx, &mvcc.Bump{By: by}, 0)
+	case e.db == nil:
+	case e.seen != loss.Seen{}: // checkLoaded has compared the log with what this process remembers
+		err = e.recordHome(ctx, 0)
+	default:
+		err = e.recordHome(ctx, by)
+	}
+	if raised := e.store.Data.Index().Home().Suspected; raised > before.Rev {
+		e.logger.Warn("the database was promoted or restored while no server watched it, and may have lost writes. "+
+			"The revision was raised and compacted, so clients that watch will list again", "from", before.Rev, "to", raised)
+	}
+	return err
+}
+
+func (e *Group) recordHome(ctx context.Context, raise int64) error {
+	epoch := e.db.Epoch()
+	name, err := e.db.Home(ctx)
+	if err == nil && name != e.store.Data.Index().Home().Name {
+		_, err = e.store.Data.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), &mvcc.Home{Name: name, Raise: raise}, 0)
+	}
+	if err == nil {
+		e.epoch = epoch
+	}
+	return err
+}
+
+// followHome spares the next start a raise after a failover that has lost nothing. The append fails if the log lacks what this server has seen.
+func (e *Group) followHome(ctx context.Context) error {
+	for wait.Sleep(ctx, time.Second) {
+		if e.db.Epoch() != e.epoch {
+			_ = e.recordHome(ctx, 0) // the next round tries again
+		}
+	}
+	return nil
+}
