@@ -24,7 +24,7 @@ const (
 func (w *world) connect(n *node) *grpc.ClientConn {
 	options := []grpc.DialOption{grpc.WithPerRPCCredentials(&w.login)}
 	if n.index >= 0 { // a copy has clients of its own
-		options = append(options, grpc.WithUnaryInterceptor(w.memory.intercept))
+		options = append(options, grpc.WithChainUnaryInterceptor(w.memory.intercept, w.enterInLedger))
 	}
 	if w.plan.hosted {
 		options = append(options, w.asClient(busyStore))

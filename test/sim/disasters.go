@@ -66,6 +66,7 @@ func (w *world) loseAll() {
 }
 
 func (w *world) checkRestored(revision int64, seen mark) {
+	w.mark(w.members()...) // members that have restored separately take the floor before their first write
 	for _, n := range w.members() {
 		w.checkState(n, revision)
 		w.checkRaised(n, seen)

@@ -39,6 +39,7 @@ func (w *world) forkDatabase() (kept mark, standby simdb.State) {
 // promote returns the state of the old primary.
 func (w *world) promote(standby simdb.State) (old simdb.State) {
 	w.tell("the database fails over")
+	w.db.Move()
 	w.db.FailOver(func(primary simdb.State) simdb.State {
 		old = primary
 		return standby
@@ -87,11 +88,16 @@ func (w *world) acceptLostCommits(kept, lost mark) {
 	w.await("the acceptance", func() error {
 		log, err := w.openDatabase(context.Background(), shell, nil)
 		if err == nil {
-			_, err = lostwrites.Accept(context.Background(), log, 0)
+			_, err = lostwrites.Accept(context.Background(), log, 0, time.Now())
 			log.Close()
 		}
 		return err
 	})
+	w.checkGoesOn(kept, lost)
+}
+
+// checkGoesOn demands that the servers serve what the database has kept, above the revisions that it has lost.
+func (w *world) checkGoesOn(kept, lost mark) {
 	w.checkKept(promiseDurable, kept)
 	w.checkWentBack(lost, w.members()...)
 	if hasBackups(w.plan) {
@@ -158,6 +164,7 @@ func (w *world) loseCommitsOfOne() {
 }
 
 // stopAfterLoss stops the only server that has seen the lost writes, before it has noticed the failover. Its knowledge must outlast it.
+// If it is killed instead, only the database's new timeline shows that writes may be lost.
 func (w *world) stopAfterLoss() {
 	kept, standby := w.forkDatabase()
 	knowing := pick(w.dice, w.members()...)
@@ -166,6 +173,14 @@ func (w *world) stopAfterLoss() {
 		down = append(down, n.crash(simdisk.PowerCut))
 	}
 	lost := w.mark(knowing)
+	if w.dice.chance(50) {
+		w.tell("%s is killed", knowing)
+		down = append(down, knowing.crash(simdisk.Kill))
+		w.promote(standby)
+		down.all()
+		w.checkGoesOn(kept, lost)
+		return
+	}
 	w.promote(standby)
 	w.dice.sleep(0, 0, time.Second)
 	w.tell("%s is stopped", knowing)

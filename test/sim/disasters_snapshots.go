@@ -38,6 +38,12 @@ func (w *world) awaitSnapshot() (name string) {
 func (w *world) restoreSnapshot() {
 	safe := w.mark(w.members()...)
 	from := "--from=" + w.place() + "/" + w.awaitSnapshot()
+	for again := w.dice.chance(70); again; again = w.dice.chance(30) { // the next restore may find no trace of this one
+		w.mark(w.members()...)
+		w.wipeAll()
+		w.restore(from)
+		w.enableAll(w.servers())
+	}
 	last := w.mark(w.members()...)
 	w.wipeAll()
 	w.amidFaults(func() {

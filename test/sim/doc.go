@@ -27,7 +27,7 @@
 //   - A task may lose, damage or turn back the data of a minority. In a pair, the partner goes on alone first. The cluster is whole
 //     before the next such task. A member with damaged or old files starts only when all others have what it had acknowledged.
 //   - Within these limits an era has one linearizable history, and loses no acknowledged write.
-//   - A disaster goes beyond them. The store may then go back, but not in silence.
+//   - A disaster goes beyond them. The store may then go back, but not in silence. It uses no revision twice (checks_ledger.go).
 //   - With --sync=relaxed any crash may lose writes. So the storms of that mode have their own clients and checks (relaxed.go).
 //
 // # The parts
@@ -60,5 +60,6 @@
 //   - No SQL runs, so the driver for Postgres is left to its own tests and to make test-shared. Nothing is restored into a shared log,
 //     and its operator calls loss.Accept, and not keelson datastore accept.
 //   - A host has its stores in a directory, and a true clock. Nobody uses its socket.
-//   - kine's takeover is not simulated.
+//   - A failover within an era does not change Log.Home, so no start raises the revision there.
+//   - kine's takeover, migrations and a store in memory are not simulated.
 package sim

@@ -83,6 +83,8 @@ var (
 		"**Writes can be lost if an old copy of a member's disk, or of the witness, is put back.**")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never replace the data directory with a copy or a restored snapshot.**")
+	unseenSetback = allow("an old disk may use revisions again, until a backup or a peer shows the loss", "emergencies/data-lost.md",
+		"The server raises the revision of such data only if its backup or another member has newer writes.")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
 		"If the corrupt data may be the only copy or the newest copy, the member keeps the data and reports `damaged_member` instead.")
 )

@@ -60,6 +60,7 @@ type world struct {
 	nodes   []*node
 	login   login
 	memory  memory
+	ledger  ledger
 	granted granted
 	// ownerFrom and ownerUpTo are the revisions of the cutovers to this store and away from it, or 0.
 	ownerFrom, ownerUpTo int64
@@ -91,6 +92,7 @@ func (r *run) newWorld(p *plan) *world {
 
 // simulate runs a seed. It must be called in a bubble, and never returns: the journal ends the process.
 func simulate(seed uint64, j *journal) {
+	time.Sleep(time.Until(firstMoment))
 	r := &run{
 		journal: j, seed: seed, dice: newDice(seed, 1), net: simnet.New(seed),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
@@ -120,8 +122,10 @@ func simulate(seed uint64, j *journal) {
 	for _, d := range w.plan.disasters {
 		w.inDisaster.Store(true)
 		w.memory.forget()
+		w.ledger.suspended.Store(w.excused(unseenSetback, !slices.Contains(knownSetbacks, d.name)))
 		w.perform("disaster", d)
 		w.settle()
+		w.resumeLedger()
 		w.inDisaster.Store(false)
 		w.runEra(w.plan.length / 4)
 	}
