@@ -33,8 +33,12 @@ var database struct {
 // fromRevisionOne is the name under which this program is a server in memory that begins at revision 1, as the scripts expect.
 const fromRevisionOne = "keelson"
 
-func linkFromRevisionOne(tb testing.TB) string {
+// serverBinary returns the program that serves in place of the given one.
+func serverBinary(tb testing.TB, path string) string {
 	tb.Helper()
+	if *datastore != "memory" || filepath.Base(path) != "keelson" {
+		return path
+	}
 	self, err := os.Executable()
 	assert.OK(tb, err)
 	link := filepath.Join(tb.TempDir(), fromRevisionOne)

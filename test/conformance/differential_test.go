@@ -73,7 +73,7 @@ func compareRandom(t *testing.T, pair differ.Pair, rounds int, generate func(see
 
 // freshServers returns a function that starts a new server for each script.
 func freshServers(tb testing.TB, name string, flags []string, opts ...grpc.DialOption) differ.Start {
-	path := launch.Binary(tb, name)
+	path := serverBinary(tb, launch.Binary(tb, name))
 	flags = slices.Concat([]string{"--max-txn-ops=8", "--bcrypt-cost=4"}, flags)
 	return func(ctx context.Context) (script.Server, func(), error) {
 		dir, err := os.MkdirTemp(tb.TempDir(), name)

@@ -44,9 +44,6 @@ func (p *process) Restart(ctx context.Context, kill bool) error {
 func starter(name string) script.StartFunc {
 	return func(tb testing.TB, flags []string) script.Server {
 		tb.Helper()
-		if name == "keelson" && *datastore == "memory" {
-			return start(tb, linkFromRevisionOne(tb), flags)
-		}
 		return start(tb, launch.Binary(tb, name), flags)
 	}
 }
@@ -54,7 +51,7 @@ func starter(name string) script.StartFunc {
 func start(tb testing.TB, path string, flags []string) *process {
 	tb.Helper()
 	flags = append(datastoreFlags(tb, path), flags...)
-	p := launch.Run(tb, launch.Options{Binary: path, Flags: flags, StopAtEnd: true})
+	p := launch.Run(tb, launch.Options{Binary: serverBinary(tb, path), Flags: flags, StopAtEnd: true})
 	conn := p.Dial(tb)
 	if filepath.Base(path) == "etcd" {
 		awaitVersions(tb, conn)
