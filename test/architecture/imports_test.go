@@ -81,7 +81,7 @@ var allowed = map[string]string{
 	"internal/cluster/pki":                "internal/cluster/selfmanage internal/cluster/trust",
 	"internal/node/start":                 "drivers drivers/raft internal/protocol/peerspb internal/cluster/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/backup/source/snapshotfile": "etcdfile",
-	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/backup/archive internal/node/datastore server/config sqllog/mvcc internal/backup/destination",
+	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/backup/archive internal/node/datastore server/config server/peer sqllog/mvcc internal/backup/destination",
 	"internal/node/tracing":               "sqllog/mvcc",
 	"internal/node/token":                 "sqllog sqllog/mvcc",
 	"internal/status/bugreport":           "internal/protocol/bugreportpb",
@@ -115,7 +115,7 @@ var allowed = map[string]string{
 	// TestStoreKnowsNoFeature keeps the features out.
 	"internal/node/store": `internal/status/health compact drivers internal/status/usage internal/protocol/usagepb internal/node/locks internal/node/quota internal/cluster/selfmanage internal/node/token server/etcdv3 server/history server/history/historypb
 		internal/lineage/raise server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/backup/backups": "backup internal/lineage/raise internal/node/store internal/backup/archive/ship internal/backup/audit internal/protocol/usagepb sqllog sqllog/mvcc",
+	"internal/backup/backups": "backup internal/lineage/raise internal/node/store internal/backup/archive internal/backup/archive/ship internal/backup/audit internal/protocol/usagepb sqllog sqllog/mvcc",
 	"internal/damage/healing": "internal/node/store internal/damage/heal",
 	"internal/lineage/raise":  "sqllog/mvcc",
 	"internal/move/standby": `drivers etcdfile internal/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/status/health

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -47,6 +48,9 @@ func (c *continuous) open(s *store.Store) error {
 	o := s.Options()
 	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
 	source.Apart = c.auditor.Apart
+	if !o.Hosted { // a host restores no store by itself
+		source.Members = c.members
+	}
 	asked := s.Guard.AddBackup(c.recall)
 	source.Compare, source.Vanished = asked.Ask, asked.Forget
 	if r := o.Relaxed; r != nil {
@@ -59,6 +63,13 @@ func (c *continuous) open(s *store.Store) error {
 	}
 	c.Attach(source)
 	return nil
+}
+
+func (c *continuous) members() (cluster uint64, all []archive.MarkedMember) {
+	for _, m := range c.store.Group.Members() {
+		all = append(all, archive.MarkedMember{Name: m.Name, PeerURLs: m.PeerURLs, ClientURLs: m.ClientURLs})
+	}
+	return c.store.ClusterID(), all
 }
 
 // observeLeader is an sqllog.Observer. Under Raft only the leader appends.

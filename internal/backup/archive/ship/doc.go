@@ -15,7 +15,7 @@
 //	     and the one that runs longer has the newest timeline. A server that starts on an older timeline warns too.
 //	SH5  An object is removed only if what replaces it was read back. A base goes before the log objects that follow it. The newest
 //	     span always keeps a base and the chain after it. Objects of other stores are never removed.
-//	SH6  Nothing is uploaded while clients change nothing. Entries that only keep the server's own books wait for the next change.
+//	SH6  No object is uploaded while clients change nothing. Entries that only keep the server's own books wait for the next change.
 //	SH7  On a shared log, another server may upload and scrub at any time. So a scrub past the end of the backup is a gap only if a later
 //	     listing still shows that end, or if this server's own store has given the log up.
 //	SH8  A server compares every loose end of its timeline with its log, before it merges or removes anything. If one is of another
@@ -37,4 +37,6 @@
 //	     for it. If the newest base is bad, the server takes another.
 //	SH16 A server claims no timeline before its store has been compared with the newer ones, and raised if it has gone back. So a timeline
 //	     that the log continues stands for all older ones at the next start.
+//	SH17 The server in charge writes an archive.Mark when the members change, and whenever it has uploaded nothing for a while. So the
+//	     place never stands still for Mark.Quiet while the store runs, and no empty server takes the store for lost.
 package ship

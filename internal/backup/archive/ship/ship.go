@@ -65,6 +65,8 @@ type Source struct {
 	InCharge func() bool
 	// Tenure returns a number that changes if this server loses the charge and gets it back.
 	Tenure func() uint64
+	// Members returns the cluster's ID and servers, for the mark. Without it the Shipper writes no mark.
+	Members func() (cluster uint64, _ []archive.MarkedMember)
 	// Ranked returns the highest claim that the place is known to have had. Optional.
 	Ranked func() int64
 	// Apart returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
@@ -139,6 +141,8 @@ type state struct {
 	covered int64
 	// firstBase and laterBase are the bases that the uploader and the keeper are taking.
 	firstBase, laterBase pin
+	// putAt is when the last object was uploaded.
+	putAt time.Time
 	// refused is set while the last upload has failed.
 	refused bool
 	// overruled is set if the store may have scrubbed beyond the limit since the last successful step.
@@ -229,6 +233,9 @@ func (s *Shipper) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop() // or a panic of the uploader would wait for the keeper, and nobody would hear of it
 	keeping.Go(func() { defer contain.Catch(ctx); (&keeper{Shipper: s}).run(ctx) })
+	if s.source.Members != nil {
+		keeping.Go(func() { defer contain.Catch(ctx); s.keepMarking(ctx) })
+	}
 	work, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	keeping.Go(func() {
@@ -314,6 +321,7 @@ func (s *Shipper) put(ctx context.Context, o *archive.Object, data []byte) error
 	s.update(func(st *state) {
 		if st.refused = err != nil; err == nil {
 			st.count(o)
+			st.putAt = time.Now()
 		}
 	})
 	return err

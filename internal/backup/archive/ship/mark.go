@@ -1,0 +1,47 @@
+package ship
+
+import (
+	"context"
+	"math/rand/v2"
+	"reflect"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+// maxMarkAge limits the time for which a busy store leaves a mark that was deleted or damaged.
+const maxMarkAge = 5 * time.Minute
+
+// keepMarking implements rule SH17. It is apart from the uploader, because a store whose uploads are refused still serves clients.
+func (s *Shipper) keepMarking(ctx context.Context) {
+	quiet := archive.QuietTime(s.opts.Interval + s.source.Delay)
+	// A mark is due well before the quiet time ends, and well after the next upload of a busy store.
+	due, pause := quiet*2/3, min(quiet/6, time.Second)
+	var marked []archive.MarkedMember
+	var markedAt time.Time
+	var failures reminder.Reminder
+	for wait.Sleep(ctx, pause) {
+		id := archive.StoreID(s.source.Store.Index().Identity().Store)
+		if id == 0 || !s.source.InCharge() {
+			marked = nil // another server may write a mark meanwhile
+			continue
+		}
+		mark := archive.Mark{Tag: rand.Uint64(), Quiet: quiet}
+		mark.Cluster, mark.Members = s.source.Members()
+		isIdle := min(time.Since(markedAt), time.Since(s.current().putAt)) >= due
+		if !isIdle && time.Since(markedAt) < maxMarkAge && reflect.DeepEqual(mark.Members, marked) {
+			continue
+		}
+		marked, markedAt = mark.Members, time.Now()
+		if err := archive.PutMark(ctx, s.opts.Place, id, mark); err != nil && ctx.Err() == nil {
+			// The members are written again when the uploads have resumed. The uploader reports a place that is away.
+			if s.current().failure == nil && failures.Due("") {
+				s.logger.Warn("the backup cannot be marked as in use", "error", err)
+			}
+			marked = nil
+			wait.Sleep(ctx, due)
+		}
+	}
+}
