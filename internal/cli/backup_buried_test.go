@@ -95,8 +95,10 @@ func TestOtherStoreDecidesNoEncryption(t *testing.T) {
 	place, dir := t.TempDir(), t.TempDir()
 	recipient, _ := agetest.Key(t)
 	for dir, flag := range map[string]string{t.TempDir(): "--backup-recipient=" + recipient, dir: "--backup-unencrypted"} {
-		s, c := beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", flag)
+		s, c := beginWith(t, dir) // a server without data would wait beside the other's backup
 		etcdtest.Create(t, c, "k", "v")
+		assert.OK(t, s.Stop())
+		s, _ = beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", flag)
 		await.Until(t, "a timeline", func() bool { return s.Log.Has("has begun a timeline") == nil })
 		assert.OK(t, s.Stop())
 	}

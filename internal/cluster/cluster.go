@@ -260,13 +260,16 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	case c.manager != nil:
 		err = c.manager.started(ctx)
 	}
-	if err != nil || !c.needsPeerPort(ix) {
+	if err != nil {
 		return err
+	}
+	if !c.needsPeerPort(ix) {
+		return c.watchForEarlier(ctx)
 	}
 	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.port.bind)
 }
 
-// needsPeerPort reports whether to open the peer port. A server that never had other members keeps the port closed,
+// needsPeerPort reports whether to serve the peer port. A server that never had other members does not,
 // unless --force-new-cluster or --peers is set.
 func (c *Cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.forcing != nil || len(c.flags.Peers()) > 0

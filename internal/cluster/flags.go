@@ -29,6 +29,8 @@ type Flags struct {
 	ForceNewClusterBump uint64
 	// HasPeerCA is set with --peer-trusted-ca-file.
 	HasPeerCA bool
+	// HasPeerPort is start.Settings.HasPeerPort.
+	HasPeerPort bool
 
 	// peers turns on the rules of package selfmanage. Read it through the method Peers.
 	peers       selfmanage.Peers
@@ -67,6 +69,8 @@ type CorruptionChecks struct {
 // FlagsOf picks a member's flags from those of the server.
 func FlagsOf(o *config.Options) Flags {
 	peers, _ := selfmanage.ParsePeers(o.Peers) // none without the flag
+	others, _ := o.Others()                    // the caller has checked them
+	hasOwnURL := len(o.ListenPeerURLs) > 0 && o.AdvertisePeerURLs.String() != config.Default().AdvertisePeerURLs.String()
 	return Flags{
 		Machine: o.Machine,
 		Dirs:    datastore.Dirs(o),
@@ -97,6 +101,7 @@ func FlagsOf(o *config.Options) Flags {
 		ForceNewCluster:     o.ForceNewCluster,
 		ForceNewClusterBump: o.ForceNewClusterBump,
 		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
+		HasPeerPort:         o.Datastore == "" && o.Peers == "" && (len(others) > 0 || hasOwnURL),
 		peers:               peers,
 		hasWitness:          o.Witness != "",
 		InitialSize:         o.InitialSize,
@@ -143,7 +148,7 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 		Name: f.Name, DataDir: f.DataDir, Site: f.Site(), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
 		Peers: peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", peers, f.initialSize(), restoreIfEmpty),
 		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
-		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty,
+		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty, HasPeerPort: f.HasPeerPort,
 	}
 	if f.Roll != nil {
 		s.RollSize, s.Evicted = f.initialSize(), f.Roll().Evicted

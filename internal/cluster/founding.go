@@ -49,6 +49,9 @@ func (c *Cluster) join(o raft.Options, a *peerspb.Admission) error {
 // Unlike Cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	id, err := founder(ctx, c.flags.Founding)
+	if err == nil && c.flags.HasPeerPort {
+		err = datadir.WriteFile(datadir.Founded.In(c.flags.DataDir), []byte(foundedText))
+	}
 	if err != nil {
 		return err
 	}

@@ -100,12 +100,9 @@ func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 }
 
 // Close closes the log, and all connections to other members. It leaves the data directory as the reason for the stop requires.
-func (c *Cluster) Close() (err error) {
-	for _, l := range c.port.listeners {
-		err = errors.Join(err, l.Close())
-	}
+func (c *Cluster) Close() error {
 	defer c.disconnect()
-	err = errors.Join(err, c.log.Close())
+	err := errors.Join(c.port.close(), c.log.Close())
 	switch t, ok := errors.AsType[*start.Transition](c.ended()); {
 	case ok && t.To == start.Former:
 		return errors.Join(err, c.flags.NoteRemoval())

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"errors"
-	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
@@ -30,8 +29,9 @@ type peerPort struct {
 	listen func() ([]*listen.Listener, error)
 	needed chan struct{} // closed once the sockets are open
 
-	mu        sync.Mutex
+	mu        wait.Mutex
 	listeners []*listen.Listener
+	unwatch   func() // ends Cluster.watchForEarlier; may be nil
 }
 
 // bind opens the sockets, once.
@@ -41,8 +41,28 @@ func (p *peerPort) bind() (err error) {
 	if wait.Closed(p.needed) {
 		return nil
 	}
+	p.endWatch()
 	if p.listeners, err = p.listen(); err == nil {
 		close(p.needed)
+	}
+	return err
+}
+
+// endWatch frees the port. The caller holds p.mu.
+func (p *peerPort) endWatch() {
+	if p.unwatch != nil {
+		p.unwatch()
+		p.unwatch = nil
+	}
+}
+
+// close closes all sockets.
+func (p *peerPort) close() (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.endWatch()
+	for _, l := range p.listeners {
+		err = errors.Join(err, l.Close())
 	}
 	return err
 }

@@ -63,7 +63,7 @@ func TestSurveyFindsVacantMembers(t *testing.T) {
 				other.PeerURLs = append(other.PeerURLs, peerPortWith(t, answer))
 			}
 			facts := start.Facts{Dir: new(datadir.Contents)}
-			facts.RestoreIfEmpty, facts.AsksFounders, facts.Others = true, true, 1
+			facts.RestoreIfEmpty, facts.HasPeerPort, facts.Others = true, true, 1
 			facts.Backup, facts.Listened = &start.Backup{Found: true}, start.CallInterval
 			facts.Founders = &start.Founders{Cluster: b.Cluster, Self: &pb.Member{ID: 0xa}, Others: []*pb.Member{other}}
 			facts.Founders.Answers = AskMembers(t.Context(), peer.Dialing{}, facts.Founders.Others)

@@ -40,8 +40,11 @@ const (
 type Waiter struct {
 	peerspb.UnimplementedPeersServer
 	// Close closes the port.
-	Close   func()
-	refusal error
+	Close func()
+	// called gets the cluster ID of each member with data that calls. Optional.
+	called func(cluster uint64)
+
+	refusal atomic.Pointer[error]
 	opened  time.Time
 	state   atomic.Pointer[peerspb.State]
 	call    atomic.Pointer[memberCall] // the last one
@@ -54,15 +57,23 @@ type memberCall struct {
 
 // OpenWaiter opens the peer port. It needs no Metrics and no ClientURLs. Without a state the Waiter refuses surveys too.
 func OpenWaiter(ctx context.Context, o Options, state *peerspb.State, refusal error) (*Waiter, error) {
+	w := new(Waiter)
+	if state != nil {
+		state.Nonce = rand.Uint64()
+		w.state.Store(state)
+	}
+	return openWaiter(ctx, o, w, refusal)
+}
+
+func openWaiter(ctx context.Context, o Options, w *Waiter, refusal error) (*Waiter, error) {
 	listeners, err := o.Listen()
 	if err != nil {
 		return nil, err
 	}
-	w := &Waiter{refusal: refusal, opened: time.Now()}
+	w.opened = time.Now()
+	w.Refuse(refusal)
 	g := grpc.NewServer(append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())), grpc.UnknownServiceHandler(w.refuse))...)
-	if state != nil {
-		state.Nonce = rand.Uint64()
-		w.state.Store(state)
+	if w.State() != nil {
 		peerspb.RegisterPeersServer(g, w)
 	}
 	server := listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "peer", Log: o.Logger, GRPC: g, StopTimeout: waiterStopTimeout})
@@ -77,11 +88,18 @@ func OpenWaiter(ctx context.Context, o Options, state *peerspb.State, refusal er
 	return w, nil
 }
 
+// Refuse changes the error with which the Waiter answers.
+func (w *Waiter) Refuse(with error) { w.refusal.Store(&with) }
+
 func (w *Waiter) refuse(_ any, stream grpc.ServerStream) error {
-	if method, _ := grpc.MethodFromServerStream(stream); method == peerpb.Peer_Messages_FullMethodName {
+	method, _ := grpc.MethodFromServerStream(stream)
+	if cluster, ok := peer.CallerWithData(stream.Context()); ok && method == peerpb.Peer_Messages_FullMethodName {
 		w.noteCall(stream.Context())
+		if w.called != nil {
+			w.called(cluster)
+		}
 	}
-	return w.refusal
+	return *w.refusal.Load()
 }
 
 // Hello implements peerspb.PeersServer.

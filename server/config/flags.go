@@ -318,8 +318,7 @@ func (f *flags) backups(o *Options) {
 		"this flag nor --backup-recipient uploads nothing.")
 	f.text(&o.BackupS3SSE, backupSSE, "Ask the bucket to encrypt each upload: AES256 (SSE-S3) or aws:kms (SSE-KMS). If empty, the bucket's default applies.")
 	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
-	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+
-		"If the directory or bucket cannot be read, the server waits.")
+	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. Without this flag, such a server waits while a backup is there.")
 	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or 'keelson host': the file with the secret key for an encrypted backup, as age-keygen writes it.")
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+
 		"several stores (clusters). A server already restored from a snapshot takes this ID, and adds its changes to that store's backup. "+

@@ -83,6 +83,14 @@ func readCaller(ctx context.Context) (caller, bool, error) {
 	return c, true, status.Errorf(codes.InvalidArgument, "a call between members needs %s, %s and %s", keyCluster, keyFrom, keyTo)
 }
 
+// CallerWithData returns the cluster ID of the member that makes a call. It returns false for an anonymous call, and for that of a
+// founder that has no data yet. It needs no Guard.
+func CallerWithData(ctx context.Context) (cluster uint64, ok bool) {
+	c, identified, err := readCaller(ctx)
+	isEmpty := c.noEntries && c.origin == 0
+	return c.cluster, identified && err == nil && !isEmpty
+}
+
 // readOrigin parses the values of keyOrigin. A missing origin is 0.
 func readOrigin(values []string) (origin uint64, err error) {
 	if len(values) == 0 {

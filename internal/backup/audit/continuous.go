@@ -330,7 +330,7 @@ func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) cond
 		return condition.Evidence{}
 	}
 	other := slices.MaxFunc(others, func(a, b *archive.Store) int { return cmp.Compare(a.Revision(), b.Revision()) })
-	text := fmt.Sprintf("the destination also has the store %s up to %s, so a restore would not choose this store (%s). "+
-		"The server may have lost its data, and started empty", other.ID, other.Timelines[0].Reached, own)
+	text := fmt.Sprintf("the destination also has the store %s up to %s, so a restore would not choose this store (%s)",
+		other.ID, other.Timelines[0].Reached, own)
 	return broken(condition.SeveralStores, text, r.OtherStore(own, other.ID))
 }

@@ -185,6 +185,14 @@ func (r Remedies) Elsewhere() []remedy.Step {
 	return steps
 }
 
+// AllowEmpty returns the step that lets a server of keelson init begin an empty store. Other servers need none.
+func (r Remedies) AllowEmpty() []remedy.Step {
+	if r.Flags.PKIDir == "" {
+		return nil
+	}
+	return []remedy.Step{remedy.Run("allow an empty store", remedy.Keelson(r.Dir, "init", "--empty")...)}
+}
+
 // Change returns the steps that change a setting of all the store's servers.
 func (r Remedies) Change(setting, value string) []remedy.Step {
 	return []remedy.Step{r.onAll(remedy.Set(setting, value)), r.onAll(remedy.Restart())}
@@ -322,6 +330,9 @@ func (r Remedies) StartOver() []remedy.Step {
 	steps := append([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData()...)
 	if o := r.Flags; o.BackupContinuous != 0 || o.RestoreIfEmpty {
 		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")).Noting("It is the backup of the old data"))
+	}
+	for _, allow := range r.AllowEmpty() {
+		steps = append(steps, r.onAll(allow))
 	}
 	return append(steps, r.onAll(remedy.Start()))
 }

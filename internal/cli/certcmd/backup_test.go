@@ -98,7 +98,10 @@ func rollBackRevocation(t *testing.T, settings string) {
 	if text := string(nodetest.Must[[]byte](t)(os.ReadFile(onlyExcerpt(t, place)))); strings.Contains(text, "alice") || strings.Contains(text, "sealed") {
 		t.Errorf("the backup has a name or a key: %s", text)
 	}
-	a.start().awaitVoters("a")
+	for _, snapshot := range nodetest.Must[[]string](t)(filepath.Glob(place + "/keelson-*")) { // the server would wait for their restore
+		assert.OK(t, os.Remove(snapshot))
+	}
+	a.beginEmpty().awaitVoters("a")
 	a.refuses("alice", alice)
 	a.refuses("carol", carol)
 	assert.OK(t, a.try(bob))

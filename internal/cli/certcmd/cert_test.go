@@ -200,8 +200,7 @@ func lostLog(t *testing.T) {
 	a.must(CertRevoke, "app")
 	token := a.invite()
 	a.stop()
-	assert.OK(t, os.RemoveAll(a.path("data")))
-	a.start().awaitVoters("a")
+	a.beginEmpty().awaitVoters("a")
 	if a.try(client) == nil {
 		t.Fatal("the revocation is undone")
 	}

@@ -326,3 +326,10 @@ func contains(t *testing.T, text string, parts ...string) {
 		}
 	}
 }
+
+// beginEmpty starts a stopped server without its data, as after keelson init --empty.
+func (m *server) beginEmpty() *server {
+	assert.OK(m.t, os.RemoveAll(m.path("data")))
+	assert.OK(m.t, pki.AllowBeginning(m.path("pki")))
+	return m.start()
+}

@@ -295,6 +295,13 @@ func (f *Flags) FirstGiven(names ...string) string {
 	return ""
 }
 
+// OnlyGiven reports whether the command line has no other flags than these.
+func (f *Flags) OnlyGiven(names ...string) bool {
+	only := true
+	f.set.Visit(func(g *flag.Flag) { only = only && slices.Contains(names, g.Name) })
+	return only
+}
+
 // InEnviron reports whether the variable of a flag is set.
 func (f *Flags) InEnviron(name string) bool { return f.environ[name].name != "" }
 

@@ -413,11 +413,15 @@ func TestRestoreLocalAfterDeletion(t *testing.T) {
 	}
 	b.wantKeys("/a")
 
-	// The server begins an empty store, whose backup is not the one to restore.
+	// The server begins an empty store while the old backup is away. The new backup is not the one to restore.
 	former := nodetest.AwaitBackup(t, place, 2).ID
 	b.systemctl("stop")
 	b.must(os.RemoveAll(b.data))
+	away := filepath.Join(t.TempDir(), "away")
+	b.must(os.Rename(place+"/continuous", away))
 	b.systemctl("start")
+	nodetest.AwaitBackup(t, place, 1)
+	b.must(os.CopyFS(place+"/continuous", os.DirFS(away)))
 	await.Success(t, "the refusal", func(context.Context) error {
 		if _, _, all := b.try("restore --local"); !strings.Contains(all, "may have begun the store") {
 			return errors.New(all)

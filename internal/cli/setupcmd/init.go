@@ -51,6 +51,8 @@ keeps replicating from it, until you run 'keelson cutover'.
 Keep a copy of /var/lib/keelson/pki/ca-and-key.pem (the CA and its private key) outside the cluster. To recover after all machines
 are lost, give the old --backup-to, and give that copy as --ca. The clients' certificates then stay valid.
 
+If a server that is set up has lost its data, it waits. 'keelson init --empty', without other settings, lets it begin an empty store.
+
 Add more machines with 'keelson join'. If the data is in Postgres, run 'keelson init' on each machine instead, with the same
 --datastore and --ca. If all those machines and the CA are lost, leave --ca out: the command then offers to create a new CA.`,
 		Synonyms:  []string{"setup", "bootstrap"},
@@ -84,7 +86,7 @@ func (c *initCommand) Define(f *command.Flags) {
 	f.Server("--witness PLACE", "the tie-breaker that lets a two-machine cluster fail over: a directory on a network share, or s3://BUCKET/PREFIX", &o.Witness)
 	c.source.define(f)
 	f.Own("--ca FILE", "use this CA for the clients instead of a new one: a ca-and-key.pem, or a directory with ca.crt and ca.key", &c.caFile)
-	f.Own("--empty", "start with no data even though --ca is from an earlier cluster. That cluster's clients will find an empty store", &c.empty)
+	f.Own("--empty", "start with no data even though --ca is from an earlier cluster, or this server has lost its data. The clients will find an empty store", &c.empty)
 	f.Server("--sync MODE", "strict (fsync every write), or relaxed (delay the fsync of Kubernetes' heartbeats and events, for a single server on an SD card); strict if not given", &o.Sync)
 	c.flags.define(f, "the address of the default route's interface")
 	c.defineStandby(f)
@@ -113,6 +115,12 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return err
 	}
 	defer c.close()
+	if c.empty && c.earlier.finished && p.Flags.OnlyGiven("empty", "dir", "dry-run", "write-out", "w", "json") {
+		return c.beginEmpty(ctx)
+	}
+	if c.empty && c.caFile == "" && !c.earlier.finished {
+		return command.UsageError("--empty needs --ca, or a machine that is set up")
+	}
 	if err := c.plan(ctx); err != nil {
 		return err
 	}
@@ -130,9 +138,12 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return c.preview(c.result(), "")
 	}
 	if !c.earlier.finished {
-		if err := c.write(ctx); err != nil {
-			return err
-		}
+		err = c.write(ctx)
+	} else if c.empty {
+		_, err = c.allowEmpty(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	if err := c.finish(ctx, c.ending()); err != nil || !c.earlier.finished {
 		return err
@@ -179,7 +190,7 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
 		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},
 		{[]string{"datastore-name", "datastore-password-file"}, o.Datastore != "", "--datastore"},
-		{[]string{"empty"}, c.caFile != "" && c.source.from == "", "--ca, and cannot be used with --from"},
+		{[]string{"empty"}, c.source.from == "", "a server without --from"},
 		{[]string{"witness"}, o.Datastore == "" && !o.Relaxed(), "a server that can have members, which --datastore and --sync=relaxed rule out"},
 	} {
 		if name := f.FirstGiven(rule.flags...); name != "" && !rule.useful {
@@ -347,6 +358,7 @@ func (c *initCommand) write(ctx context.Context) error {
 			}
 		}
 	}
+	c.founder.HasStore = c.hasStore || c.restores || c.source.from != ""
 	if err := c.founder.Found(ctx); err != nil {
 		return err
 	}

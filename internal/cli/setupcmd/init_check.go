@@ -1,12 +1,15 @@
 package setupcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
@@ -120,6 +123,18 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 // checkOldBackup is for a place that holds a backup. The server would restore it, which only --ca asks for.
 func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	p := c.backupPlace()
+	err := c.listBackups(ctx, func(ctx context.Context, _ destination.Storage, catalog *archive.Catalog) error {
+		for _, store := range catalog.Stores {
+			mark, err := store.ReadMark(ctx)
+			if err = cmp.Or(err, restore.CheckSilent(ctx, store, mark, c.p.Machine)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	if c.founder.CA == nil {
 		return fmt.Errorf(`%s holds a backup already. If its cluster still runs, add this machine with keelson member invite and keelson join. If
 all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates. For a new

@@ -209,7 +209,7 @@ func TestInitFromTakesOverBackup(t *testing.T) {
 		old.client("put", "later", "write")
 		return len(refusal) > 0
 	})
-	(<-refusal).want(t, 1, "still writes")
+	(<-refusal).want(t, 1, "is in use", "keelson join")
 	seen := revision(old)
 	stop()
 

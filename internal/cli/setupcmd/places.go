@@ -240,7 +240,11 @@ func (s *setup) listBackups(ctx context.Context, fn func(context.Context, destin
 		}
 		return fn(ctx, opened, catalog)
 	})
-	if err != nil {
+	switch {
+	case errors.Is(err, restore.ErrInUse):
+		return fmt.Errorf("%v is in use: %w. To add this machine to that cluster, or to replace one of its machines, run keelson member invite "+
+			"on a member, and keelson join here. For a store of its own, give another destination as --backup-to", p, err)
+	case err != nil:
 		return fmt.Errorf("%v cannot be read: %w", p, err)
 	}
 	return nil
@@ -261,17 +265,19 @@ const staysOff = "No machine of the old cluster may run again."
 // takeOverBackup returns the highest revision in the place for backups, or 0. It refuses a place that another server still writes to.
 func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 	var quiet time.Duration
-	look := func() (extents []restore.Extent, err error) {
-		err = s.listBackups(ctx, func(ctx context.Context, _ destination.Storage, catalog *archive.Catalog) (err error) {
-			for _, store := range catalog.Stores {
-				extents, quiet = append(extents, restore.ExtentOf(store)), max(quiet, restore.QuietTime(store, s.opts.BackupContinuous))
+	watches := map[archive.StoreID]*restore.Watch{}
+	look := func(ctx context.Context, _ destination.Storage, catalog *archive.Catalog) (err error) {
+		for _, store := range catalog.Stores {
+			w := cmp.Or(watches[store.ID], &restore.Watch{Interval: s.opts.BackupContinuous, Machine: s.p.Machine})
+			if err := w.Check(ctx, store); err != nil && !errors.Is(err, restore.ErrWatching) {
+				return err
 			}
-			reached, err = source.ReachedIn(ctx, catalog)
-			return err
-		})
-		return extents, err
+			watches[store.ID], quiet = w, max(quiet, w.Quiet)
+		}
+		reached, err = source.ReachedIn(ctx, catalog)
+		return err
 	}
-	before, err := look()
+	err = s.listBackups(ctx, look)
 	if err != nil || reached == 0 {
 		return 0, err
 	}
@@ -282,10 +288,6 @@ func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 	}
 	s.p.Note(fmt.Sprintf("Watching it for %v, to see whether a server still writes to it.", quiet))
 	wait.Sleep(ctx, quiet)
-	after, err := look()
-	if err = cmp.Or(ctx.Err(), err); err == nil && !slices.Equal(before, after) {
-		err = fmt.Errorf("a server still writes to %v. Stop it permanently, or give another destination as --backup-to. "+
-			"To add this machine to that server's cluster, use keelson member invite and keelson join", p)
-	}
-	return reached, err
+	err = s.listBackups(ctx, look)
+	return reached, cmp.Or(ctx.Err(), err)
 }

@@ -24,6 +24,8 @@ type Founder struct {
 	ReplaceCA bool
 	// Excerpts are those in the backups that the server comes from, or continues.
 	Excerpts []*trust.Excerpt
+	// HasStore is set if the server gets a store that exists: a copy, a backup, or one in Postgres. It may then begin no empty one.
+	HasStore bool
 	Machine  machine.Machine
 }
 
@@ -58,6 +60,11 @@ func (f Founder) Found(ctx context.Context) error {
 	}
 	if err := f.judge(r); err != nil {
 		return err
+	}
+	if !f.HasStore && f.Existing == nil {
+		if err := AllowBeginning(f.Dir); err != nil {
+			return err
+		}
 	}
 	return (&writer{identity: id, dir: f.Dir}).writeAll(r)
 }

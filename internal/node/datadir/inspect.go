@@ -14,7 +14,7 @@ type Contents struct {
 	Dirs
 	// RaftPath is the result of FindRaftDir.
 	RaftPath string
-	// Files has the database, the Raft log and the notes on their state, as far as they exist. It never has a stray file.
+	// Files has the database, the Raft log and the notes on their state, as far as they exist. Its only stray file can be Called.
 	Files []File
 }
 
@@ -38,12 +38,12 @@ func (d Dirs) Inspect() (Contents, error) {
 	if hasRaftLog {
 		c.Files = append(c.Files, RaftLog)
 	}
-	for _, f := range []File{Removed, Superseded, Recovering, Alone, Forcing, Pact} {
+	for _, f := range []File{Removed, Superseded, Recovering, Alone, Forcing, Pact, Called} {
 		there, err := Exists(d.path(f, c.RaftPath))
 		if err != nil {
 			return c, fmt.Errorf("read the data directory: %w", err)
 		}
-		if there && (hasDatabase || hasRaftLog || f.fate&stray == 0) {
+		if there && (hasDatabase || hasRaftLog || f.fate&stray == 0 || f == Called) {
 			c.Files = append(c.Files, f)
 		}
 	}

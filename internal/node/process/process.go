@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -51,6 +52,7 @@ func newProcess(opts config.Options, host Host) *Process {
 	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
 	p.attempt.ready = make(chan struct{})
 	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
+	p.starter.beginWaiting = p.beginWaiting
 	return p
 }
 
@@ -86,7 +88,7 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.configure(""); err != nil {
 		return err
 	}
-	if err := p.starter.useRestoreFlags(); err != nil {
+	if err := p.starter.useBackupFlags(); err != nil {
 		return err
 	}
 	if err := p.checkWitness(ctx); err != nil {
@@ -112,6 +114,9 @@ func (p *Process) prepare(ctx context.Context) error {
 		return p.awaitSettled(ctx, err)
 	}
 	if p.keeper != nil {
+		if err := pki.ForbidBeginning(p.opts.PKIDir); err != nil {
+			return fmt.Errorf("--pki-dir: %w", err)
+		}
 		p.keeper.AwaitBackup(ctx)
 	}
 	return p.bind(ctx)
@@ -126,7 +131,7 @@ func (p *Process) otherNames() (names []string) {
 	return names
 }
 
-// mayWait reports whether the flags can make the server wait without a limit, or a loss of writes has done so.
+// mayWait reports whether the flags are meant to make the server wait without a limit, or an earlier start has waited.
 func (p *Process) mayWait() bool {
 	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun || p.keeper != nil && p.keeper.Roll().Evicted
 }

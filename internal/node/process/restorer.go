@@ -4,19 +4,21 @@ import (
 	"context"
 	"errors"
 
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Restorer checks the flags of --restore-if-empty, and returns a function that does its work. The function's argument is the data
-// directory, or the name of the log in Postgres. Restorer returns nil without the flag.
+// Restorer checks the flags of the backup, and returns a function that passes the gate of package start. That function restores the
+// backup, or waits, unless an empty store may begin. Its argument is the data directory, or the name of the log in Postgres.
+// Restorer returns nil without a backup.
 func Restorer(opts config.Options, host Host) (func(ctx context.Context, store string) error, error) {
-	if !opts.RestoreIfEmpty {
+	if !opts.BackupDestination().IsSet() {
 		return nil, nil
 	}
 	a := newAssembly(opts, host)
 	s := newStarter(a, waitReporterOf(&opts, host), a.clusterOptions)
-	if err := s.useRestoreFlags(); err != nil {
+	if err := s.useBackupFlags(); err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, store string) error {
@@ -36,23 +38,23 @@ func Restorer(opts config.Options, host Host) (func(ctx context.Context, store s
 	}, nil
 }
 
-// useRestoreFlags turns on --restore-if-empty, if it is set. The restorer keeps the options: the store's name and the cluster's token
-// may be chosen after the flags were checked.
-func (s *starter) useRestoreFlags() error {
-	switch o := &s.opts; {
-	case !o.RestoreIfEmpty:
-		return nil
-	case o.InMemory():
+// useBackupFlags lets the start look into the backup's destination. The restorer keeps the options: the store's name and the cluster's
+// token may be chosen after the flags were checked.
+func (s *starter) useBackupFlags() error {
+	o := &s.opts
+	switch {
+	case o.RestoreIfEmpty && o.InMemory():
 		return errors.New("--restore-if-empty is not possible with a store in memory: use a data directory or Postgres")
-	case o.Discovers():
+	case o.RestoreIfEmpty && o.Discovers():
 		return errors.New("--restore-if-empty is not possible with discovery: name the members in --initial-cluster")
-	default:
-		s.restorer = &restoreIfEmpty{
-			place: backupPlaceOf(o, s.host), storeID: o.BackupStore, identityFile: o.BackupIdentityFile, recipients: o.BackupRecipients,
-			interval: o.BackupContinuous, into: s.restoreTarget(), logger: s.logger,
-		}
-		return s.restorer.check()
+	case o.InMemory() || !o.BackupDestination().IsSet():
+		return nil
 	}
+	s.restorer = &restorer{
+		place: backupPlaceOf(o, s.host), into: s.restoreTarget(), logger: s.logger,
+		watch: restore.Watch{Interval: o.BackupContinuous, Machine: o.Machine},
+	}
+	return s.restorer.check()
 }
 
 // followRoll takes up a changed list of machines. Answers and terms that were about the old list no longer count.
@@ -61,7 +63,7 @@ func (s *starter) followRoll() {
 		return
 	}
 	f := &s.facts
-	if now := new(s.memberFlags()).Settings(s.restorer != nil); now.Terms != f.Terms || now.Evicted != f.Evicted {
+	if now := new(s.memberFlags()).Settings(s.opts.RestoreIfEmpty); now.Terms != f.Terms || now.Evicted != f.Evicted {
 		s.useFlags()
 		s.leaveState()
 		f.Heard = start.Heard{}
@@ -71,8 +73,7 @@ func (s *starter) followRoll() {
 // useFlags translates the flags for package start.
 func (s *starter) useFlags() {
 	o, f := &s.opts, &s.facts
-	f.Settings = new(s.memberFlags()).Settings(s.restorer != nil)
+	f.Settings = new(s.memberFlags()).Settings(s.opts.RestoreIfEmpty)
 	f.NoFiles, f.NoMember = !hasFiles(o), !hasFiles(o)
-	hasOwnURL := len(o.ListenPeerURLs) > 0 && o.AdvertisePeerURLs.String() != config.Default().AdvertisePeerURLs.String()
-	f.AsksFounders = hasFiles(o) && o.Peers == "" && (f.Others > 0 || hasOwnURL)
+	f.HasBackup, f.HasPKI = s.restorer != nil, s.keeper != nil && !o.InMemory()
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -39,7 +40,9 @@ type starter struct {
 	waiting *waitReporter
 	// memberOptions is called when the options are first needed, because it may write certificates into the data directory.
 	memberOptions func() (cluster.Options, error)
-	restorer      *restoreIfEmpty // nil without --restore-if-empty
+	restorer      *restorer // nil without a destination for backups
+	// beginWaiting is called when the gate holds the server, so that probes are answered. Optional.
+	beginWaiting func(context.Context) error
 
 	member   *cluster.Options // the result of memberOptions, or nil
 	founders *start.Founders  // without answers; nil until it is needed
@@ -53,6 +56,7 @@ type starter struct {
 	majoritySince time.Time // zero while no majority is vacant
 	reported      *condition.Part
 	reasons       reminder.Latest
+	holds         reminder.Reminder // the reasons of the gate
 	inUse         datastore.Patience
 	// unnoted is the history that start.NoteOther has failed to write. Each wait tries again.
 	unnoted *peerspb.State
@@ -122,9 +126,11 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	case start.Discover:
 		err = s.member.Discover(ctx, f.Dir)
 		f.Others, f.Discovers = s.member.Flags.Settings(false).Others, false
+		f.HasPeerPort = f.HasPeerPort || f.Others > 0
+		s.forget()
 	case start.AskToJoin:
 		return s.askToJoin(ctx, step)
-	case start.Restore, start.SkipRestore:
+	case start.Restore, start.Begin:
 		return s.restore(ctx, step)
 	case start.Supersede:
 		note := &peerspb.Supersession{Why: "the member " + step.Leader.Name + " has led another history", Revision: step.Leader.Revision, Lineage: step.Leader.Lineage}
@@ -162,6 +168,9 @@ func (s *starter) change(ctx context.Context, step start.Step) (err error) {
 		s.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
 		s.member = nil
 		f.MayFound, f.Ended = true, start.Transition{}
+	case start.NoteCall:
+		s.logger.Warn("a member of an earlier store calls this server", "from", f.Caller)
+		err = cluster.NoteCall(f.DataDir)
 	case start.GiveUp:
 		s.logger.Info("this member has no writes that the other history lacks")
 		err = f.Dir.NoteRemoval()
@@ -197,7 +206,10 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 	if f.Dir = new(datadir.Contents); !f.NoMember {
 		*f.Dir, err = datastore.Dirs(&s.opts).Inspect()
 	}
-	if err != nil || len(f.Peers) == 0 && !f.RestoreIfEmpty {
+	if err == nil && f.HasPKI {
+		f.MayBegin, err = pki.MayBegin(s.opts.PKIDir)
+	}
+	if err != nil || len(f.Peers) == 0 && !f.MayHaveEvidence() && !f.Dir.Has(datadir.Called) {
 		return err
 	}
 	look := func() (err error) {
@@ -273,10 +285,9 @@ func (s *starter) enterState(ctx context.Context) error {
 	switch state {
 	case start.Member, start.Recovering:
 		return nil
-	case start.Restoring:
-		s.logger.Info("the server has no data: looking for a backup", "place", s.restorer.backups.String())
-		s.waiting.report("the server has no data, and looks for a backup")
-		return nil
+	case start.Beginning:
+		s.waiting.report("the server has no data, and looks for an earlier store")
+		return s.listen(ctx)
 	}
 	if f.Claimed = false; s.walDir != nil { // the operator may now work on the files
 		_ = s.walDir.Close() // nothing was written
@@ -295,6 +306,27 @@ func (s *starter) enterState(ctx context.Context) error {
 	}
 	return err
 }
+
+// listen opens the peer port of a server that the gate may hold, so that it hears the members of an earlier store.
+func (s *starter) listen(ctx context.Context) (err error) {
+	f := &s.facts
+	if !f.HasPeerPort {
+		return nil
+	}
+	if err := s.loadFounders(ctx); err != nil {
+		return err
+	}
+	if f.Others > 0 {
+		return s.openWaiter(ctx, nil, errNoMember)
+	}
+	if s.waiter, err = cluster.OpenWaiter(ctx, *s.member, nil, errNoMember); err != nil { // a single server can run without that port
+		s.logger.Warn("the peer port cannot be opened, so calls of an earlier cluster would go unnoticed", "error", err)
+		f.HasPeerPort = false
+	}
+	return nil
+}
+
+var errNoMember = status.Error(codes.Unavailable, "the server is not a member of any cluster yet")
 
 func (s *starter) leaveState() {
 	s.closeWaiter()
@@ -363,7 +395,7 @@ func (s *starter) loadFounders(ctx context.Context) (err error) {
 
 func (s *starter) askFounders(ctx context.Context) error {
 	f := &s.facts
-	if err := s.loadFounders(ctx); err != nil {
+	if err := cmp.Or(s.enterState(ctx), s.loadFounders(ctx)); err != nil {
 		return err
 	}
 	f.Founders = new(*s.founders)
@@ -381,27 +413,18 @@ func (s *starter) askFounders(ctx context.Context) error {
 	return nil
 }
 
-func (s *starter) listBackup(ctx context.Context) (err error) {
+func (s *starter) listBackup(ctx context.Context) error {
 	f := &s.facts
-	if err = s.enterState(ctx); err == nil && f.AsksFounders {
-		err = s.loadFounders(ctx)
-	}
-	if err != nil {
+	if err := s.enterState(ctx); err != nil {
 		return err
 	}
-	if f.Backup = s.restorer.look(ctx); !f.Backup.Found {
-		s.closeWaiter()
-	}
-	if !f.Backup.Found || !f.AsksFounders || s.waiter != nil {
-		return nil
-	}
-	refusal := cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster})
-	if f.Others > 0 {
-		return s.openWaiter(ctx, nil, refusal)
-	}
-	if s.waiter, err = cluster.OpenWaiter(ctx, *s.member, nil, refusal); err != nil { // a single server would not open that port otherwise
-		s.logger.Warn("the peer port cannot be opened, so calls of a running cluster would go unnoticed", "error", err)
-		f.AsksFounders = false
+	f.Backup = s.restorer.look(ctx)
+	switch {
+	case !f.HasPeerPort:
+	case f.RestoreIfEmpty && f.Backup.Found:
+		s.waiter.Refuse(cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster}))
+	default:
+		s.waiter.Refuse(errNoMember)
 	}
 	return nil
 }
@@ -419,46 +442,35 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 		err = s.restoreTarget().Clear(ctx)
 	}
 	if err != nil {
-		return s.pause(ctx, err)
+		return s.afterFailure(ctx, err)
 	}
-	f.MayBeEmpty = step.Action == start.SkipRestore && step.Admission == nil
-	if f.MayBeEmpty {
-		s.logger.Info("the destination holds no backup: nothing is restored", "place", f.Backup.Place)
+	f.MayBeEmpty = step.Action == start.Begin && step.Admission == nil
+	if f.MayBeEmpty && f.RestoreIfEmpty {
+		s.logger.Info("the destination holds no backup: nothing is restored", "place", s.restorer.place.String())
 	}
+	s.leaveState()
 	f.Admission = step.Admission
 	s.forget()
 	s.waiting.report("the server is starting")
 	return nil
 }
 
+// wait reports why the server waits, sleeps, and answers the operator.
 func (s *starter) wait(ctx context.Context, why error) error {
 	if err := s.enterState(ctx); err != nil {
 		return err
 	}
-	if s.state == start.Restoring {
-		why = postponed{why}
+	if gated, ok := errors.AsType[start.Gated](why); ok {
+		return s.hold(ctx, gated.Why)
 	}
-	return s.pause(ctx, why)
-}
-
-// pause reports why the server waits, sleeps, and answers the operator. It returns the errors of a restore that waiting cannot cure.
-func (s *starter) pause(ctx context.Context, why error) (err error) {
-	f := &s.facts
-	pause := steadyPause
-	switch {
-	case ctx.Err() != nil:
+	f, pause := &s.facts, steadyPause
+	if ctx.Err() != nil {
 		return ctx.Err()
-	case s.state == start.Restoring:
-		f.Dir = nil // a store may appear
-		if pause, err = s.restorer.explain(why, time.Since(s.since), s.reported, s.waiting); err != nil {
-			return err
-		}
-	case s.state == start.Empty, s.state == start.Former, s.state == start.Damaged:
-		pause = pollBackoff.PollPause(time.Since(s.since))
-		fallthrough
-	default:
-		s.explain(why)
 	}
+	if s.state == start.Empty || s.state == start.Former || s.state == start.Damaged {
+		pause = pollBackoff.PollPause(time.Since(s.since))
+	}
+	s.explain(why)
 	f.Heard = start.Heard{}
 	if wait.Sleep(ctx, pause) && f.Dir != nil && f.TakesOrders() {
 		s.takeOrder(ctx)

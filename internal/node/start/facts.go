@@ -23,8 +23,10 @@ type Facts struct {
 
 	// Dir is nil while the directories must be inspected.
 	Dir *datadir.Contents
-	// HasData is set if there is a database, a Raft log, or a store in Postgres. It is known only with Peers or RestoreIfEmpty.
+	// HasData is set if there is a database, a Raft log, or a store in Postgres. It is known only with Peers or MayHaveEvidence.
 	HasData bool
+	// MayBegin is set if the --pki-dir has the permission to begin an empty store.
+	MayBegin bool
 	// Claimed is set while the server holds its directories, and has found no foreign data there.
 	Claimed bool
 	// Remains and Kept are the results of Examine, for a Damaged and for a Superseded server.
@@ -61,9 +63,11 @@ type Settings struct {
 	// Force is --force-new-cluster.
 	Force          bool
 	RestoreIfEmpty bool
-	// AsksFounders is set if a restore needs the consent of --initial-cluster: see V1. A single server asks too if it has a peer URL
-	// of its own, because its cluster may have grown.
-	AsksFounders bool
+	// HasBackup is set with a destination for backups, and HasPKI with --pki-dir. Neither is set for a store in memory.
+	HasBackup, HasPKI bool
+	// HasPeerPort is set without Peers, if --initial-cluster has other servers. It is also set for a single server with a peer URL of
+	// its own, because its cluster may have grown.
+	HasPeerPort bool
 	// NoFiles is set for a log in Postgres or in memory. NoMember is set then too, and before a takeover of kine's data: the caller
 	// opens the log itself.
 	NoFiles, NoMember bool
@@ -75,7 +79,7 @@ type Heard struct {
 	Surveys  []selfmanage.Survey
 	Founders *Founders
 	Backup   *Backup
-	// Listened is how long the peer port has been open. Caller is the address of a member that has called it within CallInterval.
+	// Listened is how long the peer port has been open. Caller is the address of a member with data that has called it within CallInterval.
 	Listened time.Duration
 	Caller   string
 	// Changed is set if the files of a Damaged server have changed since Examine.
@@ -84,12 +88,13 @@ type Heard struct {
 
 // Backup is what a listing of the backup's destination has shown.
 type Backup struct {
-	Place string
 	// Found is set if there is a continuous backup. Unusable is set if the listing has failed, or shows something else.
 	Found    bool
 	Unusable error
-	// Growing is set until the backup has stood still for long enough.
-	Growing error
+	// These two are only for RestoreIfEmpty. InUse is set until the backup's store is known to have stopped.
+	InUse error
+	// Fellows has the names of that store's other members, if it had this server as a member.
+	Fellows []string
 }
 
 // Kept describes the data of a member that has given way to another history.
@@ -116,14 +121,14 @@ type Store struct {
 // Step is what a server does next.
 type Step struct {
 	Action Action
-	// Why is the reason of Wait, Exit and Supersede. For Wait it may be Transient, or a condition.Condition.
+	// Why is the reason of Wait, Exit and Supersede. For Wait it may be Transient, Gated, or a condition.Condition.
 	Why error
 	// Cluster is the cluster of AskToJoin and Force. LeaderURLs are for the first, and Member is for the second.
 	Cluster, Member uint64
 	LeaderURLs      []string
 	// Leader is the leader for Supersede, and a member that has one for DropOrder and NoteOther.
 	Leader *peerspb.State
-	// Admission is for Join and SkipRestore.
+	// Admission is for Join and Begin.
 	Admission *peerspb.Admission
 	// AsFounder is set for Found and Open if --initial-cluster has all initial members, and there are several.
 	AsFounder bool

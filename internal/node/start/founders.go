@@ -139,6 +139,20 @@ func (v *vacancy) addRunning(a Answer, own []string) (ranBefore bool) {
 	return false
 }
 
+// expected reports whether a member that runs lists this server with the ID that its flags give.
+func (f *Founders) expected() bool {
+	return slices.ContainsFunc(f.Answers, func(a Answer) bool {
+		return a.View != nil && slices.ContainsFunc(a.View.Members, func(m *pb.Member) bool { return m.ID == f.Self.ID })
+	})
+}
+
+// areFounding reports whether a fellow founder runs, and has committed nothing yet. Its first entry may need this server. It accepts nil.
+func (f *Founders) areFounding() bool {
+	return f != nil && slices.ContainsFunc(f.Answers, func(a Answer) bool {
+		return a.View != nil && a.View.Cluster == f.Cluster && len(a.View.Members) == 0
+	})
+}
+
 // VacantMajority reports whether a majority is vacant, this server included, and no answer forbids a restore.
 func (f *Founders) VacantMajority() bool {
 	v := f.vacancy()

@@ -50,7 +50,7 @@ func TestScripts(t *testing.T) {
 		}
 	}
 	for _, a := range []Action{
-		Inspect, Examine, AskPeers, AskFounders, ListBackup, Discover, AskToJoin, BeFounder, Restore, SkipRestore, Supersede, GiveUp, DropOrder,
+		Inspect, Examine, AskPeers, AskFounders, ListBackup, Discover, AskToJoin, BeFounder, Restore, Begin, NoteCall, Supersede, GiveUp, DropOrder,
 		Claim, Found, Join, Open, Recover, Adopt, Force, Wait, Exit, Serve,
 	} {
 		if !seen[a] {
@@ -114,11 +114,12 @@ func (s *script) learn(words []string) (result string, why any) {
 
 func (s *script) add(key, value string, list []string) {
 	if flag, ok := map[string]*bool{
-		"existing": &s.Existing, "discovers": &s.Discovers, "force": &s.Force, "restore-if-empty": &s.RestoreIfEmpty, "asks-founders": &s.AsksFounders,
+		"existing": &s.Existing, "discovers": &s.Discovers, "force": &s.Force, "restore-if-empty": &s.RestoreIfEmpty, "peer-port": &s.HasPeerPort,
 		"no-files": &s.NoFiles, "no-member": &s.NoMember, "rejoined": &s.Rejoined, "claimed": &s.Claimed, "changed": &s.Changed,
-		"may-found": &s.MayFound, "may-be-empty": &s.MayBeEmpty,
+		"may-found": &s.MayFound, "may-be-empty": &s.MayBeEmpty, "has-backup": &s.HasBackup, "pki": &s.HasPKI, "may-begin": &s.MayBegin,
 	}[key]; ok {
 		*flag = value != "no"
+		s.HasBackup = s.HasBackup || s.RestoreIfEmpty
 		return
 	}
 	switch key {
@@ -133,7 +134,7 @@ func (s *script) add(key, value string, list []string) {
 		for _, name := range list {
 			s.Dir.Files = append(s.Dir.Files, map[string]datadir.File{
 				"database": datadir.Database, "raft": datadir.RaftLog, "removed": datadir.Removed, "superseded": datadir.Superseded,
-				"recovering": datadir.Recovering, "forcing": datadir.Forcing,
+				"recovering": datadir.Recovering, "forcing": datadir.Forcing, "called": datadir.Called,
 			}[name])
 		}
 		s.HasData = s.Dir.Has(datadir.Database) || s.Dir.Has(datadir.RaftLog)
@@ -165,7 +166,8 @@ func (s *script) add(key, value string, list []string) {
 		s.Caller = value
 	case "backup":
 		s.Backup = map[string]*Backup{
-			"none": {}, "unreadable": {Unusable: errors.New("unreadable")}, "growing": {Found: true, Growing: errors.New("growing")}, "quiet": {Found: true},
+			"none": {}, "unreadable": {Unusable: errors.New("unreadable")}, "growing": {Found: true, InUse: errors.New("growing")}, "quiet": {Found: true},
+			"of-cluster": {Found: true, Fellows: []string{"b", "c"}},
 		}[value]
 	case "survey": // one word for each of the other peers
 		s.Surveys = append(s.Surveys, s.survey(list))
@@ -261,6 +263,10 @@ func founders(words []string) *Founders {
 			a.Vacant = []Vacant{{a.ID, ownCluster}}
 		case "other-token":
 			a.Vacant = []Vacant{{a.ID, ownCluster + 1}}
+		case "founding":
+			a.View = &peer.ClusterView{Cluster: ownCluster}
+		case "lists-a":
+			a.View = view(listed("a"))
 		case "lacks-a":
 			a.View = view()
 		case "expects-a":

@@ -1,5 +1,5 @@
-// Package start decides what a server does at its start. Read this file from Next downwards. facts.go explains the fields, and
-// founders.go and package selfmanage interpret the answers of other servers.
+// Package start decides what a server does at its start. Read this file from Next downwards. gate.go decides whether a store may
+// begin. facts.go explains the fields, and founders.go and package selfmanage interpret the answers of other servers.
 //
 // Next is a pure function of Facts, and returns one step. One loop, in internal/node/process/starter.go, carries the step out, adds what
 // it has learned to the facts, and calls Next again. The scripts in testdata show such conversations. ../README.md has a diagram of
@@ -13,11 +13,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
@@ -28,12 +26,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// State is where a server stands in its life. Without --peers it is always Member or Restoring.
+// State is where a server stands in its life. Without --peers it is always Member or Beginning.
 type State string
 
 const (
 	Empty      State = "empty"      // it has no data, and waits to found or join a cluster
-	Restoring  State = "restoring"  // it has no data, and looks for a backup
+	Beginning  State = "beginning"  // it has no data, and looks for signs of an earlier store
 	Member     State = "member"     // it has data, or may make them
 	Former     State = "former"     // it has the data of a removed member
 	Damaged    State = "damaged"    // it has data on which no member can run
@@ -50,19 +48,20 @@ const (
 	Inspect     Action = "inspect"      // look at the directories
 	Examine     Action = "examine"      // read the data of a Damaged or a Superseded server
 	AskPeers    Action = "ask peers"    // survey --peers
-	AskFounders Action = "ask founders" // ask the others in --initial-cluster for their members
-	ListBackup  Action = "list backup"  // list the backup's destination. With a backup and AsksFounders, say "vacant" on the peer port
+	AskFounders Action = "ask founders" // listen on the peer port, and ask the others in --initial-cluster for their members
+	ListBackup  Action = "list backup"  // list the backup's destination. With a backup to restore, say "vacant" on the peer port
+	NoteCall    Action = "note call"    // write the note Called
 	NoteOther   Action = "note other"   // update Kept and the note Superseded with the history that serves now
 	Discover    Action = "discover"     // get --initial-cluster by discovery, or from the file of an earlier start
 
 	// These steps lead to another state.
-	AskToJoin   Action = "ask to join"  // ask the leader for an Admission. Then set old data aside. After a refusal, wait
-	BeFounder   Action = "be founder"   // set MayFound, and choose random IDs
-	Restore     Action = "restore"      // restore the newest moment of the backup. If the backup grows meanwhile, wait
-	SkipRestore Action = "skip restore" // keep the step's Admission. Without one, set MayBeEmpty
-	Supersede   Action = "supersede"    // write the note Superseded, and keep the step's reason as the doubt of Remains
-	GiveUp      Action = "give up"      // write the note Removed
-	DropOrder   Action = "drop order"   // remove the note Recovering
+	AskToJoin Action = "ask to join" // ask the leader for an Admission. Then set old data aside. After a refusal, wait
+	BeFounder Action = "be founder"  // set MayFound, and choose random IDs
+	Restore   Action = "restore"     // restore the newest moment of the backup. If the backup grows meanwhile, wait
+	Begin     Action = "begin"       // keep the step's Admission. Without one, set MayBeEmpty
+	Supersede Action = "supersede"   // write the note Superseded, and keep the step's reason as the doubt of Remains
+	GiveUp    Action = "give up"     // write the note Removed
+	DropOrder Action = "drop order"  // remove the note Recovering
 
 	// Claim locks the --wal-dir, and makes the member directory. It exits on the data of etcd, kine or a host, and during a restore or
 	// a repair. Each of the next four steps then opens the log, and the store is loaded. If the files are in use, the start tries again
@@ -101,8 +100,10 @@ func (f *Facts) State() State {
 		return Damaged
 	case managed && needsData && !f.MayFound:
 		return Empty
-	case f.RestoreIfEmpty && needsData:
-		return Restoring
+	case f.HasData && f.Dir.Has(datadir.Called):
+		return Beginning
+	case needsData && f.MayHaveEvidence() && !f.Discovers && (!f.Existing || f.NoFiles || f.RestoreIfEmpty): // a server that joins begins nothing
+		return Beginning
 	case managed && (f.Ended.To == Recovering || f.Dir.Has(datadir.Recovering) || f.Dir.Has(datadir.Forcing)):
 		return Recovering
 	case managed && f.Dir.Has(datadir.Superseded):
@@ -124,8 +125,8 @@ func Next(f *Facts) Step {
 	switch state := f.State(); {
 	case state == Empty, state == Former, state == Damaged:
 		return f.findCluster()
-	case state == Restoring:
-		return f.findBackup()
+	case state == Beginning:
+		return f.gate()
 	case f.NoMember: // the log is not in a data directory, or the caller opens it
 		return do(Serve)
 	case state == Misplaced:
@@ -200,6 +201,10 @@ func (f *Facts) findCluster() Step {
 	if err := selfmanage.MayFound(first, f.Surveys[1], f.Terms); err != nil {
 		return wait(err)
 	}
+	// The server stays Empty while the gate holds it, so it can still join a cluster that comes back.
+	if step := f.gate(); step.Action != Begin && step.Action != Restore {
+		return step
+	}
 	return do(BeFounder)
 }
 
@@ -255,70 +260,6 @@ func leaderForDamaged(survey selfmanage.Survey) (*peerspb.State, error) {
 		err = errors.New("no peer has a leader, so this data may be the only copy of some writes")
 	}
 	return led, err
-}
-
-// silenceGrace is how long a vacant majority waits for silent members.
-const silenceGrace = 30 * time.Second
-
-// findBackup implements --restore-if-empty. The server starts empty only if the destination was read, and holds no trace of a backup.
-// With --peers all peers have said that they are empty. Otherwise the rules V1 to V4 apply.
-//
-// A member that has no data and sees a backup is "vacant". It says so on its peer port, until its restore is complete.
-//
-// V1. A member restores only if a majority of --initial-cluster says that it is vacant, with the same members and token. Then the old
-// cluster has lost its quorum. Silence proves nothing, and never counts.
-//
-// V2. A member does not restore while another member answers with data, or while any member calls its peer port. The calls reveal a
-// cluster that --initial-cluster does not describe, such as one that has grown from this server.
-//
-// V3. A majority waits for the silent members for a while, because their data would be newer than the backup.
-//
-// V4. A member joins a running cluster that lists it as a member that has never run, and gets a copy from the leader. So a late member
-// needs no backup, and cannot choose another moment.
-//
-// Several members may restore at once. Each lists the backup before it asks the others. A new timeline needs a majority with data,
-// and a member with data never becomes vacant by itself. So a listing that V1 confirms is older than the new timeline, and all those members
-// restore the same log. If their logs differ all the same, the peer port keeps them apart (R8 in package raft).
-func (f *Facts) findBackup() Step {
-	static := !f.NoFiles && len(f.Peers) == 0
-	switch {
-	case static && f.Others == 0 && f.Existing:
-		return exit(errors.New("--initial-cluster-state=existing needs the other members in --initial-cluster"))
-	case static && f.Others > 0 && f.Force:
-		return exit(errors.New("--force-new-cluster needs a member that has data: remove the flag"))
-	case f.Backup == nil:
-		return do(ListBackup)
-	case f.AsksFounders && f.Founders == nil:
-		return do(AskFounders)
-	}
-	v := f.Founders.vacancy()
-	switch silent := strings.Join(v.silent, ", "); {
-	case v.joinable != nil: // V4
-		return f.Founders.join(SkipRestore, []Answer{*v.joinable})
-	case f.Backup.Unusable != nil:
-		return wait(f.Backup.Unusable)
-	case !f.Backup.Found && len(v.vacant) > 0:
-		return wait(fmt.Errorf("%s holds no backup, but %s can see one: give all members the same destination", f.Backup.Place, strings.Join(v.vacant, ", ")))
-	case !f.Backup.Found:
-		return do(SkipRestore)
-	case !f.AsksFounders: // nobody else must agree
-	case v.obstacle != nil: // V2: a member answers with data, and does not expect this server
-		return wait(v.obstacle)
-	case f.Caller != "":
-		return wait(fmt.Errorf("a member at %s calls this server, so its cluster still runs. Replace this member (etcdctl member remove, etcdctl member add), "+
-			"and start it with the flags that etcdctl prints", f.Caller))
-	case !f.Founders.VacantMajority():
-		all := f.Others + 1
-		return wait(fmt.Errorf("the cluster may still run: %d of its %d members must say that they have no data, and these do not: %s. Start them with --restore-if-empty", all/2+1, all, silent))
-	case silent != "" && f.Founders.MajorityFor < silenceGrace:
-		return wait(fmt.Errorf("a quorum of the members has no data, and waits %v for members that may have newer data than the backup: %s", silenceGrace, silent))
-	case f.Listened < CallInterval:
-		return wait(errListening)
-	}
-	if f.Backup.Growing != nil {
-		return wait(f.Backup.Growing)
-	}
-	return do(Restore)
 }
 
 // keepOrGiveUp implements rule H6.
@@ -395,20 +336,13 @@ func (f *Facts) openLog() Step {
 		return do(Open)
 	case f.Admission != nil:
 		return Step{Action: Join, Admission: f.Admission}
-	case f.Others == 0 && !f.Existing:
-		return do(Found)
+	case !f.Existing: // the gate has let it pass
+		return Step{Action: Found, AsFounder: f.Others > 0}
 	case f.Founders == nil:
 		return do(AskFounders)
-	case f.Existing:
-		// It exits unless a member lists this server as one that has never run. It waits while the members have different IDs for it.
-		return f.Founders.join(Join, f.Founders.Answers)
 	}
-	// It founds, unless a running cluster shows that this server has run before, was removed, or was added later.
-	self := f.Founders.Self
-	if err := LostData(raft.Identity{Cluster: f.Founders.Cluster, Member: self.ID}, self.PeerURLs, f.Founders.Answers); err != nil {
-		return exit(err)
-	}
-	return Step{Action: Found, AsFounder: true}
+	// It exits unless a member lists this server as one that has never run. It waits while the members have different IDs for it.
+	return f.Founders.join(Join, f.Founders.Answers)
 }
 
 // checkStore has the decisions that need the members in the database.

@@ -1,0 +1,198 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/bubble"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+)
+
+// grownCluster has three members and the key "k". As under kubeadm, each member's flags name only those that came before it.
+type grownCluster struct {
+	nt.Members
+	flags    []string
+	running  [3]*nt.Starting
+	revision int64
+}
+
+func newGrownCluster(t *testing.T, flags ...string) *grownCluster {
+	c := &grownCluster{Members: nt.NewMembers(t, 3), flags: flags}
+	c.begin(t, 0).Ready(t)
+	client := nt.ClientAs(t, "", c.Clients[0])
+	for i := 1; i < 3; i++ {
+		await.Success(t, "member add", func(ctx context.Context) error {
+			_, err := client.MemberAdd(ctx, c.Peers[i:i+1])
+			return err
+		})
+		c.begin(t, i).Ready(t)
+	}
+	c.revision = etcdtest.Create(t, client, "k", "v")
+	time.Sleep(5 * time.Second) // of simulated time: the followers apply all entries
+	return c
+}
+
+func (c *grownCluster) begin(t *testing.T, i int) *nt.Starting {
+	state := config.ClusterStateExisting
+	if i == 0 {
+		state = config.ClusterStateNew
+	}
+	c.running[i] = nt.Begin(t, nt.Must[config.Options](t)(c.First(i+1).Options(i, state, c.flags...)))
+	return c.running[i]
+}
+
+// loseFirst stops the first member and some others, and deletes the data of the first.
+func (c *grownCluster) loseFirst(t *testing.T, alsoStop ...int) {
+	for _, i := range append(alsoStop, 0) {
+		assert.OK(t, c.running[i].Stop())
+	}
+	assert.OK(t, os.RemoveAll(c.Dir[0]))
+}
+
+func TestFirstMemberWithoutDataFoundsNothing(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		const reason = "a member of an earlier store has called this server"
+		c := newGrownCluster(t)
+		id := c.running[0].Ready(t).Store().MemberID()
+		c.loseFirst(t)
+		time.Sleep(time.Minute) // the others now dial at their longest interval
+		c.begin(t, 0).Waits(t, reason)
+
+		// The calls end with the removal. The server must not take that for a first start, not even after a restart.
+		client := nt.ClientAs(t, "", c.Clients[1])
+		_, err := client.MemberRemove(t.Context(), id)
+		assert.OK(t, err)
+		time.Sleep(time.Minute)
+		c.running[0].Waits(t, reason)
+		_ = c.running[0].Stop()
+		c.begin(t, 0).Waits(t, reason)
+		_ = c.running[0].Stop()
+
+		_, err = client.MemberAdd(t.Context(), c.Peers[:1])
+		assert.OK(t, err)
+		nt.Begin(t, nt.Must[config.Options](t)(c.Options(0, config.ClusterStateExisting))).Ready(t)
+		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", c.Clients[0]), "k"), "v")
+		assert.Equal(t, nt.Must[bool](t)(datadir.Exists(datadir.Called.In(c.Dir[0]))), false)
+	})
+}
+
+func TestFounderStopsWhenEarlierMemberCalls(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		c := newGrownCluster(t)
+		c.loseFirst(t, 1, 2)
+		c.begin(t, 0).Ready(t) // nothing shows the earlier store
+		assert.OK(t, c.running[0].Stop())
+		c.begin(t, 0).Ready(t)
+
+		c.begin(t, 1)
+		time.Sleep(5 * time.Second)
+		if err := c.running[0].Stop(); !errors.As(err, new(*start.Transition)) {
+			t.Fatalf("the founder has ended with %v", err)
+		}
+		_ = c.running[1].Stop()
+		c.begin(t, 0).Waits(t, "this server has begun an empty store")
+		_ = c.running[0].Stop()
+
+		assert.OK(t, os.Remove(datadir.Called.In(c.Dir[0])))
+		c.begin(t, 0).Ready(t)
+	})
+}
+
+// A cluster that has lost a member keeps calling its address. That must not stop another store there.
+func TestStrayPeerDoesNotStopFounder(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		c := newGrownCluster(t)
+		c.loseFirst(t, 1, 2)
+		nt.Begin(t, nt.Must[config.Options](t)(c.First(1).Options(0, config.ClusterStateNew, "--initial-cluster-token=other"))).Ready(t)
+		c.begin(t, 1)
+		time.Sleep(time.Minute)
+		etcdtest.Create(t, nt.ClientAs(t, "", c.Clients[0]), "k", "v")
+	})
+}
+
+func TestFirstMemberDoesNotRestoreAlone(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		place := t.TempDir()
+		c := newGrownCluster(t, "--backup-to="+place, "--backup-continuous=1s", "--restore-if-empty")
+		nt.AwaitBackup(t, place, c.revision)
+		c.loseFirst(t, 1, 2)
+		c.begin(t, 0).Waits(t, "this server had a cluster with n")
+	})
+}
+
+// The original uploads nothing. Either sign of life is enough: its marks, or its answers.
+func TestIdleOriginalHoldsRestore(t *testing.T) {
+	t.Parallel()
+	for reason, flags := range map[string]string{
+		"has just been written to": "--advertise-client-urls=http://127.0.0.1:1",
+		"still respond (n0 at":     "--backup-continuous=1h",
+	} {
+		t.Run(reason, func(t *testing.T) {
+			t.Parallel()
+			bubble.Test(t, func(t *testing.T) {
+				place := t.TempDir()
+				begin := func(m nt.Members, flags ...string) *nt.Starting {
+					flags = append([]string{"--backup-to=" + place, "--backup-continuous=5s", "--restore-if-empty"}, flags...)
+					return nt.Begin(t, nt.Must[config.Options](t)(m.Options(0, config.ClusterStateNew, flags...)))
+				}
+				original := begin(nt.NewMembers(t, 1), flags)
+				etcdtest.Create(t, nt.ClientAs(t, "", original.Ready(t).Address()), "k", "v")
+				time.Sleep(time.Minute)
+
+				second := begin(nt.NewMembers(t, 1))
+				time.Sleep(10 * time.Minute)
+				second.Waits(t, reason)
+
+				assert.OK(t, original.Stop())
+				time.Sleep(4 * time.Minute)
+				assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "", second.Ready(t).Address()), "k"), "v")
+			})
+		})
+	}
+}
+
+// Each kind of backup holds a server that would begin empty beside it. Another destination lets it begin.
+func TestBackupHoldsEmptyServer(t *testing.T) {
+	t.Parallel()
+	for kind, reason := range map[string]string{
+		"--backup-continuous=5s":      "the backup of an earlier store",
+		"--backup-schedule=@every 1m": "only scheduled snapshots",
+	} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			bubble.Test(t, func(t *testing.T) {
+				m, place := nt.NewMembers(t, 1), t.TempDir()
+				begin := func(place string) *nt.Starting {
+					return nt.Begin(t, nt.Must[config.Options](t)(m.Options(0, config.ClusterStateNew, kind, fmt.Sprint("--backup-to=", place))))
+				}
+				s := begin(place)
+				etcdtest.Create(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k", "v")
+				time.Sleep(2 * time.Minute)
+				assert.OK(t, errors.Join(s.Stop(), os.RemoveAll(m.Dir[0])))
+
+				for place, reason := range map[string]string{place: reason, place + "/unmounted/backup": "cannot be read"} {
+					s = begin(place)
+					time.Sleep(time.Minute)
+					s.Waits(t, reason)
+					s.Waits(t, "If you want an empty store")
+					_ = s.Stop()
+				}
+				assert.Equal(t, begin(t.TempDir()).Ready(t).Data.Index().Keys(), 0)
+			})
+		})
+	}
+}
