@@ -22,6 +22,7 @@ const (
 	promiseDurable      = "no acknowledged write is lost"
 	promiseOneHistory   = "two histories are never served in silence"
 	promiseNoSilentLoss = "newer data are never passed over in silence"
+	promiseNoEmptyStore = "a store begins only if nothing shows an earlier one"
 	promiseRaise        = "a store that goes back gives out no revision again"
 	promiseNoFalseAlarm = "a harmless event raises no alarm"
 	promiseMoments      = "past moments equal the model"

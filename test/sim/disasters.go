@@ -16,6 +16,8 @@ const clocksAhead = "all clocks run ahead"
 // internal/lineage/README.md. Each disaster ends where pasted remedies can make the store well.
 var disasters = append([]event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
+	{kind{"all servers start without their data", leavesEvidence}, (*world).forgetAllMounts},
+	{kind{"the first member starts alone without its data", grownByHand}, (*world).emptyFirstMember},
 	{kind{"restore an earlier moment", backedUp}, (*world).restoreEarlier},
 	{kind{"all disks go back", backedUp}, (*world).allGoBack},
 	{kind{"any copies are put back", always}, (*world).putCopiesBack},
@@ -214,11 +216,16 @@ func (w *world) runCopy() {
 	twin := w.newNode(-1, "copy", false)
 	defer twin.wipe()
 	if w.plan.restoreIfEmpty && w.dice.chance(40) {
-		defer background(func() { _, _ = w.tryMark(w.nodes[0]) }, w.plan.interval)()
+		if w.dice.chance(50) { // otherwise the store is idle
+			defer background(func() { _, _ = w.tryMark(w.nodes[0]) }, w.plan.interval)()
+		}
 		time.Sleep(3 * w.plan.interval)
 		w.tell("an empty server is started")
 		twin.enable()
 		w.awaitReport(promiseOneHistory, []*node{twin}, condition.BackupInUse)
+		if within(5*time.Minute, func() bool { return twin.store() != nil }) {
+			w.fail(promiseOneHistory, "%s has restored the backup of a store that runs", twin)
+		}
 		twin.wipe()
 		return
 	}

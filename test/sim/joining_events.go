@@ -15,8 +15,7 @@ import (
 // This file has the tasks and the disaster that need --pki-dir.
 
 const (
-	pathFirstWaits  = "check: the emptied first machine waits, because another was admitted"
-	pathFirstFounds = "check: the emptied first machine begins again, because no other was admitted"
+	pathFirstWaits = "check: the emptied first machine waits, because another was admitted"
 )
 
 // evictAndRejoin evicts any machine, perhaps the leader or the first. It returns with new keys, as the last of the list.
@@ -183,23 +182,19 @@ func (w *world) emptyFirstInJoin() {
 	meet := w.isolate(first)
 	w.withinWrite(first, func() { first.change(func() { first.disabled = true }); first.crash(simdisk.PowerCut)() })
 	repair()
-	w.founded.Store(false)
 	putBack := w.images([]*node{first})
 	first.wipe()
 	first.enable()
-	switch begins := within(2*time.Minute, func() bool { return first.store() != nil }); {
-	case begins && admitted():
-		w.fail(promiseOneHistory, "%s begins a second cluster, although another machine was admitted to the first", first)
-	case begins:
-		w.reach(pathFirstFounds)
-	case admitted():
+	if within(2*time.Minute, func() bool { return first.store() != nil }) {
+		w.fail(promiseNoEmptyStore, "%s begins a second cluster", first)
+	}
+	if admitted() {
 		w.reach(pathFirstWaits)
 	}
 	if _, err := w.tryMark(newcomers[0]); err != nil { // the others cannot do without its data
 		putBack()
 		first.enable()
 	}
-	w.founded.Store(true)
 	meet()
 	calm()
 	operator.Wait()

@@ -29,14 +29,10 @@ var mistakes = []mistake{
 	{"a full destination", makesBackups, condition.Restore, (*bluff).fillUp},
 	{"the backup is deleted", makesBackups, condition.Restore, (*bluff).deleteBackup},
 	{"one file of the backup is deleted", makesBackups, "", (*bluff).deleteBackupFile}, // it may have been needless
-	{"the data are not mounted", beginsEmpty, condition.Restore, (*bluff).forgetMount},
 }
 
 func hasPeerTLS(w *world) bool   { return w.plan.peerTLS && w.size.Load() > 1 }
 func makesBackups(w *world) bool { return hasBackups(w.plan) }
-func beginsEmpty(w *world) bool {
-	return single(w.plan) && backedUp(w.plan) && !w.plan.restoreIfEmpty && !w.login.wanted.Load()
-}
 
 func (b *bluff) makeMistake() {
 	m := pick(b.dice, slices.DeleteFunc(slices.Clone(mistakes), func(m mistake) bool { return !m.fits(b.world) })...)
@@ -112,21 +108,4 @@ func (b *bluff) deleteFiles(names ...string) func() {
 func (b *bluff) deleteBackup(*node) func() { return b.deleteFiles(b.backupFiles()...) }
 func (b *bluff) deleteBackupFile(*node) func() {
 	return b.deleteFiles(pick(b.dice, b.backupFiles()...))
-}
-
-// forgetMount starts the only server on an empty directory.
-func (b *bluff) forgetMount(n *node) func() {
-	b.stopWriting()
-	b.inDisaster.Store(true)
-	n.disable()
-	putBack, acked := b.images([]*node{n}), b.acked
-	b.acked = map[mark]time.Time{}
-	n.wipe()
-	n.enable()
-	b.contents(n)
-	return func() {
-		putBack()
-		b.acked = acked
-		n.enable()
-	}
 }

@@ -93,7 +93,7 @@ func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + str
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
 	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathOvertaken, pathRemedy, pathRelaxedLost,
-		pathLossShown, pathNothingLost, pathRemembered, pathJoinRepeated, pathTokenUsed, pathFirstWaits, pathFirstFounds, pathLostScrubs, pathStalledTurn}
+		pathLossShown, pathNothingLost, pathRemembered, pathJoinRepeated, pathTokenUsed, pathFirstWaits, pathLostScrubs, pathStalledTurn}
 	for group, names := range map[string][]string{
 		"seam": namesOf(seams), "fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,
