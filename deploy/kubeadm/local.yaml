@@ -12,7 +12,7 @@ etcd:
     - {name: backup-to, value: /mnt/backup/keelson/prod}
     - {name: backup-continuous, value: 5s}
     - {name: backup-keep-for, value: 30d}
-    - {name: restore-if-empty, value: "true"} # only with one control plane node
+    - {name: restore-if-empty, value: "true"}
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
