@@ -221,7 +221,7 @@ func testBackup(t *testing.T, recipient, identity []string) {
 	s = newServer(t, t.TempDir(), slices.Concat(serverFlags(lost), identity, []string{"--restore-if-empty"})...)
 	assert.OK(t, s.Start(t.Context()))
 	last.check(t, s)
-	ctx, client := connect(t, s)
+	ctx, client = connect(t, s)
 	read, err := client.Get(ctx, "/label")
 	assert.OK(t, err)
 	raised := read.Header.Revision
