@@ -6,12 +6,14 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // peerFlags loads the flags of a member. "DIR" in args is replaced by dir.
@@ -54,6 +56,41 @@ func handshake(t *testing.T, server *listen.TLS, client *tls.Config) error {
 		b.Close()
 	}
 	return errors.Join(err, <-ended)
+}
+
+// With --peers, a server that passes the peer port's check can join. So that check must not pass the clients' certificates.
+func TestClientsStayOffThePeerPort(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"a", "b"} { // each certificate is its own CA
+		if _, err := listen.SelfSigned(filepath.Join(dir, name), []url.URL{{Host: "127.0.0.1:2380"}}, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var both []byte
+	for _, name := range []string{"b", "a"} {
+		cert, err := os.ReadFile(filepath.Join(dir, name, "cert.pem"))
+		assert.OK(t, err)
+		both = append(both, cert...)
+	}
+	assert.OK(t, os.WriteFile(filepath.Join(dir, "both.pem"), both, 0o600))
+	const (
+		files  = "--name=a --peer-cert-file=DIR/a/cert.pem --peer-key-file=DIR/a/key.pem --peer-trusted-ca-file=DIR/a/cert.pem "
+		peers  = "--peers=a=https://127.0.0.1:2380 "
+		shared = "--trusted-ca-file=DIR/a/cert.pem "
+	)
+	for flags, refused := range map[string]bool{
+		peers + shared:                                            true,
+		peers + "--trusted-ca-file=DIR/both.pem":                  true,
+		peers + "--trusted-ca-file=DIR/b/cert.pem":                false,
+		peers + shared + "--peer-cert-allowed-hostname=127.0.0.1": false,
+		peers + shared + "--peer-cert-allowed-cn=member":          false,
+		shared: false, // as under kubeadm
+	} {
+		_, err := peerTLSOf(peerFlags(t, dir, files+flags), slog.New(slog.DiscardHandler)).forPeers()
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "--peer-cert-allowed-hostname") {
+			t.Errorf("%s: got the error %v, want a refusal: %t", flags, err, refused)
+		}
+	}
 }
 
 func TestPeerTLS(t *testing.T) {

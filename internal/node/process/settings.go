@@ -48,6 +48,9 @@ func peerTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
 	s.files = o.PeerTLS
 	s.advertised = o.AdvertisePeerURLs
 	s.selfSigned = selfSignedOf(o, "peer", o.ListenPeerURLs)
+	if o.Peers != "" && o.PKIDir == "" {
+		s.clientCAFile = o.ClientTLS.TrustedCAFile
+	}
 	return s
 }
 

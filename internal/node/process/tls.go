@@ -2,6 +2,8 @@ package process
 
 import (
 	"cmp"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -9,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -22,6 +25,8 @@ type tlsSettings struct {
 	minVersion, maxVersion string
 	// checkClientSAN makes forClients demand that a certificate matches the address that the client connects from.
 	checkClientSAN bool
+	// clientCAFile has the CAs whose certificates forPeers must keep out. It is set only with --peers, because etcd's flags allow one CA for both.
+	clientCAFile string
 	// gate and serverName are set with --pki-dir.
 	gate       listen.Gate
 	serverName string
@@ -138,6 +143,10 @@ func (s tlsSettings) forPeers() (peerTLS, error) {
 		// Drop the other TLS settings, because self-signed certificates cannot be verified.
 		t = config.TLS{CertFile: pair.CertFile, KeyFile: pair.KeyFile}
 	}
+	if len(t.AllowedCNs)+len(t.AllowedHostnames) == 0 && sharesCA(s.clientCAFile, t.TrustedCAFile) {
+		return peerTLS{}, errors.New("--peer-trusted-ca-file trusts a CA of --trusted-ca-file, so a client could join the cluster and read all data: " +
+			"name the members' certificates with --peer-cert-allowed-hostname or --peer-cert-allowed-cn, or give the members a CA of their own")
+	}
 	o, err := s.options(t)
 	if err != nil {
 		return peerTLS{}, err
@@ -162,6 +171,20 @@ func (s tlsSettings) forPeers() (peerTLS, error) {
 	}
 	client, err := listen.LoadClientTLS(o, selfSigns(s.files))
 	return peerTLS{s.files, server, client}, err
+}
+
+// sharesCA reports whether a CA of the clients is a CA of the peers, or was issued by one. The listeners report a file that cannot be read.
+func sharesCA(clientFile, peerFile string) bool {
+	read := func(path string) (all []*x509.Certificate) {
+		if f, err := pemfile.Read(path); err == nil {
+			all, _ = f.Certificates(x509.ExtKeyUsageClientAuth)
+		}
+		return all
+	}
+	peers := read(peerFile)
+	return slices.ContainsFunc(read(clientFile), func(client *x509.Certificate) bool {
+		return slices.ContainsFunc(peers, func(peer *x509.Certificate) bool { return client.Equal(peer) || client.CheckSignatureFrom(peer) == nil })
+	})
 }
 
 func (s tlsSettings) options(t config.TLS) (listen.TLSOptions, error) {
