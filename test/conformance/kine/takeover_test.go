@@ -125,10 +125,10 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 	release := spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0])
 	if d.File == "" {
-		release.exits(0, fmt.Sprint("continues at revision ", current))
+		release.exits(0, "continues at revision ")
 		backToOldRows(t, d, args, func(c *clientv3.Client) {
-			assert.Equal(t, observe(t, c, compacted, current), want)
-			assert.Equal(t, etcdtest.Create(t, c, "/kine", "v"), current+1)
+			assert.Equal(t, values(t, c), wantValues)
+			wantAbove(t, etcdtest.Create(t, c, "/kine", "v"), current+1)
 		})
 		return
 	}

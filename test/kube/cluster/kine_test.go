@@ -66,7 +66,7 @@ func TestInPlaceOfKine(t *testing.T) {
 		assert.OK(t, err)
 		database.Path = "/" + place.Name // kine creates the database
 		k := newKineHost(t, emptyHarness(t), database.String())
-		onKine, changes := k.replaceKine(t)
+		onKine := k.replaceKine(t)
 		k.stop(t)
 
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -80,7 +80,7 @@ func TestInPlaceOfKine(t *testing.T) {
 		// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
 		k.start(t, k.kine)
 		k.wantObjects(t, onKine)
-		k.watchAcross(t, changes, "on-kine-again")
+		k.changeMaps(t, "on-kine-again")
 	})
 }
 
@@ -150,19 +150,19 @@ func (k *kineHost) wantObjects(t *testing.T, want string) {
 	}
 }
 
-// replaceKine writes through kine, and then through Keelson, which keeps running. It returns kine's last objects and changes.
-func (k *kineHost) replaceKine(t *testing.T) (objects string, changes []mapChange) {
+// replaceKine writes through kine, and then through Keelson, which keeps running. It returns kine's last objects.
+func (k *kineHost) replaceKine(t *testing.T) string {
 	t.Helper()
 	k.start(t, k.kine)
 	k.fill(t)
-	changes = k.changeMaps(t, "on-kine")
-	objects = k.objects(t, kineNamespace)
+	changes := k.changeMaps(t, "on-kine")
+	objects := k.objects(t, kineNamespace)
 	k.stop(t)
 
 	k.start(t, k.keelson)
 	k.wantObjects(t, objects)
 	k.watchAcross(t, changes, "on-keelson")
-	return objects, changes
+	return objects
 }
 
 // mapChange is a write to a config map, as a watch must report it.

@@ -161,6 +161,23 @@ func (d *DB) Unblock(ctx context.Context) error {
 	return d.transact(ctx, append(unblockSQL(d.dialect), dropNote)...)
 }
 
+// UnblockAt is like Unblock for Postgres, but kine continues at a higher revision, and refuses watches from before that revision.
+// It takes one transaction, because a kine that started in between would fill the gap with a row for each revision.
+func (d *DB) UnblockAt(ctx context.Context, s Status, revision int64) error {
+	statements := []string{createIfMissing(Postgres)}
+	if s.Sealed {
+		statements = unsealSQL(Postgres)
+	}
+	return d.transact(ctx, slices.Concat(statements, unblockSQL(Postgres), []string{dropNote}, []string{
+		// The tables of old versions of kine have 32-bit revisions. kine's own schema migration widens them in the same way.
+		`ALTER TABLE kine ALTER id TYPE BIGINT, ALTER create_revision TYPE BIGINT, ALTER prev_revision TYPE BIGINT`,
+		`ALTER SEQUENCE IF EXISTS kine_id_seq AS BIGINT`,
+		`DELETE FROM kine WHERE name = '` + CompactName + `'`,
+		fmt.Sprintf(`INSERT INTO kine (%s) VALUES (%d, '%s', 1, 0, 0, %[2]d, 0, '')`, columns, revision, CompactName),
+		nextPostgres,
+	})...)
+}
+
 // transactAndCheckpoint also moves the change into SQLite's main file. Another program may keep the WAL open, and a copy may leave that out.
 func (d *DB) transactAndCheckpoint(ctx context.Context, statements ...string) error {
 	if err := d.transact(ctx, statements...); err != nil || d.dialect != SQLite {

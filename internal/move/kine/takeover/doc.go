@@ -39,6 +39,8 @@
 //
 // T11. The Keeper changes only a file beside which a start would serve the store. It leaves any other file for the next start.
 //
+// T12. After Release in Postgres, kine uses no revision of the store again. If the store has taken writes, the table is raised and compacted.
+//
 // # States at startup
 //
 // For SQLite, package statefile has the table. In Postgres the rows stay as they are, and these are the states:

@@ -214,12 +214,45 @@ func Release(ctx context.Context, o Options) (r Released, err error) {
 		case s.hasStore:
 			r.Lacks = lacksAll
 		}
-		if r.Store, err = s.setStoreAside(ctx); err != nil || s.DryRun {
+		served := s.hasStore || s.status.Phase == kinetable.Owned
+		if served && s.status.Exists && !s.status.Sealed { // a running kine cannot follow a raise
+			if err := s.table.Unused(ctx); err != nil {
+				return err
+			}
+		}
+		if r.Store, err = s.setStoreAside(ctx); err == nil && served {
+			r.Revision, err = s.revisionAfter(ctx, r.Store)
+		}
+		switch {
+		case err != nil || s.DryRun:
 			return err
+		case r.Revision > s.status.Revision:
+			return s.table.UnblockAt(ctx, s.status, r.Revision)
 		}
 		return s.table.Unblock(ctx)
 	})
 	return r, err
+}
+
+// revisionAfter returns the revision at which kine continues after the store in the named schema, or after a lost store for "" (T12).
+// A store that cannot be read must not bar the way back to kine, so the clock then stands in for its revision.
+func (s *tableAndStore) revisionAfter(ctx context.Context, name string) (int64, error) {
+	var reached int64
+	if name != "" {
+		aside := s.store.(schema).opts
+		aside.Name, aside.ReadOnly = name, true
+		log, err := postgres.Open(ctx, aside)
+		if err == nil {
+			reached, err = s.checkSound(ctx, log)
+			err = errors.Join(err, log.Close())
+		}
+		if err != nil {
+			s.Logger.Warn("the store's revision is unknown, so kine's new revision comes from the clock", "error", err)
+		} else if reached == s.status.Revision {
+			return reached, nil
+		}
+	}
+	return s.raisedAbove(max(reached, s.status.Revision))
 }
 
 // setStoreAside renames the store, and returns its new name, or "" if there is none.
