@@ -92,9 +92,8 @@ func TestRenderOwnerOfData(t *testing.T) {
 	live := map[string]string{}
 	addRecord(live, "", "my-keelson")
 	checkUpgrades(t, parent(t, chart, "a", "b"), live, map[string]string{
-		"{}":                                "fullnameOverride=my-keelson",
-		"a: {fullnameOverride: my-keelson}": passed,
-		"b: {fullnameOverride: blue}":       passed,
+		"{}":                          "its own fullnameOverride",
+		"b: {fullnameOverride: blue}": passed,
 	})
 }
 
@@ -106,13 +105,15 @@ func TestRenderOtherAliases(t *testing.T) {
 	addRecord(live, "a", "my-a-keelson")
 	addRecord(live, "b", "my-keelson")
 	const heir = "charts/c is a new copy.*data of the store my-keelson"
-	checkUpgrades(t, parent(t, chart, "a", "b"), live, map[string]string{"{}": passed})
+	checkUpgrades(t, parent(t, chart, "a", "b"), live, map[string]string{
+		"a: {fullnameOverride: my-a-keelson}": passed,
+		"b: {fullnameOverride: blue}":         "Set fullnameOverride=my-(a-)?keelson",
+	})
 	checkUpgrades(t, parent(t, chart, "a"), live, map[string]string{"{}": "Set fullnameOverride=my-a-keelson"})
 	checkUpgrades(t, parent(t, chart, "c"), live, map[string]string{"{}": heir})
 	checkUpgrades(t, parent(t, chart, "a", "c"), live, map[string]string{
-		"{}":                                  heir,
-		"a: {fullnameOverride: my-a-keelson}": heir,
-		"c: {fullnameOverride: my-keelson}":   passed,
+		"a: {fullnameOverride: my-a-keelson}":                                      heir,
+		"{a: {fullnameOverride: my-a-keelson}, c: {fullnameOverride: my-keelson}}": passed,
 	})
 }
 

@@ -58,13 +58,11 @@ func TestRenderCopies(t *testing.T) {
 	shell(t, `cp -RL "$1" "$2/charts"`, chart, uneven)
 	two := parent(t, chart, "a", "b")
 	for _, c := range []struct{ path, values, stores string }{
-		{two, "{}", "my-a-keelson my-keelson"},
+		{two, "a: {fullnameOverride: my-a-keelson}", "my-a-keelson my-keelson"},
 		{two, "b: {fullnameOverride: blue}", "my-keelson blue"},
-		{two, "a: {fullnameOverride: my-keelson}", "my-keelson my-b-keelson"},
 		{two, "{a: {fullnameOverride: red}, b: {fullnameOverride: blue}}", "red blue"},
-		{parent(t, chart, "", "b", "Old_DB"), "b: {postgres: {existingSecret: db}}", "my-keelson my-b-keelson my-old-db-keelson"},
-		{parent(t, chart, "", "z"), "{}", "my-keelson-main my-keelson"},
-		{uneven, "{}", "my-keelson my-a-keelson"},
+		{parent(t, chart, "", "b", "Old_DB"), "{b: {fullnameOverride: blue, postgres: {existingSecret: db}}, Old_DB: {fullnameOverride: old}}", "my-keelson blue old"},
+		{uneven, "keelson: {fullnameOverride: red}", "red my-keelson"},
 	} {
 		values := c.values
 		all, seen := renderChart(t, c.path, "my", values), map[string]bool{}
@@ -84,9 +82,15 @@ func TestRenderCopies(t *testing.T) {
 			}
 		}
 	}
-	_, err := templateChart(t, two, "my", "{a: {fullnameOverride: red}, b: {fullnameOverride: red}}")
-	if err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
-		t.Errorf("two copies with one name give the error %v", err)
+}
+
+// TestRenderCopiesNeedNames checks that no name depends on the other copies. helm template cannot see whose volumes a name has.
+func TestRenderCopiesNeedNames(t *testing.T) {
+	two := parent(t, chart, "a", "b")
+	for _, values := range []string{"{}", "a: {fullnameOverride: my-keelson}", "{a: {fullnameOverride: red}, b: {fullnameOverride: red}}"} {
+		if _, err := templateChart(t, two, "my", values); err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
+			t.Errorf("%s: two copies with one name give the error %v", values, err)
+		}
 	}
 }
 

@@ -17,7 +17,7 @@ image:
   pullSecrets: []
 
 # The name of the Service, and the prefix of all other names. If empty: RELEASE-keelson, or the release's name if that contains "keelson".
-# If a parent chart has several copies, all but the last in alphabetical order get their alias in the name: RELEASE-a-keelson.
+# If a parent chart has several copies, at most one of them may leave this value empty.
 # You cannot change fullnameOverride or clusterDomain after the installation.
 fullnameOverride: ""
 clusterDomain: cluster.local

@@ -103,8 +103,6 @@
 {{- end -}}
 {{- end -}}
 
-{{- if eq .metadata.name (include "keelson.soleRecord" $root) }}{{ include "keelson.checkOwner" $root }}{{ end -}}
-
 {{- /* A default must neither lock the running clients out, nor drop their TLS. A record of 0.6 does not know about certificates. */ -}}
 {{- $had := dict "enabled" (get .metadata.annotations "keelson/clients" | fromJson).enabled "requireCertificate" (get .metadata.annotations "keelson/client-certificates") -}}
 {{- range $key, $now := dict "enabled" (include "keelson.clientTLS" $root) "requireCertificate" (include "keelson.clientCertificates" $root) -}}

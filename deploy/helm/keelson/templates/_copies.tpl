@@ -6,7 +6,7 @@ Its running pods may lack the label keelson/store, and helm template cannot see 
 {{/* keelson.several is empty unless the release has another copy. */}}
 {{- define "keelson.several" -}}
 {{- $_ := set .Release "keelsonCounted" true -}}
-{{- if gt (len (.Release.keelsonCopies | default dict)) 1 }}true{{ end -}}
+{{- if gt (len (.Release.keelsonNames | default dict)) 1 }}true{{ end -}}
 {{- end }}
 
 {{- define "keelson.storeLabel" }}keelson/store: {{ include "keelson.name" . | quote }}{{ end }}
@@ -60,14 +60,6 @@ app.kubernetes.io/component: server
 {{- $record -}}
 {{- end }}
 
-{{/* keelson.checkOwner is called for a copy that would take over the sole record. The order of aliases must not decide who gets the data. */}}
-{{- define "keelson.checkOwner" -}}
-{{- $overrides := values .Release.keelsonCopies -}}
-{{- if and (not .Values.fullnameOverride) (gt (sub (len $overrides) (len (compact $overrides))) 1) -}}
-{{- fail (printf "the store %s has data, and several copies of the chart could own it: set fullnameOverride=%[1]s for the one that does" (include "keelson.name" .)) -}}
-{{- end -}}
-{{- end }}
-
 {{/* keelson.checkHeir refuses a new copy that would get the name, and so the data, of another copy. */}}
 {{- define "keelson.checkHeir" -}}
 {{- if and .Release.IsUpgrade (not .Values.fullnameOverride) -}}
@@ -84,7 +76,7 @@ app.kubernetes.io/component: server
 {{- define "keelson.checkName" -}}
 {{- range $place, $name := omit .Release.keelsonNames .Template.BasePath -}}
 {{- if eq $name (include "keelson.name" $) -}}
-{{- fail (printf "%s and %s would both be the store %s: give each its own fullnameOverride. A store that has data must keep its name" (dir $place) (dir $.Template.BasePath) $name) -}}
+{{- fail (printf "%s and %s would both be the store %s: give each its own fullnameOverride. A store that has data must keep its name. Version 0.6 gave the default name to the last alias in alphabetical order, and RELEASE-ALIAS-keelson to the others" (dir $place) (dir $.Template.BasePath) $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

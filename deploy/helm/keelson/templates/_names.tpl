@@ -1,14 +1,11 @@
-{{/* keelson.name is the store's name. A parent may ask for it with a context of its own, which census.yaml does not know. */}}
+{{/*
+keelson.name is the store's name. It must not depend on other copies of the chart, because the name decides which volumes a copy gets.
+The default has at most 52 characters, since Kubernetes adds 11 to a StatefulSet's name for a label.
+*/}}
 {{- define "keelson.name" -}}
-{{- $counted := get (.Release.keelsonNames | default dict) ((.Template).BasePath | default "") -}}
-{{- coalesce .Values.fullnameOverride $counted (include "keelson.nameAfter" .Release.Name) -}}
-{{- end }}
-
-{{/* keelson.nameAfter makes a name of a text. It has at most 52 characters, since Kubernetes adds 11 to a StatefulSet's name for a label. */}}
-{{- define "keelson.nameAfter" -}}
-{{- $name := ternary . (print . "-keelson") (contains "keelson" .) -}}
+{{- $name := ternary .Release.Name (print .Release.Name "-keelson") (contains "keelson" .Release.Name) -}}
 {{- if gt (len $name) 52 }}{{ $name = printf "%s-%s" (trunc 43 $name | trimSuffix "-") (sha256sum $name | trunc 8) }}{{ end -}}
-{{- $name -}}
+{{- .Values.fullnameOverride | default $name -}}
 {{- end }}
 
 {{/* keelson.domain is the domain of the members' host names. */}}
