@@ -31,7 +31,6 @@ import (
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/move/kine/inplace"
-	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
@@ -114,8 +113,8 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := instance.Configure(&o, address); err != nil {
 		return nil, err
 	}
-	host := process.Host{Logger: c.Logger, Database: datastore.EmbeddedTuning()}
-	table, err := c.takeOver(ctx, &o, host)
+	host := process.Host{Logger: c.Logger}
+	table, err := c.takeOver(ctx, &o, &host)
 	if err != nil {
 		return nil, err
 	}

@@ -96,7 +96,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 }
 
 // takeOver takes over kine's data, if any, and sets the options to use the resulting store. It returns where kine's table is.
-func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.Host) (t takeover.Options, err error) {
+func (c *Config) takeOver(ctx context.Context, o *config.Options, host *process.Host) (t takeover.Options, err error) {
 	t = takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
 	file := filepath.Join(c.Dir, "state.db")
@@ -114,15 +114,16 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.H
 		return t, nil
 	}
 	// Without this step, the takeover of an empty table would make an empty store, and nothing would be restored.
-	if t.Restore, err = process.Restorer(*o, host); err != nil {
+	chosen := *host
+	chosen.Database.AnySearchPath = true // the takeover chooses the store by the search path
+	if t.Restore, err = process.Restorer(*o, chosen); err != nil {
 		return t, err
 	}
 	name, err := takeover.Run(ctx, t)
-	if err == nil && name == "" && strings.Contains(c.Postgres, "search_path") {
-		return t, errors.New("search_path does not separate stores: remove it, or add --datastore-name to Flags")
-	}
-	if *store = cmp.Or(name, *store); name == "" {
+	if name == "" {
 		t.File = "" // the file is not kine's, so it stays as it is
+	} else {
+		*store, *host = name, chosen
 	}
 	return t, err
 }

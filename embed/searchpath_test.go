@@ -30,9 +30,9 @@ func TestSearchPathOfRole(t *testing.T) {
 	s, _ := start(t, embed.Config{Postgres: url})
 	stop(t, s)
 	alter("ALTER ROLE postgres SET search_path = a")
-	var log testlog.Log
-	s, err := embed.Start(await.Context(t), embed.Config{Postgres: url, Logger: log.Logger()})
-	assert.OK(t, err)
+	_, err := embed.Start(await.Context(t), embed.Config{Postgres: url, Logger: new(testlog.Log).Logger()})
+	assert.Fails(t, err, "--datastore-name")
+	// This path leads to public, so kine would use the same data.
+	s, _ = start(t, embed.Config{Postgres: url + "&search_path=absent,public"})
 	stop(t, s)
-	assert.OK(t, log.Has("search_path does not select a store"))
 }

@@ -16,7 +16,10 @@ import (
 const (
 	// beginSQL forces READ COMMITTED, even if the role has another default. An append checks the log's end after it gets the head row's
 	// lock. That check must see all commits made while the append waited for the lock (rule PG1).
-	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
+	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED"
+	// beginUpkeepSQL overrides default_transaction_read_only. It is only for the list of servers and the fence. They hold no data and do
+	// not grow, and a server cannot go on serving reads without them.
+	beginUpkeepSQL = beginSQL + " READ WRITE"
 
 	// insertSQL appends one part of a batch. Only large batches have several parts. The statement inserts rows only if the log's last
 	// row matches $1 and $2, and the fence matches $10. These checks run before the first row is inserted. They use primary keys,

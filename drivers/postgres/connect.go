@@ -59,10 +59,12 @@ type connector struct {
 	advisedDirect atomic.Bool
 	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
 	serverAccepted atomic.Bool
+	// readOnlyAt is when the newest connection was made, if it found a read-only primary. Otherwise it is nil.
+	readOnlyAt atomic.Pointer[time.Time]
 }
 
-// connect creates the pool, without opening a connection yet.
-func (l *Log) connect() error {
+// connect creates the pool. Every use of a log begins here.
+func (l *Log) connect(ctx context.Context) error {
 	if l.db != nil {
 		return l.db.admit(l)
 	}
@@ -78,10 +80,13 @@ func (l *Log) connect() error {
 		return err
 	}
 	l.credentials.last = config
-	if l.pool, err = newPool(l.opts, params, l.connConfig); err == nil && l.opts.IdleConnections < l.opts.Connections {
+	if l.pool, err = newPool(l.opts, params, l.connConfig); err != nil {
+		return err
+	}
+	if l.opts.IdleConnections < l.opts.Connections {
 		go l.trimUntilClosed()
 	}
-	return err
+	return l.checkSearchPath(ctx)
 }
 
 // configure adds the driver's own settings and callbacks to the configuration from the URL.
@@ -94,7 +99,7 @@ func (l *Log) configure(cc *pgconn.Config) {
 	if l.opts.ReadOnly {
 		*cc = *pgclient.Validating(cc, pgclient.PinIfPrimary)
 	} else {
-		cc.ValidateConnect = l.validate
+		cc.ValidateConnect = l.validate(pgclient.SeeksWritable(cc))
 	}
 	cc.OnNotice = func(c *pgconn.PgConn, n *pgconn.Notice) {
 		switch {
@@ -188,7 +193,8 @@ func (t *retrier) again(ctx context.Context, err error) bool {
 		t.sql = l.sql.Load()
 		return true
 	}
-	if ctx.Err() != nil || !isTransient(err) {
+	// A write to a read-only primary fails at once. That is no outage, and reads may be waiting behind it.
+	if ctx.Err() != nil || !isTransient(err) || code(err) == codeReadOnlyTransaction && l.readOnlyAt.Load() != nil {
 		return false
 	}
 	if next := t.lane.afterLockTimeout(); l.db != nil && code(err) == codeLockNotAvailable && next != t.lane {
@@ -325,6 +331,9 @@ func (l *Log) tuneSession(ctx context.Context, c *pgconn.PgConn) error {
 	return nil
 }
 
+// readOnlyRecheck keeps the refused writes of a busy server from flooding a read-only database with new connections.
+const readOnlyRecheck = 2 * time.Second
+
 // recordResult updates the outage and session state with the result of a database call.
 func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 	if hidesRows(err) { // the session's row_security may be older than a policy that allows all rows
@@ -339,9 +348,11 @@ func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 		// Stop using prepared statements. These errors mean that a pooler now shares the sessions.
 		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
-		// The database server is no longer the primary, so drop all connections to that server.
-		_ = c.Close(context.Background())
-		l.pool.Reset()
+		// Drop all connections: the address may lead to another primary by now, and a session keeps the setting with which it began.
+		if at := l.readOnlyAt.Load(); at == nil || time.Since(*at) > readOnlyRecheck {
+			_ = c.Close(context.Background())
+			l.pool.Reset()
+		}
 	}
 }
 

@@ -60,7 +60,7 @@ func OpenDatabase(ctx context.Context, opts Options) (*Database, error) {
 	}
 	own := newLog(opts)
 	own.opts.Name = fmt.Sprintf(".%x", own.self) // no log can have this name, so nobody else uses its channel
-	if err := own.connect(); err != nil {
+	if err := own.connect(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("open the database: %w", classify(err)), own.Close())
 	}
 	db := &Database{

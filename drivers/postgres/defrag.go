@@ -83,9 +83,12 @@ func (l *Log) takeTurn(ctx context.Context, c *pgconn.PgConn) (file string, _ er
 const rewriteWait = "2s"
 
 // rewriteSQL copies the live rows into new files. CLUSTER does the same as VACUUM FULL, but can run in a transaction. So it gets the
-// driver's settings behind a pooler too. Without enable_sort it follows the index, and needs no temporary files.
-const rewriteSQL = "SET LOCAL lock_timeout = '" + rewriteWait + "'; SET LOCAL enable_sort = off; " +
-	"CLUSTER {schema}.log USING log_pkey; ANALYZE {schema}.log; COMMIT"
+// driver's settings behind a pooler too.
+//
+// Providers limit temporary files. CLUSTER needs none if it follows the index, instead of sorting the table. PostgreSQL 18 makes that
+// choice by cost alone, and ignores enable_sort. A parallel build of the new index would always use such files.
+const rewriteSQL = "SET LOCAL lock_timeout = '" + rewriteWait + "'; SET LOCAL enable_sort = off; SET LOCAL random_page_cost = 0; " +
+	"SET LOCAL max_parallel_maintenance_workers = 0; CLUSTER {schema}.log USING log_pkey; ANALYZE {schema}.log; COMMIT"
 
 // Rewrite releases all free space of the log's table. It blocks reads and appends for about one second per 100 MB of live data. It
 // fails if another session, such as pg_dump, keeps reading the table.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
@@ -44,4 +45,18 @@ func TestRewriteTakesTurns(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Providers limit temporary files. PostgreSQL 18 would sort the table in such files, and any version would use them to build the
+// index in parallel.
+func TestRewriteNeedsNoTemporaryFiles(t *testing.T) {
+	slow.Test(t)
+	o := place(t)
+	o.URL += "&temp_file_limit=64kB&maintenance_work_mem=64MB"
+	l := idle(t, o)
+	// The rows are not in the order of their positions, as in a table whose free space has been reused.
+	sql(t, o, `INSERT INTO {s}.log (position, kind, meta, value)
+		SELECT n, 1, '', convert_to(repeat('v', 1500), 'UTF8') FROM generate_series(1, 50000) n ORDER BY hashint4(n); ANALYZE {s}.log`)
+	defer sql(t, o, "TRUNCATE {s}.log")
+	assert.OK(t, l.Rewrite(t.Context()))
 }

@@ -36,7 +36,7 @@ func Downgrade(ctx context.Context, opts Options) error {
 }
 
 func (l *Log) downgrade(ctx context.Context) error {
-	if err := l.connect(); err != nil {
+	if err := l.connect(ctx); err != nil {
 		return err
 	}
 	c, err := l.acquire(ctx, laneChores)

@@ -53,7 +53,7 @@ func NewDraft(ctx context.Context, opts Options) (*Draft, error) {
 	}
 	d := &Draft{target: newLog(opts), opts: opts}
 	d.opts.Name += draftSuffix
-	err := d.target.connect()
+	err := d.target.connect(ctx)
 	if err == nil {
 		err = d.begin(ctx)
 	}
@@ -84,9 +84,6 @@ func (d *Draft) begin(ctx context.Context) (err error) {
 	})
 	if err == nil {
 		err = d.checkVacant(ctx)
-	}
-	if err == nil {
-		err = d.target.exchangeIn(ctx, laneLoads, func(ctx context.Context, c *pgconn.PgConn) error { return d.target.checkSearchPath(ctx, c, 0) })
 	}
 	if err != nil {
 		return err

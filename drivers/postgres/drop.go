@@ -35,7 +35,7 @@ func (db *Database) Drop(ctx context.Context, name string) error {
 	}
 	l := newLog(opts)
 	defer l.Close()
-	err := l.connect()
+	err := l.connect(ctx)
 	if err == nil {
 		err = l.exchangeIn(ctx, laneWaits, l.drop)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -17,6 +18,8 @@ const (
 
 	// stateSQL returns whether a server is read-only, and its timeline. The timeline is "" for a standby.
 	stateSQL = `SELECT current_setting('transaction_read_only'), CASE WHEN pg_is_in_recovery() THEN '' ELSE ` + timelineSQL + ` END`
+	// plainStateSQL is like stateSQL, for a database that reports no timeline.
+	plainStateSQL = `SELECT current_setting('transaction_read_only'), CASE WHEN pg_is_in_recovery() THEN '' ELSE 'primary' END`
 )
 
 // epochs counts the changes of the database's timeline.
@@ -70,34 +73,45 @@ func (l *Log) Epoch() uint64 {
 	return n
 }
 
-// validate refuses a read-only database server, and records the timeline of a writable server. It pins the connection (rule PG16).
-// Each new connection is validated, because a host name may point to another server after a failover.
-func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
-	if !l.serverAccepted.Load() {
-		if err := pgclient.RefuseLookAlike(ctx, c); err != nil {
+// validate returns the check for each new connection, because a host name may point to another server after a failover. The check
+// refuses a standby, records the timeline, and pins the connection (rule PG16).
+//
+// A read-only primary still serves reads. But if the client chooses among servers, it may be an old primary that an operator has fenced
+// off, and whose data is stale. Then onlyWritable must be set.
+func (l *Log) validate(onlyWritable bool) pgconn.ValidateConnectFunc {
+	return func(ctx context.Context, c *pgconn.PgConn) error {
+		if !l.serverAccepted.Load() {
+			if err := pgclient.RefuseLookAlike(ctx, c); err != nil {
+				return err
+			}
+			l.serverAccepted.Store(true)
+		}
+		row, err := queryRow(ctx, c, stateSQL)
+		hidden := timelineUnavailable(err)
+		if hidden {
+			row, err = queryRow(ctx, c, plainStateSQL)
+		}
+		if err != nil {
 			return err
 		}
-		l.serverAccepted.Store(true)
-	}
-	row, err := queryRow(ctx, c, stateSQL)
-	switch {
-	case timelineUnavailable(err):
-		if err = pgclient.RequireWritable(ctx, c); err == nil {
-			l.epochs.forget()
-			pgclient.Pin(c)
+		switch readOnly, standby := row[0] == "on", row[1] == ""; {
+		case standby:
+			return pgconn.ErrReadOnlyConnection
+		case readOnly && onlyWritable:
+			return fmt.Errorf("%w: %w", pgconn.ErrReadOnlyConnection, whyReadOnly(ctx, c))
+		case readOnly:
+			l.readOnlyAt.Store(new(time.Now()))
+		default:
+			l.readOnlyAt.Store(nil)
 		}
-		return err
-	case err != nil:
-		return err
-	case row[0] == "on" && row[1] != "":
-		// Refuse the server. Never override default_transaction_read_only: operators set it to stop writes, or to keep a disk from filling.
-		return fmt.Errorf("%w: %w", pgconn.ErrReadOnlyConnection, whyReadOnly(ctx, c))
-	case row[0] == "on":
-		return pgconn.ErrReadOnlyConnection
+		if hidden {
+			l.epochs.forget()
+		} else {
+			l.epochs.observe(row[1])
+		}
+		pgclient.Pin(c)
+		return nil
 	}
-	l.epochs.observe(row[1])
-	pgclient.Pin(c)
-	return nil
 }
 
 // timelineUnavailable reports whether the database refused the timeline query. This happens, for example, with Postgres-compatible

@@ -117,7 +117,7 @@ func TestNoTimelines(t *testing.T) {
 	if _, err := l.Load(t.Context(), false, func(e []drivers.Entry) error { got += len(e); return nil }); err != nil || got != 1 {
 		t.Errorf("Load: got %d entries, error %v, want 1 entry", got, err)
 	}
-	if _, err := Open(t.Context(), Options{URL: url + "&default_transaction_read_only=on", Logger: l.logger}); !errors.Is(err, drivers.ErrReadOnly) || !strings.Contains(err.Error(), "primary") {
+	if _, err := Open(t.Context(), Options{URL: url + "&default_transaction_read_only=on&target_session_attrs=read-write", Logger: l.logger}); !errors.Is(err, drivers.ErrReadOnly) || !strings.Contains(err.Error(), "primary") {
 		t.Errorf("a server that cannot be written: %v", err)
 	}
 }

@@ -62,7 +62,7 @@ func isTransient(err error) bool {
 		strings.HasPrefix(c, "57"), // cancelled, shutting down, starting
 		c == "25P03", c == "25P04", // idle-in-transaction timeout, transaction timeout
 		c == codeNoStatement, c == codeStatementExists, // a pooler shares the sessions
-		c == codeReadOnlyTransaction: // a primary that has become a standby
+		c == codeReadOnlyTransaction: // another server may have become the primary
 		return true
 	}
 	return false
@@ -107,14 +107,15 @@ func classify(err error) error {
 	}
 	switch c := code(err); {
 	case errors.Is(err, pgconn.ErrReadOnlyConnection), c == codeReadOnlyTransaction:
-		return fmt.Errorf("%w: the database server is a standby or read-only: name the primary, or several hosts with target_session_attrs=read-write. "+
+		return fmt.Errorf("%w: the database server is a standby, or default_transaction_read_only is on: name a writable primary, "+
+			"or several hosts with target_session_attrs=read-write. "+
 			"A pooler must send reads to the primary too, so turn off its load balancing (load_balance_mode in Pgpool-II): %w", drivers.ErrReadOnly, err)
 	case c == "53100":
 		return fmt.Errorf("%w: free up disk space on the database server: %w", drivers.ErrNoSpace, err)
 	case hidesRows(err):
 		return fmt.Errorf("%w: row-level security must not apply to the database role: %w", drivers.ErrReadOnly, err)
 	case c == codeInsufficientPrivilege:
-		return fmt.Errorf("%w: the database role lacks a privilege: it needs CREATE on the database, or must own the schema: %w", drivers.ErrReadOnly, err)
+		return fmt.Errorf("%w: the database role lacks a privilege: %w", drivers.ErrReadOnly, err)
 	case c == codeDataCorrupted, c == codeIndexCorrupted:
 		return fmt.Errorf("%w: the database reports damaged files; see its log: %w", drivers.ErrCorrupt, err)
 	case strings.HasPrefix(c, "28"):

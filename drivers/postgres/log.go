@@ -135,7 +135,7 @@ func newLog(opts Options) *Log {
 }
 
 func (l *Log) open(ctx context.Context) (err error) {
-	if err := l.connect(); err != nil {
+	if err := l.connect(ctx); err != nil {
 		return err
 	}
 	if l.opts.ReadOnly {

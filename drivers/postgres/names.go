@@ -48,9 +48,9 @@ func unopened(ctx context.Context, opts Options, fn func(context.Context, *Log, 
 	}
 	l := newLog(opts)
 	defer l.Close()
-	if err := l.connect(); err != nil {
+	l.serverAccepted.Store(true) // a log on a look-alike can still be set aside
+	if err := l.connect(ctx); err != nil {
 		return err
 	}
-	l.serverAccepted.Store(true) // a log on a look-alike can still be set aside
 	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return fn(ctx, l, c) })
 }

@@ -26,8 +26,8 @@ type Options struct {
 	// rereads the named files and PasswordFile, so they can be rotated without a restart.
 	URL string
 
-	// Database makes the log share its connections with other logs. The Database's options then apply, apart from Name, SearchPath,
-	// ReadOnly, MustExist and Logger.
+	// Database makes the log share its connections with other logs. The Database's options then apply, apart from Name, ReadOnly,
+	// MustExist and Logger.
 	Database *Database
 
 	// PasswordFile names a file that contains only the password and an optional final newline. The file overrides a password in URL.
@@ -36,8 +36,9 @@ type Options struct {
 	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.
 	Name string
 
-	// SearchPath says where to look for a search path, which its user may expect to select the log. Default: CheckURL.
-	SearchPath SearchPathCheck
+	// AnySearchPath says that the caller has chosen the log deliberately, so a search path is no mistake. Any Name but the default
+	// implies that.
+	AnySearchPath bool
 
 	// ReadOnly opens the log for inspection: nothing is created or migrated, and writes return ErrReadOnly. All reads see the
 	// log as it was when it was opened.
@@ -85,9 +86,10 @@ func (o Options) withDefaults() Options {
 		own := o
 		o = db.own.opts
 		o.Database, o.URL, o.Logger = db, cmp.Or(own.URL, o.URL), cmp.Or(own.Logger, o.Logger)
-		o.Name, o.SearchPath, o.ReadOnly, o.MustExist = own.Name, own.SearchPath, own.ReadOnly, own.MustExist
+		o.Name, o.ReadOnly, o.MustExist = own.Name, own.ReadOnly, own.MustExist
 	}
 	o.Name = cmp.Or(o.Name, defaultName)
+	o.AnySearchPath = o.AnySearchPath || o.Name != defaultName
 	o.Connections = cmp.Or(o.Connections, 8)
 	o.IdleConnections = cmp.Or(o.IdleConnections, o.Connections)
 	o.IdleTime = cmp.Or(o.IdleTime, 5*time.Minute)

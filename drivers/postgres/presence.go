@@ -81,7 +81,7 @@ func (l *Log) announce(ctx context.Context, self drivers.Server, condition strin
 func (l *Log) announceAlone(ctx context.Context, change, list statement) (alive []drivers.Server, err error) {
 	err = l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		alive = nil
-		_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: asyncCommitSQL}, change, list, {sql: commitSQL}}, func(i int, row [][]byte) error {
+		_, err := pipeline(ctx, c, []statement{{sql: beginUpkeepSQL}, {sql: asyncCommitSQL}, change, list, {sql: commitSQL}}, func(i int, row [][]byte) error {
 			if i != 3 {
 				return nil
 			}

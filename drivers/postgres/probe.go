@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
-// Probe opens and closes one connection, as Open would with the files as they are now. It ignores Options.Database.
-// No error contains a password.
+// Probe opens and closes one connection, as Open would with the files as they are now. The connection must be able to write.
+// Probe ignores Options.Database. No error contains a password.
 func Probe(ctx context.Context, opts Options) error {
 	opts.Database = nil
 	l := newLog(opts.withDefaults())
@@ -23,6 +23,7 @@ func Probe(ctx context.Context, opts Options) error {
 		return err
 	}
 	l.configure(config)
+	config.ValidateConnect = l.validate(true)
 	c, err := pgconn.ConnectConfig(markConnecting(ctx), config)
 	if err != nil {
 		return classify(err)
@@ -65,11 +66,12 @@ AND pid IN (SELECT pid FROM own WHERE granted AND mode IN ('ShareLock', 'ShareRo
 ORDER BY cardinality(pg_blocking_pids(pid)), pid LIMIT 1`
 
 // obstacleSQL reads only the catalogs too. It returns the role, whether it may use the schema (NULL without one), the number of
-// tables, and the synchronous standbys if a commit has waited long for them.
+// tables, the synchronous standbys if a commit has waited long for them, and whether the session is read-only.
 const obstacleSQL = `SELECT current_user, (SELECT has_schema_privilege(oid, 'USAGE')::text FROM pg_namespace WHERE nspname = {name}),
 (SELECT count(*)::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = {name} AND relname IN ('log', 'head')),
 (SELECT current_setting('synchronous_standby_names') FROM pg_stat_activity
-	WHERE wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '2 seconds' LIMIT 1)`
+	WHERE wait_event = 'SyncRep' AND state_change < clock_timestamp() - interval '2 seconds' LIMIT 1),
+current_setting('default_transaction_read_only')`
 
 // Obstacle looks for the reason why the log cannot be used. If the database responds, the error is the reason that it has shown, or nil.
 // Otherwise the error is that of the last attempt to reach it.
@@ -101,6 +103,8 @@ func (l *Log) findObstacle(ctx context.Context, c *pgconn.PgConn) error {
 	case usable != "true":
 		grant := "GRANT USAGE ON SCHEMA " + l.quoted + " TO " + role
 		return pgclient.Fault{Kind: pgclient.Forbidden, Text: "the role " + role + " may not use the schema " + l.quoted, Statement: grant}
+	case row[4] == "on":
+		return whyReadOnly(ctx, c)
 	case standbys != "":
 		return pgclient.Fault{Kind: pgclient.Unconfirmed, Text: "commits wait for a synchronous standby of Postgres (" + standbys + ") that does not confirm them"}
 	}

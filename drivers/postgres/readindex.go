@@ -197,7 +197,7 @@ func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx, c)()
 	doubt := l.unresolved.Load()
 	takeWarning(c)
-	_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: l.sql.Load().fence}, {sql: commitSQL}}, nil)
+	_, err := pipeline(ctx, c, []statement{{sql: beginUpkeepSQL}, {sql: l.sql.Load().fence}, {sql: commitSQL}}, nil)
 	if err != nil {
 		return fmt.Errorf("find the outcome of a write: %w", err)
 	}

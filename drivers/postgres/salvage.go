@@ -22,7 +22,7 @@ func Mend(ctx context.Context, opts Options, values map[int64][]byte) (mended []
 	opts = opts.withDefaults()
 	if err = opts.validate(); err == nil {
 		l := newLog(opts)
-		if err = l.connect(); err == nil {
+		if err = l.connect(ctx); err == nil {
 			mended, err = l.mend(ctx, values)
 		}
 		err = errors.Join(err, l.Close())

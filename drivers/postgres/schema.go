@@ -71,7 +71,7 @@ const (
 	codeInsufficientPrivilege = "42501"
 )
 
-// prepare creates or extends the tables. It also checks that the server is writable, and warns if commits are not durable.
+// prepare creates or extends the tables. It also checks the privileges, and warns if commits are not durable.
 func (l *Log) prepare(ctx context.Context) error {
 	return l.exchangeIn(ctx, laneLoads, func(ctx context.Context, c *pgconn.PgConn) error {
 		if l.db == nil { // OpenDatabase has examined the server
@@ -80,19 +80,16 @@ func (l *Log) prepare(ctx context.Context) error {
 			}
 		}
 		version, err := l.version(ctx, c)
-		if err == nil {
-			err = l.checkSearchPath(ctx, c, version)
-		}
 		switch {
 		case hidesRows(err):
 			return cmp.Or(l.examineRowSecurity(ctx, c), err)
 		case err != nil:
-			return err
+			return l.withGrant(ctx, c, err)
 		case version > schemaVersion:
 			return newerSchema(version)
 		case version == 0:
 			if err := l.migrate(ctx, c); err != nil {
-				return fmt.Errorf("migrate schema %s to version %d: %w", l.opts.Name, schemaVersion, err)
+				return fmt.Errorf("create the tables: %w", l.withGrant(ctx, c, err))
 			}
 		}
 		extended, _, err := l.layout(ctx, c)
@@ -112,25 +109,22 @@ func (l *Log) prepare(ctx context.Context) error {
 const minServerVersion = 130000
 
 func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database(), current_setting('neon.timeline_id', true), inet_client_addr()")
+	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), current_database(), current_setting('neon.timeline_id', true), inet_client_addr()")
 	if err != nil {
 		return err
 	}
 	if n, err := strconv.Atoi(row[0]); err == nil && n < minServerVersion {
 		return fmt.Errorf("the database server is PostgreSQL %s: 13 or later is needed", row[1])
 	}
-	if row[4] == "true" && !l.opts.ReadOnly {
-		return fmt.Errorf("%w: the database server is a standby: name the primary, or several hosts with target_session_attrs=read-write", drivers.ErrReadOnly)
-	}
 	if !l.opts.ReadOnly {
-		if err := l.refusePgpoolMode(ctx, c, row[7]); err != nil {
+		if err := l.refusePgpoolMode(ctx, c, row[6]); err != nil {
 			return err
 		}
 	}
-	if len(unsafeSettings(row[2], row[3], row[6])) > 0 {
+	if len(unsafeSettings(row[2], row[3], row[5])) > 0 {
 		l.logger.Warn("the database can lose acknowledged writes when power fails: set fsync and full_page_writes to on", "fsync", row[2], "full_page_writes", row[3])
 	}
-	found := []any{"server_version", row[1], "database", row[5]}
+	found := []any{"server_version", row[1], "database", row[4]}
 	if l.db == nil {
 		found = append(found, "schema", l.opts.Name)
 	}
@@ -198,6 +192,25 @@ func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
 	}
 	l.logger.Info("migrated the log's schema", "schema", l.opts.Name, "version", schemaVersion)
 	return nil
+}
+
+// grantSQL returns the statement that lets the role create the log, or use the tables that the schema has. The owner of a schema has
+// no privileges on other roles' tables in it, and cannot create the second schema that a Draft needs.
+const grantSQL = `SELECT CASE WHEN n.oid IS NULL THEN format('GRANT CREATE ON DATABASE %I TO %I', current_database(), current_user)
+WHEN r.oid IS NULL THEN format('GRANT USAGE, CREATE ON SCHEMA %I TO %I', name, current_user)
+ELSE format('GRANT USAGE ON SCHEMA %I TO %I; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %1$I TO %2$I', name, current_user) END
+FROM (SELECT {name}::text AS name) log LEFT JOIN pg_namespace n ON nspname = name LEFT JOIN pg_class r ON relnamespace = n.oid AND relname = 'head'`
+
+// withGrant adds the remedy to err, if err says that the role may not create or read the log.
+func (l *Log) withGrant(ctx context.Context, c *pgconn.PgConn, err error) error {
+	if code(err) != codeInsufficientPrivilege {
+		return err
+	}
+	row, failed := queryRow(ctx, c, strings.ReplaceAll(grantSQL, "{name}", quoteLiteral(l.opts.Name)))
+	if failed != nil {
+		return err
+	}
+	return fmt.Errorf("%w. An administrator must run: %s", err, row[0])
 }
 
 // examineRights returns an error if the role lacks a privilege that a server needs.

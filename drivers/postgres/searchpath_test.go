@@ -3,43 +3,47 @@ package postgres
 import (
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
-	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
-// A search path does not select a log. So it keeps a log with the default name from being created, and an existing one gets a warning.
+// A search path does not select a log. So nobody with such a path gets the log with the default name, whether or not it exists.
 func TestSearchPath(t *testing.T) {
-	url := pg.Database(t, sharedServer(t), fmt.Sprint("paths_", shared.n.Add(1)))
-	separate := []string{
-		"&search_path=a", "&search_path=%22$user%22,b,public", "&options=-c%20search_path%3Da", "&options=-cjit%3Doff%20--search-path%3Da",
-	}
-	for i, params := range separate {
-		o := Options{URL: url + params, Logger: slog.New(slog.DiscardHandler)}
-		if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "--datastore-name") {
-			t.Fatalf("%s: Open returned %v, want a refusal", params, err)
+	ctx, database := t.Context(), fmt.Sprint("paths_", shared.n.Add(1))
+	url, quiet := pg.Database(t, sharedServer(t), database), slog.New(slog.DiscardHandler)
+	refused := func(params string) {
+		t.Helper()
+		o := Options{URL: url + params, Logger: quiet}
+		inspecting := o
+		inspecting.ReadOnly = true
+		_, draft := NewDraft(ctx, o)
+		_, exists := Exists(ctx, o)
+		_, hosted := OpenDatabase(ctx, o)
+		for _, err := range []error{openAndClose(ctx, o), openAndClose(ctx, inspecting), draft, exists, hosted, Downgrade(ctx, o)} {
+			assert.Fails(t, err, "--datastore-name")
 		}
-		if _, err := NewDraft(t.Context(), o); err == nil || !strings.Contains(err.Error(), "--datastore-name") {
-			t.Fatalf("%s: NewDraft returned %v, want a refusal", params, err)
+		o.Name = "named"
+		assert.OK(t, openAndClose(ctx, o))
+	}
+	setForRole := func(path string) {
+		sql(t, Options{}, "ALTER ROLE postgres IN DATABASE "+database+" SET search_path = "+path)
+	}
+	for range 2 { // the log exists in the second round
+		for _, params := range []string{
+			"&search_path=a", "&search_path=%22$user%22,b,public", "&options=-c%20search_path%3Da", "&options=-cjit%3Doff%20--search-path%3Da",
+		} {
+			refused(params)
 		}
-		o.Name = fmt.Sprint("named_", i)
-		open(t, o)
-	}
-	warns := func(params string) bool {
-		var log testlog.Log
-		_ = open(t, Options{URL: url + params, Logger: slog.New(slog.NewTextHandler(&log, nil))}).Close()
-		return strings.Contains(log.String(), "search_path does not select a store")
-	}
-	for _, params := range []string{"&search_path=%22$user%22,public,extensions", "&search_path=keelson", ""} {
-		if warns(params) {
-			t.Errorf("%s: got a warning, want none", params)
+		for _, path := range []string{"a, public", `"$user"`, "pg_catalog, a"} {
+			setForRole(path)
+			refused("")
 		}
-	}
-	for _, params := range separate {
-		if !warns(params) {
-			t.Errorf("%s: got no warning", params)
+		assert.OK(t, openAndClose(ctx, Options{URL: url + "&search_path=keelson", Logger: quiet}))
+		for _, path := range []string{`"$user", public, extensions`, "pg_catalog, pg_temp", "''", "DEFAULT"} {
+			setForRole(path)
+			assert.OK(t, openAndClose(ctx, Options{URL: url, Logger: quiet}))
 		}
 	}
 }

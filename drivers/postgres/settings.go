@@ -12,7 +12,7 @@ import "strings"
 //   - lc_messages: errors and warnings are identified by code and routine.
 //   - Planner costs, commit_delay and tablespaces: the operator chooses them.
 //   - The isolation level: see beginSQL.
-//   - default_transaction_read_only: see Log.validate.
+//   - default_transaction_read_only: operators and providers set it to stop writes. See beginUpkeepSQL and Log.validate.
 var settings = [...]struct{ name, value string }{
 	// Acknowledged commits must be durable. If a standby does not confirm a commit, Postgres' warning must reach the driver (rule PG4).
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},

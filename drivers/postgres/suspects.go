@@ -33,7 +33,7 @@ func (l *Log) SetSuspects(ctx context.Context, note string) error {
 		return fmt.Errorf("comment on log.value: %w: the text has a backslash", errRefused)
 	}
 	err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		return run(ctx, c, "SET TRANSACTION READ WRITE; "+l.q("COMMENT ON COLUMN {schema}.log.value IS ")+quoteLiteral(note))
+		return run(ctx, c, l.q("COMMENT ON COLUMN {schema}.log.value IS ")+quoteLiteral(note))
 	})
 	if err != nil {
 		return fmt.Errorf("comment on log.value: %w", classify(err))

@@ -25,7 +25,7 @@ type share struct {
 func (db *Database) together(ctx context.Context, shares []*share) error {
 	return db.own.exchangeIn(ctx, laneRounds, func(ctx context.Context, c *pgconn.PgConn) error {
 		for {
-			statements, owners := []statement{{sql: beginSQL}, {sql: asyncCommitSQL}}, []*share{nil, nil}
+			statements, owners := []statement{{sql: beginUpkeepSQL}, {sql: asyncCommitSQL}}, []*share{nil, nil}
 			for _, s := range shares {
 				if s.rows = nil; s.err == nil {
 					statements, owners = append(statements, s.statements...), append(owners, slices.Repeat([]*share{s}, len(s.statements))...)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -174,7 +175,7 @@ const preparedKey = "keelson.prepared"
 // prepare prepares s if needed, and returns its name. It returns "" if s should run unprepared.
 func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32) (string, error) {
 	p, ok := c.CustomData()[preparedKey].(*prepared)
-	if !ok || !p.wants(s.sql) || s.sql == beginSQL || s.sql == commitSQL || s.sql == beginReadSQL || s.sql == endReadSQL {
+	if !ok || !p.wants(s.sql) || strings.HasPrefix(s.sql, "BEGIN") || s.sql == commitSQL || s.sql == endReadSQL {
 		return "", nil
 	}
 	name, ok := p.names[s.sql]
@@ -213,7 +214,7 @@ func query(ctx context.Context, c *pgconn.PgConn, s statement, fn func(row [][]b
 func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn func(i int, row [][]byte) error) ([]int64, error) {
 	tune := -1 // the index of the statement that applies the settings
 	p, _ := c.CustomData()[preparedKey].(*prepared)
-	switch writes := statements[0].sql == beginSQL; {
+	switch writes := strings.HasPrefix(statements[0].sql, beginSQL); {
 	case c.TxStatus() != 'I':
 	case writes:
 		tune = 1

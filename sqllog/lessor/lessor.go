@@ -26,6 +26,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -80,6 +81,7 @@ type Lessor struct {
 	store      Store
 	wake       chan struct{} // signals Run that the earliest deadline may have changed
 	lastAnswer time.Time     // when the log last answered; only Run uses it
+	readOnly   bool          // a shared log has refused a revocation as read-only; only Run uses it
 	ran        atomic.Bool   // Run has been called
 
 	mu     sync.Mutex
@@ -402,7 +404,27 @@ func (l *Lessor) expire(ctx context.Context) error {
 			return err
 		}
 	}
-	return l.revoke(ctx, l.expired())
+	if l.readOnly {
+		if _, err := l.store.Do(ctx, &mvcc.Barrier{}, 0); err != nil {
+			return err
+		}
+		l.restart()
+	}
+	err := l.revoke(ctx, l.expired())
+	l.readOnly = l.shared() && errors.Is(err, drivers.ErrReadOnly)
+	return err
+}
+
+// restart gives each lease its whole TTL, when a read-only log takes writes again. Clients could not renew for an unknown time, and
+// their leases would otherwise all expire now.
+func (l *Lessor) restart() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	for _, le := range l.leases {
+		le.deadline, le.expiring = now.Add(le.ttl), false
+	}
+	heap.Init(&l.queue)
 }
 
 func (l *Lessor) revoke(ctx context.Context, due []*mvcc.Expire) error {

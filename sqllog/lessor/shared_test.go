@@ -397,6 +397,25 @@ func TestOutageExtendsLeases(t *testing.T) {
 	}
 }
 
+// A read-only database answers, but takes no renewal. When it is writable again, the clients get their whole TTL to renew.
+func TestReadOnlyLogKeepsLeases(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		l := new(sharedLog)
+		a, b := l.join(t, true).start(), l.join(t, false).start()
+		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
+		until := time.Now().Add(time.Minute)
+		for _, s := range []*sharedServer{a, b} {
+			s.intercept(func(request any) error {
+				if request != nil && time.Now().Before(until) {
+					return drivers.ErrReadOnly
+				}
+				return nil
+			})
+		}
+		a.lasts(70*time.Second, 70*time.Second+2*retryAfter)
+	})
+}
+
 // TestHangingPingIsOutage: the lessor pings the log periodically. The time during which a ping hangs counts as an outage.
 func TestHangingPingIsOutage(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {

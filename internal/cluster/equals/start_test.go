@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/testlog"
@@ -77,4 +78,22 @@ func awaitWaiting(t *testing.T, log *testlog.Log, opened <-chan error) {
 		}
 		return log.Has("waiting for the database")
 	})
+}
+
+// On a read-only database a server refuses writes and serves reads. So does a server that starts meanwhile.
+func TestReadOnlyDatabase(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	db, ctx := pg.Run(t, pg.Options{}), await.Context(t)
+	set := func(value string) { assert.OK(t, db.Set(ctx, "default_transaction_read_only", value)) }
+	_, first := nt.StartEqual(t, db.URL("postgres"))
+	etcdtest.Create(t, first, "k", "v")
+	set("on")
+	_, err := first.Put(ctx, "k", "refused")
+	assert.Fails(t, err, "unhealthy")
+	_, second := nt.StartEqual(t, db.URL("postgres"), "--name=second")
+	assert.Equal(t, etcdtest.Get(t, first, "k"), "v")
+	assert.Equal(t, etcdtest.Get(t, second, "k"), "v")
+	set("off")
+	etcdtest.Create(t, second, "later", "v")
 }

@@ -185,7 +185,7 @@ func (d *database) Read(ctx context.Context, applied int64) (l *Listing, err err
 		if now := time.Now(); applied > d.applied || now.Sub(d.seen) >= heartbeat {
 			applied = max(applied, d.applied)
 			machine, _ := os.Hostname()
-			if _, err := d.query(ctx, fmt.Sprintf(beginSQL+`SET LOCAL synchronous_commit = off;
+			if _, err := d.query(ctx, fmt.Sprintf(beginUpkeepSQL+`SET LOCAL synchronous_commit = off;
 				INSERT INTO {schema}.catalog_hosts VALUES ('%s', decode('%x', 'hex'), %d, clock_timestamp())
 				ON CONFLICT (id) DO UPDATE SET applied = excluded.applied, seen = excluded.seen;
 				DELETE FROM {schema}.catalog_hosts WHERE id IN (SELECT id FROM {schema}.catalog_hosts WHERE NOT %s FOR UPDATE SKIP LOCKED);
@@ -289,6 +289,6 @@ func (d *database) AwaitHosts(ctx context.Context, version int64) error {
 
 // Close removes this host's row, so that no change waits for it. The host must have closed its clients' connections.
 func (d *database) Close() error {
-	d.close(fmt.Sprintf(beginSQL+"DELETE FROM {schema}.catalog_hosts WHERE id = '%s'; COMMIT", d.host))
+	d.close(fmt.Sprintf(beginUpkeepSQL+"DELETE FROM {schema}.catalog_hosts WHERE id = '%s'; COMMIT", d.host))
 	return nil
 }

@@ -21,9 +21,15 @@ const (
 	pause = 50 * time.Millisecond
 )
 
-// beginSQL starts a transaction that does not depend on the settings of the role, or of a session that a pooler shares.
+const (
+	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED;" + settingsSQL
+	// beginUpkeepSQL overrides default_transaction_read_only for the host's own row, without which it may not even serve reads.
+	beginUpkeepSQL = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE;" + settingsSQL
+)
+
+// settingsSQL makes a transaction independent of the settings of the role, or of a session that a pooler shares.
 // The lock timeout is short, because a host cannot poll while it waits. The idle timeout frees the lock of a host that hangs.
-const beginSQL = `BEGIN ISOLATION LEVEL READ COMMITTED;
+const settingsSQL = `
 SELECT pg_catalog.set_config(name, value, true) FROM (VALUES
 	('synchronous_commit', CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END),
 	('search_path', 'pg_catalog'), ('statement_timeout', '0'), ('transaction_timeout', '0'), ('lock_timeout', '1s'),
@@ -105,9 +111,11 @@ func (l *link) connect(ctx context.Context) error {
 	if err != nil {
 		return final{err}
 	}
-	if config = config.Copy(); config.ValidateConnect == nil {
-		config.ValidateConnect = pgclient.RequireWritable
+	check := pgclient.RequirePrimary
+	if pgclient.SeeksWritable(config) {
+		check = pgclient.RequireWritable // a read-only server among several may be an old primary
 	}
+	config = pgclient.Validating(config, check)
 	if l.conn, err = pgconn.ConnectConfig(ctx, config); err == nil {
 		pgclient.Pin(l.conn)
 	}

@@ -17,6 +17,7 @@ type Pool struct {
 // OpenPool connects to the database of --datastore, with at most so many connections.
 func OpenPool(ctx context.Context, o *config.Options, connections int, logger *slog.Logger) (*Pool, error) {
 	p := &Pool{o: postgres.Options{URL: o.Datastore, PasswordFile: o.DatastorePasswordFile, Logger: logger, Connections: connections}}
+	p.o.AnySearchPath = o.DatastoreName != config.Default().DatastoreName
 	var err error
 	if p.Database, err = postgres.OpenDatabase(ctx, p.o); err != nil {
 		return nil, err

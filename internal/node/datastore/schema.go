@@ -14,10 +14,6 @@ import (
 // The zero value has the defaults. SchemaOf overwrites URL, Name, PasswordFile and Logger.
 type Tuning = postgres.Options
 
-// EmbeddedTuning returns the tuning for a program that hands Keelson the URL of its own database. The role may then have a search path,
-// by which the program means to select a store.
-func EmbeddedTuning() Tuning { return Tuning{SearchPath: postgres.CheckRole} }
-
 var (
 	// ErrExists means that a Schema already has a store.
 	ErrExists = postgres.ErrExists

@@ -63,7 +63,7 @@ func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 		t.Postgres = postgres.Options{
 			Connections: max(pool.MaxOpen, 0), IdleConnections: max(pool.MaxIdle, 0),
 			Lifetime: max(pool.MaxLifetime, 0), IdleTime: max(pool.MaxIdleTime, 0), PollListening: max(c.PollInterval, 0),
-			SearchPath: postgres.CheckNothing, // the takeover chooses the store by the search path
+			AnySearchPath: true, // the takeover chooses the store by the search path
 		}
 		t.Postgres.URL, err = c.postgresURL(cmp.Or(rest, defaultPostgres))
 	case c.hasScheme("memory"):

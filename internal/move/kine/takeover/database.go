@@ -8,15 +8,11 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
-
-// databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.
-const databasePatience = 5 * time.Minute
 
 // withLockRetrying is like Options.withLock, but starts again while Postgres or its pooler answers that it is unavailable. That is safe,
 // because a takeover may be interrupted at any step.
@@ -44,21 +40,18 @@ func (s *tableAndStore) openDatabase(ctx context.Context) (done func(), err erro
 	if s.refuseLookAlike {
 		config.AfterConnect = pgclient.RefuseLookAlike
 	}
-	start := time.Now()
-	err = s.await(ctx, "the database, which cannot be reached", func() (_ bool, err error) {
+	connect := func() (err error) {
 		s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config)
-		switch {
-		case s.IfThere:
-		case kinetable.IsUnavailable(err) && time.Since(start) < databasePatience:
-			return false, nil
-		case kinetable.NoDatabase(err):
-			creating := kinetable.CreateDatabase(ctx, s.Postgres.URL, config) // may fail because another server has just created it
-			if s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config); err != nil {
-				err = errors.Join(err, creating)
-			}
+		return err
+	}
+	if s.IfThere {
+		err = connect()
+	} else if err = postgres.Await(ctx, s.Logger, connect); kinetable.NoDatabase(err) {
+		creating := kinetable.CreateDatabase(ctx, s.Postgres.URL, config) // may fail because another server has just created it
+		if err = connect(); err != nil {
+			err = errors.Join(err, creating)
 		}
-		return true, err
-	})
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +78,7 @@ func newSchema(o Options, kineSchema string) schema {
 	s := schema{o.Postgres}
 	s.opts.Name = "keelson"
 	s.opts.Logger = slog.New(slog.DiscardHandler) // the server logs the same messages later
-	s.opts.SearchPath = postgres.CheckNothing
+	s.opts.AnySearchPath = true
 	if kineSchema != "public" {
 		s.opts.Name += "_" + kineSchema
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/pg"
+	"github.com/keelson-io/keelson/test/kit/ports"
 	"github.com/keelson-io/keelson/test/kit/testlog"
 )
 
@@ -32,4 +33,19 @@ func TestWaitsForPooler(t *testing.T) {
 		pooler.Admit()
 		assert.OK(t, <-done)
 	}
+}
+
+// While the takeover waits for a database that is down, its log has the address and the reason.
+func TestSaysWhyItWaits(t *testing.T) {
+	ctx, cancel := context.WithCancel(await.Context(t))
+	address, log, done := ports.Address(t), new(testlog.Log), make(chan error)
+	go func() {
+		_, err := Run(ctx, Options{Postgres: postgres.Options{URL: "postgres://u:secret@" + address + "/d"}, Logger: log.Logger()})
+		done <- err
+	}()
+	await.Success(t, "the takeover to say that it waits", func(context.Context) error { return log.Has("waiting for the database") })
+	cancel()
+	assert.Fails(t, <-done, address)
+	assert.OK(t, log.Has(address), log.Has("connection refused"))
+	assert.Equal(t, log.Has("secret") == nil, false)
 }

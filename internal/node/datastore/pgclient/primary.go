@@ -72,10 +72,21 @@ func RequireWritable(ctx context.Context, c *pgconn.PgConn) error {
 
 // routeValidation replaces pgconn's check for target_session_attrs=read-write, which a pooler may pass to a standby.
 func routeValidation(config *pgconn.Config) {
-	// pgconn keeps only the function of this parameter, which may also come from the environment or a service file.
-	if reflect.ValueOf(config.ValidateConnect).Pointer() == reflect.ValueOf(pgconn.ValidateConnectTargetSessionAttrsReadWrite).Pointer() {
+	if validatesWith(config, pgconn.ValidateConnectTargetSessionAttrsReadWrite) {
 		config.ValidateConnect = RequireWritable
 	}
+}
+
+// validatesWith finds out the value of target_session_attrs. pgconn keeps only the function of this parameter, which may also come
+// from the environment or a service file.
+func validatesWith(config *pgconn.Config, check pgconn.ValidateConnectFunc) bool {
+	return reflect.ValueOf(config.ValidateConnect).Pointer() == reflect.ValueOf(check).Pointer()
+}
+
+// SeeksWritable reports whether config leaves it to the client to find the primary: by several hosts, or by
+// target_session_attrs=read-write. config must come from Parse.
+func SeeksWritable(config *pgconn.Config) bool {
+	return len(byHost(attempts(config))) > 1 || validatesWith(config, RequireWritable)
 }
 
 // Route returns the text to send for SQL that writes, or whose result is discarded.
