@@ -48,6 +48,7 @@ obstacle() {
 		userns) unshare --map-root-user --mount true 2>/dev/null || why="user namespaces" ;;
 		machines) { command -v dpkg && findmnt --types cgroup2 --options rw && grep -w overlay /proc/filesystems &&
 			unshare --mount --net --pid --cgroup --fork true; } &>/dev/null || why="dpkg, namespaces, overlay mounts and a writable cgroup v2" ;;
+		micromamba) command -v micromamba >/dev/null || why="micromamba" ;;
 		history) [ "$(git rev-parse --is-shallow-repository)" = false ] || why="the whole history: git fetch --unshallow" ;;
 		commit) [ -z "$(git status --porcelain)" ] || why="all changes to be committed" ;;
 		cluster) [ -n "${KUBECONFIG:-}" ] || { [ -x "${CLUSTER_RIG:-../shared/cluster-rig}/rig" ] && [ "$(id -u)" -eq 0 ]; } ||

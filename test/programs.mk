@@ -102,6 +102,13 @@ $(BIN)/versitygw: test/peers/versitygw/go.mod
 postgres: ## Install PostgreSQL and pgbouncer for the tests, if they are missing.
 	@test/tools/postgres
 
+# Root runs PostgreSQL as another user, who may not be allowed to enter this repository.
+NEWEST_POSTGRES ?= /var/tmp/keelson-newest-postgres-$(shell id -u)
+
+.PHONY: newest-postgres
+newest-postgres: ## Install the newest PostgreSQL from conda-forge in NEWEST_POSTGRES, if it is missing. Delete that directory to get a later version. Needs micromamba.
+	@test/tools/newest-postgres $(NEWEST_POSTGRES)
+
 .PHONY: pgpool
 pgpool: ## Install PostgreSQL, pgbouncer and Pgpool-II for the tests, if they are missing.
 	@test/tools/postgres pgpool

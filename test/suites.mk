@@ -169,6 +169,13 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Etcdctl|Differential|History|HistoryKilled|Undo)$$' ./test/conformance -datastore postgres
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(UNTAGGED_FLAGS) -p 1 ./store ./upstream
 
+# These packages have SQL for Postgres.
+POSTGRES_PACKAGES := ./drivers/postgres ./internal/node/datastore/... ./internal/host/catalog ./internal/move/kine/kinetable ./internal/status/diagnose
+
+test-postgres-newest: newest-postgres peers postgres ## Run the tests of the Postgres driver, test-postgres and test-shared on the newest PostgreSQL. Needs micromamba.
+	KEELSON_PG_BINDIR=$(NEWEST_POSTGRES)/bin $(GO) test $(TEST_FLAGS) $(POSTGRES_PACKAGES)
+	KEELSON_PG_BINDIR=$(NEWEST_POSTGRES)/bin $(MAKE) test-postgres test-shared
+
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
 	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)|$(MOVE)' ./cluster ./envtest
 
