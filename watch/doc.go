@@ -5,7 +5,7 @@
 //
 // The guarantees are etcd's (https://etcd.io/docs/latest/learning/api_guarantees/#watch-apis):
 //   - Ordered, unique and reliable: a watcher gets each of its events exactly once, in order of revision and sub-revision.
-//   - Atomic: the events of a revision come in one response, unless the client asked for fragments.
+//   - Atomic: the events of a revision come in one response, unless the client asked for fragments, or is known to join them.
 //     Fragments are marked as such.
 //   - Resumable: a watch can start at any revision that is not compacted.
 //   - Bookmarkable: a progress response at revision r is sent only after all events up to r.

@@ -3,6 +3,7 @@ package watch
 import (
 	"context"
 	"errors"
+	"iter"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -26,6 +27,28 @@ func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	}
 	return encoded, nil
 }
+
+// Parts divides a Large response, and reports whether more parts follow. It frees the encodings of each part when the caller has sent
+// it. So the values of a revision are never all in memory, at the price that its watchers do not share the encodings.
+func (r *Response) Parts() iter.Seq2[*Response, bool] {
+	return func(yield func(*Response, bool) bool) {
+		for part, rest := *r, r.Events; len(rest) > 0; {
+			n := 0
+			for size := int64(0); n < len(rest) && size < partBytes; n++ {
+				size += rest[n].size(r.PrevKV)
+			}
+			part.Events, rest = rest[:n], rest[n:]
+			if !yield(&part, len(rest) > 0) {
+				return
+			}
+			for _, e := range part.Events {
+				e.dropEncodings()
+			}
+		}
+	}
+}
+
+const partBytes = 256 << 10
 
 // PrevValue fetches the value for an event's prev_kv. If that value was scrubbed, the result depends on the event's revision:
 //   - At or above the compact revision, PrevValue returns ok == false. The event is then sent without prev_kv.

@@ -27,6 +27,15 @@ func (e *Event) withoutPrev() *Event {
 // cost estimates the event's size in memory.
 func (e *Event) cost() int { return len(e.Key) + len(e.Value) + 256 }
 
+// size returns the bytes of the keys and values that a watcher gets.
+func (e *Event) size(prevKV bool) int64 {
+	size := int64(len(e.Key) + len(e.Value))
+	if prevKV && e.Prev.Main != 0 {
+		size += int64(len(e.Key)) + int64(e.Prev.Size)
+	}
+	return size
+}
+
 // Protobuf tags (field number and wire type) for the fields of mvccpb.Event and etcdserverpb.WatchResponse.
 const (
 	tagType   = 1<<3 | 0

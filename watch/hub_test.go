@@ -399,7 +399,7 @@ func TestResponses(t *testing.T) {
 		{events(1, 1, big, big), 4},
 		{events(big, big), 2},
 	} {
-		if got := responseEvents(c.due); got != c.want {
+		if got, _ := responseEvents(c.due, false); got != c.want {
 			t.Errorf("of %d events the first response has %d, want %d", len(c.due), got, c.want)
 		}
 	}

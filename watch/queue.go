@@ -149,8 +149,8 @@ func (s *Stream) drain() ([]Response, error) {
 		case q.w.queued:
 			w := q.w
 			for rest := w.pending; len(rest) > 0; {
-				n := responseEvents(rest)
-				r := Response{ID: w.ID, Revision: rest[n-1].Main, Events: rest[:n:n], PrevKV: w.PrevKV, Fragment: w.Fragment, w: w}
+				n, large := responseEvents(rest, w.PrevKV)
+				r := Response{ID: w.ID, Revision: rest[n-1].Main, Events: rest[:n:n], PrevKV: w.PrevKV, Fragment: w.Fragment, Large: large, w: w}
 				if rest = rest[n:]; len(rest) == 0 {
 					r.Revision = max(w.header, r.Revision)
 				}
@@ -171,20 +171,31 @@ func (s *Stream) drain() ([]Response, error) {
 	return out, nil
 }
 
-// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it ends at the next revision boundary.
-// The size does not include prev_kv values. To leave room for them, the limit is well below gRPC's default message limit of 4 MiB.
-const responseBytes = 1 << 20
+const (
+	// responseBytes is a soft limit on the size of a response. Once a response exceeds the limit, it ends at the next revision boundary.
+	responseBytes = 1 << 20
+	// largeBytes is the size above which a response is Large. With the default limit for requests, only a delete can reach it.
+	largeBytes = 8 << 20
+)
 
-// responseEvents returns how many of the events go into the next response.
-func responseEvents(events []*Event) int {
-	size := 0
-	for i, e := range events {
-		if size > responseBytes && e.Main != events[i-1].Main {
-			return i
+// responseEvents returns how many of the events go into the next response. A large revision gets a response of its own, so that a
+// failure after some of its parts withdraws no earlier revision.
+func responseEvents(events []*Event, prevKV bool) (n int, large bool) {
+	size, revision := int64(0), 0 // revision is the index of the first event of e's revision
+	for n < len(events) {
+		e := events[n]
+		if e.Main != events[revision].Main {
+			if size > responseBytes {
+				break
+			}
+			revision = n
 		}
-		size += len(e.Key) + len(e.Value)
+		if size += e.size(prevKV); size > largeBytes && revision > 0 {
+			return revision, false
+		}
+		n++
 	}
-	return len(events)
+	return n, size > largeBytes
 }
 
 // signal wakes Next.

@@ -63,6 +63,42 @@ func TestLargeResponsesAreSplit(t *testing.T) {
 	assert.Equal(t, fmt.Sprint(got), "[2@3 2@5 3@6]")
 }
 
+// Previous values count towards the size of a response. A large revision is alone in its response, and only a part of it is encoded
+// at a time.
+func TestLargeRevisionHasParts(t *testing.T) {
+	const keys, size = 20, largeBytes / 16
+	store, h := newScriptedHub(Options{})
+	for i := range keys {
+		store.do(t, h, &pb.PutRequest{Key: []byte{'k', byte(i)}, Value: make([]byte, size)})
+	}
+	s := h.NewStream()
+	defer s.Close()
+	s.Watch(Request{Range: mvcc.Everything, PrevKV: true})
+	next(t, s)
+	store.do(t, h, put("a"), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}, put("b"))
+	responses := next(t, s)
+	var got []string
+	for _, r := range responses {
+		got = append(got, fmt.Sprint(len(r.Events), "/", r.Large))
+	}
+	assert.Equal(t, fmt.Sprint(got), "[1/false 20/true 1/false]")
+	sent := 0
+	for part, more := range responses[1].Parts() {
+		encoded, err := s.Encode(t.Context(), part)
+		assert.OK(t, err)
+		sent += len(encoded)
+		assert.Equal(t, more, sent < keys)
+		held := 0
+		for _, e := range responses[1].Events {
+			if e.prev.Load() != nil {
+				held++
+			}
+		}
+		assert.Equal(t, held, 1)
+	}
+	assert.Equal(t, sent, keys)
+}
+
 func TestSoundPartEndsBeforeTheDamagedRevision(t *testing.T) {
 	var events []*Event
 	for i, main := range []int64{2, 3, 3, 4} {

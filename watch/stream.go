@@ -49,6 +49,7 @@ type Response struct {
 	Events   []*Event
 	PrevKV   bool // the client wants prev_kv
 	Fragment bool // the response may be split into several messages
+	Large    bool // Events are a single revision that is too large to be encoded at once: see Parts
 
 	w    *watcher // the watcher that Events are for
 	ends *watcher // the watcher that this response cancels, unless the client asked for that

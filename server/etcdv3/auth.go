@@ -17,8 +17,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// authServer manages users and roles, and logs users in. The store gets only the hash of a password. As in etcd, alarms and the
-// quota do not block these requests, except with Options.Confined.
+// authServer manages users and roles, and logs users in. The store gets only the hash of a password. As in etcd, alarms do not
+// block these requests. Unlike in etcd, the quota refuses those that add data.
 type authServer struct {
 	*Server
 	pb.UnsafeAuthServer
@@ -35,6 +35,14 @@ func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.
 		return nil, nil, grpcError(err)
 	}
 	return ix, s.fill(&pb.ResponseHeader{Revision: ix.Rev}), nil
+}
+
+// added is like committed, for a request that makes the store grow.
+func added[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (none R, _ error) {
+	if err := s.checkQuota(ctx, otherGrowth(kvOverhead+proto.Size(request))); err != nil {
+		return none, err
+	}
+	return committed[R](ctx, s, request)
 }
 
 // hash returns the base64-encoded bcrypt hash of a password.
@@ -132,7 +140,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (_ *
 	if err != nil {
 		return nil, err
 	}
-	return committed[*pb.AuthUserAddResponse](ctx, s.Server, hashed)
+	return added[*pb.AuthUserAddResponse](ctx, s.Server, hashed)
 }
 
 // UserChangePassword accepts either a password or its hash, as etcd does. Like UserAdd, it must not change its request.
@@ -144,6 +152,9 @@ func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 		}
 		r = &pb.AuthUserChangePasswordRequest{Name: r.Name, HashedPassword: hash}
 	}
+	if len(r.HashedPassword) > kvOverhead { // a full store must still let its users change their passwords, but this is no hash
+		return added[*pb.AuthUserChangePasswordResponse](ctx, s.Server, r)
+	}
 	return committed[*pb.AuthUserChangePasswordResponse](ctx, s.Server, r)
 }
 
@@ -152,7 +163,7 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 }
 
 func (s *authServer) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequest) (*pb.AuthUserGrantRoleResponse, error) {
-	return committed[*pb.AuthUserGrantRoleResponse](ctx, s.Server, r)
+	return added[*pb.AuthUserGrantRoleResponse](ctx, s.Server, r)
 }
 
 func (s *authServer) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
@@ -191,7 +202,7 @@ func (s *authServer) UserList(ctx context.Context, r *pb.AuthUserListRequest) (*
 }
 
 func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
-	return committed[*pb.AuthRoleAddResponse](ctx, s.Server, r)
+	return added[*pb.AuthRoleAddResponse](ctx, s.Server, r)
 }
 
 func (s *authServer) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest) (*pb.AuthRoleDeleteResponse, error) {
@@ -199,7 +210,7 @@ func (s *authServer) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest
 }
 
 func (s *authServer) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGrantPermissionRequest) (*pb.AuthRoleGrantPermissionResponse, error) {
-	return committed[*pb.AuthRoleGrantPermissionResponse](ctx, s.Server, r)
+	return added[*pb.AuthRoleGrantPermissionResponse](ctx, s.Server, r)
 }
 
 func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {

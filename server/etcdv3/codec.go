@@ -6,6 +6,7 @@ import (
 	_ "google.golang.org/grpc/encoding/gzip"  // the one compression that etcd knows
 	_ "google.golang.org/grpc/encoding/proto" // the standard codec, for all messages without a shortcut
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 )
 
 // codec is gRPC's protobuf codec with two shortcuts. A message that is already encoded is sent unchanged. Kubernetes write
@@ -14,6 +15,8 @@ type codec struct {
 	encoding.CodecV2
 	// decoding is a semaphore for large transactions. One of many tiny operations takes fifty times its size. Optional.
 	decoding chan struct{}
+	// maxTxnOps makes the codec apply MaxElements. It is 0 for the messages of other members, which carry many requests at once.
+	maxTxnOps int
 }
 
 func newCodec() codec { return codec{CodecV2: encoding.GetCodecV2("proto")} }
@@ -21,6 +24,9 @@ func newCodec() codec { return codec{CodecV2: encoding.GetCodecV2("proto")} }
 // codec returns the codec for the server's calls.
 func (s *Server) codec() codec {
 	c := newCodec()
+	if !s.opts.ForMembers {
+		c.maxTxnOps = s.opts.MaxTxnOps
+	}
 	if s.opts.Share != nil {
 		c.decoding = make(chan struct{}, 1)
 	}
@@ -44,6 +50,14 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	// library's overhead matters little.
 	if r, ok := v.(*pb.TxnRequest); ok && len(data) == 1 && decodeKubeTxn(data[0].ReadOnlyData(), r) {
 		return nil
+	}
+	if m, ok := v.(proto.Message); ok && c.maxTxnOps > 0 && data.Len() > MaxElements(c.maxTxnOps) {
+		whole := data.MaterializeToBuffer(mem.DefaultBufferPool()) // the standard codec would make the same copy
+		defer whole.Free()
+		if elementsLeft(MaxElements(c.maxTxnOps), whole.ReadOnlyData(), m.ProtoReflect().Descriptor(), 0) < 0 {
+			return refuseElements(m, c.maxTxnOps)
+		}
+		data = mem.BufferSlice{whole}
 	}
 	if _, ok := v.(*pb.TxnRequest); ok && c.decoding != nil && data.Len() > sharedWindow {
 		c.decoding <- struct{}{}

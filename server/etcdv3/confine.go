@@ -27,7 +27,7 @@ const (
 // otherGrowth is the cost of a request that etcd does not count towards the quota.
 type otherGrowth int64
 
-// confining returns the options that apply the quota to all requests that add data.
+// confining returns the options that apply the quota to the remaining requests that add data.
 func (s *Server) confining() []grpc.ServerOption {
 	if !s.opts.Confined {
 		return nil
@@ -44,11 +44,8 @@ func (s *Server) confining() []grpc.ServerOption {
 
 func addsOtherData(req any) bool {
 	switch r := req.(type) {
-	case *pb.AuthUserAddRequest, *pb.AuthUserGrantRoleRequest, *pb.AuthRoleAddRequest, *pb.AuthRoleGrantPermissionRequest,
-		*pb.MemberUpdateRequest, *quotapb.QuotaSetRequest:
+	case *pb.MemberUpdateRequest, *quotapb.QuotaSetRequest:
 		return true
-	case *pb.AuthUserChangePasswordRequest:
-		return len(r.HashedPassword) > kvOverhead // a full store must still let its users change their passwords
 	case *pb.AlarmRequest:
 		return r.Action == pb.AlarmRequest_ACTIVATE
 	}

@@ -140,7 +140,7 @@ type Options struct {
 	// FairSlots keeps this server's clients from holding up the other servers that share those slots. The server then takes at most half
 	// of the slots, or one, and only for as long as it computes.
 	FairSlots bool
-	// Confined is for a store whose clients do not own the machine. The quota then also holds for users, roles, alarms and members, and
+	// Confined is for a store whose clients do not own the machine. The quota then also holds for alarms, members and quotas, and
 	// the number of watches has a limit.
 	Confined bool
 	// Share is the store's part of a process that serves several stores. Calls are charged to it, and are refused while it is full.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -246,21 +247,42 @@ func observeSent(o WatchObserver, r *watch.Response, took time.Duration) {
 	}
 }
 
-// sendResponse sends r. If a value that r needs was deleted from the log, the method sends nothing and returns drivers.ErrScrubbed.
+// sendResponse sends r. If a value that r needs was deleted from the log, the method returns drivers.ErrScrubbed. It has then sent
+// nothing, or only fragments that the client drops when the watch is cancelled.
 func (ws *watchStream) sendResponse(ctx context.Context, r *watch.Response) error {
+	if !r.Large || !r.Fragment && !joinsFragments(ctx) {
+		return ws.sendPart(ctx, r, false)
+	}
+	r.Fragment = true
+	for part, more := range r.Parts() {
+		if err := ws.sendPart(ctx, part, more); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (ws *watchStream) sendPart(ctx context.Context, r *watch.Response, more bool) error {
 	events, err := ws.watches.Encode(ctx, r)
 	if err != nil {
 		return err
 	}
 	if r.Fragment {
-		return ws.fragments(r, events)
+		return ws.fragments(r, events, more)
 	}
 	return ws.message(r, events, false)
 }
 
-// fragments splits the events into messages below a size limit, and sends them. All messages except the last are marked as fragments.
-// The client's limit is unknown, so the server applies its own maximum request size.
-func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
+// joinsFragments reports whether the client is etcd's Go client, 3.4 or later. It joins fragments even if it has not asked for them, so
+// its application still gets whole revisions. Any other client might resume after half a revision.
+func joinsFragments(ctx context.Context) bool {
+	version, _ := clientVersion(ctx)
+	return !slices.Contains([]string{"unknown", "3.2", "3.3"}, version)
+}
+
+// fragments splits the events into messages below a size limit, and sends them. The last message is marked as a fragment only if more
+// events follow. The client's limit is unknown, so the server applies its own maximum request size.
+func (ws *watchStream) fragments(r *watch.Response, events [][]byte, more bool) error {
 	limit := ws.opts.MaxRequestBytes + grpcOverhead
 	for {
 		size, n := len(ws.head(r, true)), 0
@@ -269,7 +291,7 @@ func (ws *watchStream) fragments(r *watch.Response, events [][]byte) error {
 			n++
 		}
 		if n == len(events) {
-			return ws.message(r, events, false)
+			return ws.message(r, events, more)
 		}
 		if err := ws.message(r, events[:n], true); err != nil {
 			return err

@@ -88,7 +88,7 @@ func newGateway(t *testing.T) *Gateway {
 	pb.RegisterWatchServer(backend, s)
 	go backend.Serve(listener)
 	t.Cleanup(backend.Stop)
-	g, err := NewGateway(1<<10, func(ctx context.Context) (net.Conn, error) {
+	g, err := NewGateway(1<<10, 1<<10, func(ctx context.Context) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", listener.Addr().String())
 	})
 	if err != nil {

@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
@@ -34,9 +36,9 @@ type Gateway struct {
 // and a transaction of tiny operations is five times larger in JSON than in protobuf.
 const jsonFactor = 8
 
-// NewGateway returns a Gateway that dials the gRPC server on the first request. maxRequestBytes is that server's request limit. A JSON
-// request far above that limit is rejected early, because decoding would take several times the request's size in memory.
-func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error)) (*Gateway, error) {
+// NewGateway returns a Gateway that dials the gRPC server on the first request. The numbers are that server's limits for the size of a
+// request, and for the elements of its lists. The Gateway applies them before decoding, which takes many times the request's size.
+func NewGateway(maxRequestBytes, maxElements int, dial func(context.Context) (net.Conn, error)) (*Gateway, error) {
 	conn, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
@@ -48,7 +50,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 	limit := int64(maxRequestBytes) * jsonFactor
 	// As in etcd, the header Grpc-Metadata-X becomes the gRPC metadata x. This is safe: gRPC clients can set any metadata anyway.
 	mux := runtime.NewServeMux(runtime.WithIncomingHeaderMatcher(runtime.LegacyHeaderMatcher), runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{
-		Marshaler: &marshaler{max: limit, decoding: make(chan struct{}, max(goruntime.GOMAXPROCS(0)/2, 1)), JSONPb: runtime.JSONPb{
+		Marshaler: &marshaler{max: limit, maxElements: maxElements, decoding: make(chan struct{}, max(goruntime.GOMAXPROCS(0)/2, 1)), JSONPb: runtime.JSONPb{
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}},
@@ -71,7 +73,8 @@ func (g *Gateway) Close() error { return g.conn.Close() }
 // marshaler limits the size of each message that it decodes.
 type marshaler struct {
 	runtime.JSONPb
-	max int64
+	max         int64
+	maxElements int
 	// decoding is a semaphore for large messages. One of many tiny operations takes ten times its size while it is decoded.
 	decoding chan struct{}
 }
@@ -85,6 +88,9 @@ func (m *marshaler) decode(d *json.Decoder, v any) error {
 	if err := d.Decode(&text); err != nil {
 		return err
 	}
+	if len(text) > m.maxElements && hasMoreElements(text, m.maxElements) {
+		return fmt.Errorf("%w: the request's lists may have %d elements", rpctypes.ErrTooManyOps, m.maxElements)
+	}
 	if len(text) > largeJSON {
 		m.decoding <- struct{}{}
 		defer func() { <-m.decoding }()
@@ -93,6 +99,22 @@ func (m *marshaler) decode(d *json.Decoder, v any) error {
 		return m.UnmarshalOptions.Unmarshal(text, message)
 	}
 	return m.Unmarshal(text, v)
+}
+
+// hasMoreElements reports whether all arrays of a valid JSON text together have more than limit elements.
+func hasMoreElements(text []byte, limit int) bool {
+	d := jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	for limit >= 0 {
+		within, _ := d.StackIndex(d.StackDepth())
+		token, err := d.ReadToken()
+		if err != nil {
+			return false
+		}
+		if within == '[' && token.Kind() != ']' {
+			limit--
+		}
+	}
+	return true
 }
 
 // NewDecoder implements runtime.Marshaler.

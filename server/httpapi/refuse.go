@@ -54,7 +54,7 @@ func readWhileWriting(w http.ResponseWriter, r *http.Request, limit int64) bool 
 // only mean that net/http has closed the body, which it does with the first response.
 func (b *body) failed(err error, first bool) {
 	messages, webSocket := b.ReadCloser.(*io.PipeReader)
-	if first || webSocket || errors.Is(err, rpctypes.ErrRequestTooLarge) {
+	if first || webSocket || errors.Is(err, rpctypes.ErrRequestTooLarge) || errors.Is(err, rpctypes.ErrTooManyOps) {
 		b.cancel(refusal{err})
 	} else if b.duplex {
 		_, _ = io.Copy(io.Discard, b) // net/http notices that the client has gone only while the body is read, or after its end

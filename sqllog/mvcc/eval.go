@@ -366,6 +366,9 @@ func (ev *evaluator) put(r *pb.PutRequest) (*pb.PutResponse, error) {
 func (ev *evaluator) deleteRange(r *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	resp := &pb.DeleteRangeResponse{}
 	var keys []string
+	if len(r.RangeEnd) > 0 { // growing step by step would leave four times the slice as garbage
+		keys = make([]string, 0, ev.b.ix.Count(NewRange(r.Key, r.RangeEnd), ev.b.ix.Rev))
+	}
 	for k, v := range ev.b.ix.Scan(NewRange(r.Key, r.RangeEnd), ev.b.ix.Rev) {
 		keys = append(keys, k)
 		if r.PrevKv {
@@ -387,6 +390,7 @@ func (ev *evaluator) deleteKeys(keys []string, cause Cause) {
 	default:
 		ev.b.beforeClientWrite()
 	}
+	ev.b.events = slices.Grow(ev.b.events, len(keys))
 	for len(keys) > 0 {
 		meta, n := appendDelete(nil, ev.main(), ev.sub, keys)
 		kind, meta := withUser(ev.user(), KindDelete, appendOrigin(meta, cause, ev.certificateName()))

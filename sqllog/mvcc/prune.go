@@ -170,3 +170,13 @@ func (ix *Index) Versions() (n, bytes int64) {
 
 // Garbage returns the number of superseded entries other than puts and deletes.
 func (ix *Index) Garbage() int { return ix.garbage.size() }
+
+// GarbageBytes returns the size of the large ones among those entries.
+func (ix *Index) GarbageBytes() (bytes int64) {
+	for h := ix.garbage; h != nil; h = h.below {
+		for _, f := range h.freed {
+			bytes += f.Size
+		}
+	}
+	return bytes
+}

@@ -130,14 +130,14 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		return err
 	}
 	a.front = &front{
-		store:           a.store,
-		metrics:         a.metrics,
-		server:          serverOptionsOf(&a.opts, a.host),
-		web:             a.webOptions(o.Shared.Answers),
-		enableGateway:   a.opts.EnableGRPCGateway,
-		guardedMetrics:  protectionOf(a.opts.ClientTLS, a.opts.ListenMetricsURLs) >= protectionOf(a.opts.ClientTLS, a.opts.ListenClientURLs),
-		maxRequestBytes: int(min(a.opts.MaxRequestBytes, math.MaxInt)),
-		bugReport:       a.bugReport(&o),
+		store:          a.store,
+		metrics:        a.metrics,
+		server:         serverOptionsOf(&a.opts, a.host),
+		web:            a.webOptions(o.Shared.Answers),
+		enableGateway:  a.opts.EnableGRPCGateway,
+		guardedMetrics: protectionOf(a.opts.ClientTLS, a.opts.ListenMetricsURLs) >= protectionOf(a.opts.ClientTLS, a.opts.ListenClientURLs),
+		limits:         o.Limits,
+		bugReport:      a.bugReport(&o),
 	}
 	return nil
 }

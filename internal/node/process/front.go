@@ -18,14 +18,14 @@ import (
 
 // front implements store.Front. It serves a running store on endpoints.
 type front struct {
-	store           *store.Store
-	metrics         *prometheus.Registry
-	server          listen.ServerOptions // for each endpoint
-	web             httpapi.Options      // without the gateway
-	enableGateway   bool
-	guardedMetrics  bool // the metrics URLs are as protected as the client URLs
-	maxRequestBytes int
-	bugReport       bugreportpb.BugReportServer
+	store          *store.Store
+	metrics        *prometheus.Registry
+	server         listen.ServerOptions // for each endpoint
+	web            httpapi.Options      // without the gateway
+	enableGateway  bool
+	guardedMetrics bool // the metrics URLs are as protected as the client URLs
+	limits         store.Limits
+	bugReport      bugreportpb.BugReportServer
 
 	// The role sets these fields. Only the first is required.
 	endpoints endpoints
@@ -57,7 +57,7 @@ func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 			return nil, fmt.Errorf("register metrics: %w", err)
 		}
 	}
-	if f.gateway, err = httpapi.NewGateway(f.maxRequestBytes, f.Dial); err != nil {
+	if f.gateway, err = httpapi.NewGateway(f.limits.MaxRequestBytes, f.limits.MaxElements(), f.Dial); err != nil {
 		return nil, err
 	}
 	if f.enableGateway {

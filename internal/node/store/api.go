@@ -135,3 +135,6 @@ func (s *Store) ClientBytes() int64 {
 func (s *Store) LendRoot(ctx context.Context) (_ context.Context, end func()) {
 	return s.passes.LendRoot(ctx)
 }
+
+// MaxElements returns how many elements the lists of a request may have together.
+func (l Limits) MaxElements() int { return etcdv3.MaxElements(l.MaxTxnOps) }

@@ -36,6 +36,9 @@ func (s *Store) tellWatchers(u sqllog.Update) {
 	}
 }
 
+// muchGarbage is the size of old users and roles that is worth a scrub of its own.
+const muchGarbage = 1 << 20
+
 // notifyBackgroundTasks passes an update to the lessor, the compactor and the other servers.
 func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	switch {
@@ -49,7 +52,8 @@ func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	if u.Index != nil && u.Index.Rest() != nil {
 		s.Lessor.Changed(u.Index, nil) // a running lessor removes another server's Rest
 	}
-	if u.Compacted {
+	// Each change of a user or role stores all of it again. A series of grants would fill the quota before the next regular scrub.
+	if u.Compacted || u.AuthAt > 0 && u.Index.GarbageBytes() > muchGarbage {
 		s.Compactor.Compacted()
 	}
 	wait.Nudge(s.updated)
