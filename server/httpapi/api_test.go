@@ -139,7 +139,7 @@ func TestGatewayBoundsRequests(t *testing.T) {
 	if got, err := io.ReadAll(resp.Body); resp.StatusCode != http.StatusBadRequest || !strings.Contains(string(got), "request is too large") {
 		t.Errorf("a body without end: %s, %s, %v", resp.Status, got, err)
 	}
-	decoder := (&marshaler{max: 100}).NewDecoder(io.LimitReader(&endless{head: "", fill: `{"key":"Zm9v"}`}, 14*1000))
+	decoder := (&marshaler{max: 100, maxElements: 100}).NewDecoder(io.LimitReader(&endless{head: "", fill: `{"key":"Zm9v"}`}, 14*1000))
 	for range 1000 {
 		if err := decoder.Decode(new(pb.PutRequest)); err != nil {
 			t.Fatal(err)

@@ -19,7 +19,7 @@ func FuzzDecoder(f *testing.F) {
 	f.Add([]byte("{}\n{\"failure\":[{\"request_txn\":{}}]}"), uint16(10))
 	library := runtime.JSONPb{UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true}}
 	f.Fuzz(func(t *testing.T, body []byte, limit uint16) {
-		m := &marshaler{JSONPb: library, max: int64(limit), decoding: make(chan struct{}, 1)}
+		m := &marshaler{JSONPb: library, max: int64(limit), maxElements: 1 << 20, decoding: make(chan struct{}, 1)}
 		source := bytes.NewReader(body)
 		ours, theirs := m.NewDecoder(iotest.HalfReader(source)), library.NewDecoder(bytes.NewReader(body))
 		for {
