@@ -331,9 +331,6 @@ func (l *Log) tuneSession(ctx context.Context, c *pgconn.PgConn) error {
 	return nil
 }
 
-// readOnlyRecheck keeps the refused writes of a busy server from flooding a read-only database with new connections.
-const readOnlyRecheck = 2 * time.Second
-
 // recordResult updates the outage and session state with the result of a database call.
 func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 	if hidesRows(err) { // the session's row_security may be older than a policy that allows all rows
@@ -348,11 +345,17 @@ func (l *Log) recordResult(c *pgconn.PgConn, err error) {
 		// Stop using prepared statements. These errors mean that a pooler now shares the sessions.
 		l.privateSessions.Store(false)
 	case code(err) == codeReadOnlyTransaction:
-		// Drop all connections: the address may lead to another primary by now, and a session keeps the setting with which it began.
-		if at := l.readOnlyAt.Load(); at == nil || time.Since(*at) > readOnlyRecheck {
-			_ = c.Close(context.Background())
-			l.pool.Reset()
-		}
+		l.renewConnections(c)
+	}
+}
+
+// renewConnections is called when c turns out to be read-only. The address may lead to another primary by now, and a session keeps
+// the setting with which it began. The pause keeps the refused writes of a busy server from flooding the database with connections.
+func (l *Log) renewConnections(c *pgconn.PgConn) {
+	const pause = 2 * time.Second
+	if at := l.readOnlyAt.Load(); at == nil || time.Since(*at) > pause {
+		_ = c.Close(context.Background())
+		l.pool.Reset()
 	}
 }
 

@@ -104,6 +104,7 @@ func (l *Log) findObstacle(ctx context.Context, c *pgconn.PgConn) error {
 		grant := "GRANT USAGE ON SCHEMA " + l.quoted + " TO " + role
 		return pgclient.Fault{Kind: pgclient.Forbidden, Text: "the role " + role + " may not use the schema " + l.quoted, Statement: grant}
 	case row[4] == "on":
+		defer l.renewConnections(c)
 		return whyReadOnly(ctx, c)
 	case standbys != "":
 		return pgclient.Fault{Kind: pgclient.Unconfirmed, Text: "commits wait for a synchronous standby of Postgres (" + standbys + ") that does not confirm them"}
