@@ -5,7 +5,7 @@
 //	HR1  The result is at least the known revision plus a fixed distance, whatever the clock says.
 //	HR2  The floor rises faster than any store writes. So the floor is above every revision of a store that began at or below it.
 //	HR3  The clock adds less than 2^48. A clock that is far ahead leaves room for millions of restores below 2^53.
-//	HR4  A store may be above the floor, because of HR1 or a wrong clock. The drift then keeps two raises from one revision apart.
+//	HR4  A store may be above the floor, because of HR1 or a wrong clock. A drift with the clock then keeps two raises from one revision apart.
 //	HR5  A raise for a Shown loss is below every restore of the lost history, whatever the clocks say. Two such raises together are
 //	     below half of Revisions, at which all releases take a raise for an operator's recovery.
 //
@@ -37,6 +37,9 @@ const (
 	floorPerMilli  = 250
 	maxFloor       = 1 << 48
 	driftWrapsFrom = Unattended / 4 // the drift is 1 for each millisecond, and wraps after 14 hours
+
+	// A restore of a store that is less than pacedWithin ahead of the floor rises with a fifth of the floor's pace, which outruns any store.
+	pacedWithin, paceDivisor = 5 * Revisions, 5
 )
 
 // Cause says why a store needs a first revision.
@@ -54,14 +57,17 @@ const (
 // First returns the first revision of a store whose clients may have seen the known one. The zero time stands for no clock.
 func First(cause Cause, known int64, now time.Time) int64 {
 	floor := Floor(now)
-	known += floor / floorPerMilli % driftWrapsFrom
+	drift := floor / floorPerMilli % driftWrapsFrom
 	switch cause {
 	case Restored:
-		return max(known+Revisions, floor)
+		if floor > 0 {
+			drift = max(drift, (floor-known+pacedWithin)/paceDivisor)
+		}
+		return max(known+drift+Revisions, floor)
 	case Suspected:
-		return max(known+Unattended, floor)
+		return max(known+drift+Unattended, floor)
 	}
-	return known + Unattended
+	return known + drift + Unattended
 }
 
 // Floor returns the revision that stands for a time. It is 0 if the clock must be wrong. A capped value would put all later

@@ -51,6 +51,17 @@ func TestSecondRaiseIsAboveTheFirst(t *testing.T) {
 	}
 }
 
+// A store has been restored up to three times within minutes. Its snapshot is then restored twice, with 40,000 writes a second between.
+func TestBusyStoreIsRestoredTwiceSoonAfterARestore(t *testing.T) {
+	known := int64(6)
+	for restores := 1; restores <= 3; restores++ {
+		known = First(Restored, known, today)
+		if first, second := First(Restored, known, today.Add(time.Minute)), First(Restored, known, today.Add(2*time.Minute)); second <= first+60*40_000 {
+			t.Errorf("after %d restores, revision %d follows %d", restores, second, first)
+		}
+	}
+}
+
 func TestAbsurdClockLeavesNoTrace(t *testing.T) {
 	assert.Equal(t, First(Restored, 6, year(2100)), 6+Revisions)
 }
