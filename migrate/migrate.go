@@ -136,6 +136,8 @@ type migration struct {
 	allowDamage bool
 	damage      []string
 	hidden      map[int64]bool // revisions missing from a kine source's SQL indexes; older Keelson versions did not copy them
+	// wentBack says why the source may lack revisions that clients have seen. It is "" for a source that cannot.
+	wentBack string
 }
 
 // target is the destination of a migration. Run calls the methods in this order.
@@ -173,7 +175,10 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	defer func() { err = errors.Join(err, dir.Remove()) }()
 	m.dir = dir.Path
 	f, err := m.openFrom(ctx)
-	if err == nil && o.From.Kind == Backup && o.To.Kind != Endpoint && o.To.Kind != Snapshot {
+	if o.From.Kind == Backup {
+		m.wentBack = "the source is a backup"
+	}
+	if err == nil && m.wentBack != "" && o.To.Kind != Endpoint && o.To.Kind != Snapshot {
 		f, err = m.raise(ctx, f)
 	}
 	if err != nil {

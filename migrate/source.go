@@ -93,11 +93,10 @@ func (m *migration) noteOtherMembers(f *etcdfile.File) {
 	}
 }
 
-// raise closes the file of a backup, and returns a copy that is raised and compacted. Unlike a live source, a backup lacks revisions
-// that clients have seen.
+// raise closes the file of a source that may have gone back, and returns a copy that is raised and compacted.
 func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File, error) {
 	defer f.Close() // it is only read
-	c, err := m.summarize(ctx, "reading the backup", f, 0)
+	c, err := m.summarize(ctx, "reading the source", f, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +106,7 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 	}
 	meta.Revision = headroom.First(headroom.Restored, meta.Revision, m.Member.Machine.Now())
 	meta.Compact = meta.Revision
-	m.notes = append(m.notes, fmt.Sprintf("the source is a backup, so its revision %d is raised and compacted: clients list again", f.Meta().Revision))
+	m.notes = append(m.notes, fmt.Sprintf("%s, so its revision %d is raised and compacted: clients list again", m.wentBack, f.Meta().Revision))
 	complete(&meta)
 	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		err := changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
@@ -163,6 +162,17 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	}
 	if lost := loss.Check(store.Index().Alarms()); lost != nil && !m.allowDamage && p == m.From && m.To.Kind != Snapshot {
 		return fmt.Errorf("%w, and a copy would use the lost revisions again: run keelson datastore accept first", lost)
+	}
+	if db, ok := log.(interface {
+		Home(context.Context) (int64, error)
+	}); ok && p == m.From {
+		home, err := db.Home(ctx)
+		if err != nil {
+			return err
+		}
+		if recorded := store.Index().Home().Name; recorded != 0 && recorded != home { // a server would raise it (L6 in package loss)
+			m.wentBack = "the database was promoted or restored while no server ran"
+		}
 	}
 	if p == m.From {
 		m.logEnd = store.Index().End

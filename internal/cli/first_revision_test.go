@@ -11,10 +11,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
 // servesAbove starts a server, and checks that a client which has seen a revision must list again. It returns the revision after 50 writes.
@@ -70,6 +72,26 @@ func TestMigrationFromBackupRaises(t *testing.T) {
 	dir = newPath(t)
 	runLine(t, 0, "equal", "migrate --from snapshot:%s --to dir:%s", file, dir)
 	assert.Equal(t, servesAbove(t, "--data-dir="+dir, 0), 53)
+}
+
+func TestMigrationFromRestoredDumpRaises(t *testing.T) {
+	slow.Test(t)
+	db := pg.RunService(t)
+	write := func() int64 {
+		s := nt.Begin(t, nt.EqualOptions(t, db.URL()))
+		defer func() { assert.OK(t, s.Stop()) }()
+		return nt.Must[*clientv3.PutResponse](t)(nt.ClientAs(t, "", s.Ready(t).Address()).Put(t.Context(), "k", "v")).Header.Revision
+	}
+	write()
+	putBack := db.Dump()
+	seen, dir := write(), newPath(t)
+	runLine(t, 0, "equal", "migrate --from %s --to dir:%s", db.URL(), dir)
+	assert.Equal(t, servesAbove(t, "--data-dir="+dir, 0) < headroom.Revisions, true)
+
+	putBack()
+	dir = newPath(t)
+	runLine(t, 0, "promoted or restored", "migrate --from %s --to dir:%s", db.URL(), dir)
+	servesAbove(t, "--data-dir="+dir, seen+headroom.Revisions)
 }
 
 func TestMigrationOverUsedStoreRaises(t *testing.T) {
