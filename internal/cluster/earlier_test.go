@@ -130,7 +130,7 @@ func TestFirstMemberDoesNotRestoreAlone(t *testing.T) {
 		c := newGrownCluster(t, "--backup-to="+place, "--backup-continuous=1s", "--restore-if-empty")
 		nt.AwaitBackup(t, place, c.revision)
 		c.loseFirst(t, 1, 2)
-		c.begin(t, 0).Waits(t, "this server had a cluster with n")
+		c.begin(t, 0).Waits(t, "the backup is of a cluster with n")
 	})
 }
 

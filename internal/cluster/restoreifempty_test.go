@@ -142,7 +142,7 @@ func TestMemberOfRunningClusterDoesNotRestore(t *testing.T) {
 		c := newBackedCluster(t)
 		c.lose(t, 0)
 		// kubeadm's first member names only itself.
-		c.begin(t, 0, "--initial-cluster=n0="+c.Peers[0]).Waits(t, "calls this server, so its cluster still runs")
+		c.begin(t, 0, "--initial-cluster=n0="+c.Peers[0]).Waits(t, "a member of an earlier store has called this server")
 		_ = c.running[0].Stop()
 		c.begin(t, 0).Waits(t, "still runs with its data")
 

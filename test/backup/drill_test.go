@@ -221,7 +221,7 @@ func TestWrongCredentials(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})
+	n := startWithData(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})
 	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if n.metric(t, "keelson_backup_last_result") != 0 || n.metric(t, made) > 0 {
 		t.Error("a backup succeeded with wrong credentials")
@@ -239,7 +239,7 @@ func TestS3Down(t *testing.T) {
 	if err := p.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s"), Env: p.environ})
+	n := startWithData(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s"), Env: p.environ})
 	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if _, err := pb.NewKVClient(n).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
 		t.Error(err)
@@ -264,7 +264,7 @@ func TestS3Down(t *testing.T) {
 func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
 	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})
+	n := startWithData(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})
 	await.Until(t, "a failed backup", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {
 		t.Fatal(err)

@@ -128,6 +128,16 @@ func start(t *testing.T, o launch.Options) node {
 	return node{s, s.Dial(t)}
 }
 
+// startWithData is like start, but the store has begun in an earlier run. A new one would wait for a destination that cannot be read.
+func startWithData(t *testing.T, o launch.Options) node {
+	t.Helper()
+	o.DataDir = t.TempDir()
+	if err := launch.Run(t, launch.Options{DataDir: o.DataDir}).Stop(); err != nil {
+		t.Fatal(err)
+	}
+	return start(t, o)
+}
+
 // metric returns a value from /metrics, or 0 if the metric is missing or the server is down.
 func (n node) metric(t *testing.T, name string) float64 {
 	t.Helper()

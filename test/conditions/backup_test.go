@@ -91,7 +91,7 @@ func unblock(t *testing.T) operator.Hands {
 var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
 	place := filepath.Join(t.TempDir(), "place")
 	assert.OK(t, os.WriteFile(place, nil, 0o600))
-	s := serve(t, continuous(place)...)
+	s := serveLater(t, continuous(place)...)
 	s.put("k", 1)
 	return situation{server: s, hands: unblock(t)}
 })
@@ -99,7 +99,7 @@ var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
 var _ = bringsAbout(condition.BackupLate, func(t *testing.T) situation {
 	place := filepath.Join(t.TempDir(), "place")
 	assert.OK(t, os.WriteFile(place, nil, 0o600))
-	s := serve(t, scheduled(place)...)
+	s := serveLater(t, scheduled(place)...)
 	s.pass(3 * time.Hour)
 	return situation{server: s, hands: unblock(t)}
 })
@@ -252,13 +252,13 @@ func anotherStore(way int) func(*testing.T) situation {
 	return func(t *testing.T) situation {
 		place := t.TempDir()
 		serve(t, continuous(place)...).backedUp(place).stop()
-		s := serve(t, continuous(place)...)
+		s := serveLater(t, continuous(place)...)
 		s.put("k", 1)
 		return situation{server: s, way: way, choices: map[string]string{"DESTINATION": t.TempDir()}}
 	}
 }
 
-// A server begins empty beside the backup of its former store. The operator first keeps the new store, and then wants the old one back.
+// A server has begun empty, and then gets the backup of its former store. The operator first keeps the new store, and then wants the old one back.
 func TestEmptyBesideFormerStore(t *testing.T) {
 	t.Parallel()
 	for name, flags := range map[condition.Name]func(string, ...string) []string{condition.SeveralStores: continuous, condition.BuriedSnapshot: scheduled} {
@@ -269,6 +269,7 @@ func TestEmptyBesideFormerStore(t *testing.T) {
 			s.start(flags(place)...).ready().awaitStatus(status.sound)
 			s.stop()
 			assert.OK(t, os.RemoveAll(s.DataDir))
+			s.start().ready().stop()
 			plan := s.start(flags(place)...).ready().awaitStatus(func(st status) bool { return st.has(name) }).find(name).Plan
 			hands := situation{server: s}.everyHand()
 			hands[remedy.ActionMoveAway] = moveAway(t)
@@ -313,7 +314,7 @@ var emptyServers = map[condition.Name]func(*testing.T) situation{
 			}
 		}()
 		s := newServer(t).start(continuous(place, "--restore-if-empty")...)
-		return situation{server: s, hands: operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) { first.stop() }}}
+		return situation{server: s, way: 1, hands: operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) { first.stop() }}}
 	},
 	condition.SeveralStores: func(t *testing.T) situation {
 		place, another := t.TempDir(), t.TempDir()

@@ -47,6 +47,14 @@ func newServer(t *testing.T) *server {
 // serve starts a new server, and waits until it serves.
 func serve(t *testing.T, flags ...string) *server { return newServer(t).start(flags...).ready() }
 
+// serveLater is like serve, for a store that gets its flags only after it has begun. It would not begin beside another store's backup,
+// or with a destination that cannot be read.
+func serveLater(t *testing.T, flags ...string) *server {
+	s := serve(t)
+	s.stop()
+	return s.start(flags...).ready()
+}
+
 // cluster starts members, and waits until they serve.
 func cluster(t *testing.T, count int) []*server {
 	return clusterOf(t, slices.Repeat([]string{keelson}, count)...)

@@ -46,7 +46,7 @@ func choosesAnother(t *testing.T) *server {
 	place, _ := formerStore(t, continuous)
 	stores, err := filepath.Glob(filepath.Join(place, "continuous/v1/*"))
 	assert.OK(t, err)
-	s := serve(t, continuous(place)...)
+	s := serveLater(t, continuous(place)...)
 	s.put("own", 1)
 	return s.start(continuous(place, "--restore-if-empty", "--backup-store="+filepath.Base(stores[0]))...).ready()
 }
@@ -110,6 +110,18 @@ var _ = followed(map[string]func(*testing.T){
 	"an empty server stays empty beside snapshots": func(t *testing.T) {
 		place, _ := formerStore(t, scheduled)
 		s := emptyAt(t, place)
+		s.operate("DESTINATION", t.TempDir()).takes(condition.NewerBackup, "you want an empty store")
+		s.isWellWith()
+	},
+	"a server without --restore-if-empty restores its backup": func(t *testing.T) {
+		place, _ := formerStore(t, continuous)
+		s := newServer(t).start(continuous(place)...)
+		s.operate().takes(condition.NewerBackup, "the earlier store is lost")
+		s.isWellWith("former")
+	},
+	"a server without --restore-if-empty begins empty": func(t *testing.T) {
+		place, _ := formerStore(t, continuous)
+		s := newServer(t).start(continuous(place)...)
 		s.operate("DESTINATION", t.TempDir()).takes(condition.NewerBackup, "you want an empty store")
 		s.isWellWith()
 	},

@@ -20,6 +20,7 @@ var firstMoment = time.Date(2027, 1, 1, 4, 0, 0, 0, time.UTC)
 // them, and through all eras and the disasters of a host.
 var knownSetbacks = []string{
 	"all disks are lost", "restore an earlier moment", "restore a snapshot", "a copy uses the same backup", clocksAhead,
+	"all servers start without their data", "the first member starts alone without its data",
 	"the only disk is damaged", "the majority is lost", "two volumes are swapped", "the lone member is lost",
 	"a failover loses writes", "a failover loses writes that one server knows", "the only server that knows of a loss stops",
 	"any server compacts while the backup is unreachable", "the database fills up", "compacted writes exceed the quota",

@@ -37,6 +37,8 @@ type Mark struct {
 	Quiet   time.Duration  `json:"quiet_ns"`
 	Cluster uint64         `json:"cluster,string"`
 	Members []MarkedMember `json:"members"`
+	// Issuer names the CA of the servers' certificates. It is "" without TLS, or if it is unknown.
+	Issuer string `json:"issuer,omitempty"`
 }
 
 // MarkedMember is a server of the store.

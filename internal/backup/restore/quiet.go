@@ -122,7 +122,7 @@ func CheckSilent(ctx context.Context, s *archive.Store, mark archive.Mark, m mac
 	var calls sync.WaitGroup
 	for i, member := range mark.Members {
 		calls.Go(func() {
-			if j := slices.IndexFunc(member.ClientURLs, func(url string) bool { return answers(ctx, url, mark.Cluster, m) }); j >= 0 {
+			if j := slices.IndexFunc(member.ClientURLs, func(url string) bool { return answers(ctx, url, mark, m) }); j >= 0 {
 				living[i] = printable.Escape(member.Name + " at " + member.ClientURLs[j])
 			}
 		})
@@ -134,18 +134,18 @@ func CheckSilent(ctx context.Context, s *archive.Store, mark archive.Mark, m mac
 	return fmt.Errorf("servers that %s names still respond (%s), so %w", s.MarkFile(), strings.Join(living, ", "), ErrInUse)
 }
 
-// answers reports whether a server of the cluster may run at a client URL. The caller has no credentials. So a server that refuses it
-// counts, unless that server has shown another cluster ID.
-func answers(ctx context.Context, url string, cluster uint64, m machine.Machine) bool {
-	var speaksTLS atomic.Bool
-	config := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(tls.ConnectionState) error { // nothing secret is sent
-		speaksTLS.Store(true)
+// answers reports whether a server of the marked store may run at a client URL. The caller has no credentials. So a server that refuses it
+// counts, unless that server has shown another CA or another cluster ID.
+func answers(ctx context.Context, url string, mark archive.Mark, m machine.Machine) bool {
+	var sameCA atomic.Bool
+	config := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error { // nothing secret is sent
+		sameCA.Store(mark.Issuer == "" || mark.Issuer == state.PeerCertificates[0].Issuer.String())
 		return nil
 	}}
 	members, err := peer.Dialing{Machine: m, TLS: config.Clone}.MembersAt(ctx, url)
 	if err == nil {
-		return members.GetHeader().GetClusterId() == cluster
+		return members.GetHeader().GetClusterId() == mark.Cluster
 	}
 	wantsLogin := slices.Contains([]codes.Code{codes.InvalidArgument, codes.Unauthenticated, codes.PermissionDenied}, status.Code(err))
-	return wantsLogin || speaksTLS.Load()
+	return wantsLogin || sameCA.Load()
 }

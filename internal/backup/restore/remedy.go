@@ -328,7 +328,9 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 // StartOver returns the steps that restart all servers without data. They delete nothing.
 func (r Remedies) StartOver() []remedy.Step {
 	steps := append([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData()...)
-	if o := r.Flags; o.BackupContinuous != 0 || o.RestoreIfEmpty {
+	if o := r.Flags; o.BackupSchedule != "" { // no server begins empty beside the old snapshots
+		steps = append(steps, r.Elsewhere()[0])
+	} else if o.BackupContinuous != 0 || o.RestoreIfEmpty {
 		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")).Noting("It is the backup of the old data"))
 	}
 	for _, allow := range r.AllowEmpty() {

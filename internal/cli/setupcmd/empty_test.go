@@ -69,6 +69,28 @@ func TestServerWithoutItsDataWaits(t *testing.T) {
 	}
 }
 
+// All machines are lost, and another store has got the address of one.
+func TestAnotherStoreAtTheOldAddressIsNoMember(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		old, other, backups := inDir(t, "old"), inDir(t, "other"), filepath.Join(t.TempDir(), "backups")
+		old.init("--backup-to", backups).want(t, 0)
+		old.serve()
+		old.client("put", "greeting", "hello")
+		time.Sleep(time.Minute)
+		old.stop()
+		other.address = old.address
+		other.init().want(t, 0)
+		other.serve()
+		other.client("get", "greeting")
+
+		m := inDir(t, "new")
+		m.init("--backup-to", backups, "--ca", old.state+"/pki/ca-and-key.pem").want(t, 0)
+		m.serve()
+		m.wantGreeting()
+	})
+}
+
 // A playbook sets one of three machines up again, as it did the first time. The cluster is idle.
 func TestInitFindsLivingMembers(t *testing.T) {
 	t.Parallel()

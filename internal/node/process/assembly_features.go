@@ -30,6 +30,12 @@ func (a *assembly) configureFeatures() error {
 	}
 	if continuous != nil {
 		continuous.Conditions, continuous.Buried, continuous.Rival = a.conditions, a.remedies.Timeline, a.remedies.Rival
+		continuous.Issuer = func() string {
+			if chain := readCertificates(f.ClientTLS.CertFile); len(chain) > 0 {
+				return chain[0].Issuer.String()
+			}
+			return ""
+		}
 		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place) }
 	}
 	a.features.healing = a.healingOptions(continuous)

@@ -123,7 +123,7 @@ func (s *starter) waysOn(why error, name condition.Name) remedy.Plan {
 			OrIf("you have another backup or a snapshot", remedies.From("BACKUP")...).
 			OrIf(wantEmpty, remedies.AllowEmpty()...)
 	case errors.As(why, new(unreadableError)):
-		return remedy.Do(remedy.PutBack("the destination "+s.restorer.place.String())).OrIf(wantEmpty, beginEmpty...)
+		return remedy.If(wantEmpty, beginEmpty...)
 	case name != "" && !o.RestoreIfEmpty:
 		return remedy.If("the earlier store is lost", remedies.Newest()...).OrIf(wantEmpty, beginEmpty...)
 	case name == condition.BackupInUse:

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	"filippo.io/age"
@@ -69,18 +68,19 @@ func (r *restorer) check() (err error) {
 func (r *restorer) look(ctx context.Context) *start.Backup {
 	store, err := r.listBackup(ctx)
 	b := &start.Backup{Found: store != nil, Unusable: err}
-	if store == nil || err != nil || !r.into.Flags.RestoreIfEmpty {
+	o := r.into.Flags
+	if store == nil || err != nil {
 		return b
 	}
-	b.InUse = r.watch.Check(ctx, store)
-	isSelf := func(m archive.MarkedMember) bool {
-		return slices.ContainsFunc(r.into.Flags.AdvertisePeerURLs.Strings(), func(url string) bool { return slices.Contains(m.PeerURLs, url) })
+	if o.RestoreIfEmpty {
+		b.InUse = r.watch.Check(ctx, store)
+	} else {
+		r.watch.Mark, _ = store.ReadMark(ctx) // the backup holds the server anyway
 	}
-	if members := r.watch.Mark.Members; slices.ContainsFunc(members, isSelf) {
-		for _, m := range members {
-			if !isSelf(m) && m.Name != "" { // a member without a name has never run
-				b.Fellows = append(b.Fellows, printable.Escape(m.Name))
-			}
+	members := r.watch.Mark.Members
+	for _, m := range members {
+		if hasRun := m.Name != ""; hasRun && m.Name != o.Name && len(members) > 1 {
+			b.Fellows = append(b.Fellows, printable.Escape(m.Name))
 		}
 	}
 	return b
@@ -127,7 +127,9 @@ func (r *restorer) listBackup(ctx context.Context) (_ *archive.Store, err error)
 // unreadableError means that a place may hold a backup.
 type unreadableError struct{ error }
 
-func (e unreadableError) Error() string { return "the destination cannot be read: " + e.error.Error() }
+func (e unreadableError) Error() string {
+	return "the destination cannot be read (" + e.error.Error() + "), and may hold a backup. Check its mount, the network and the credentials"
+}
 
 func (e unreadableError) Unwrap() error { return e.error }
 

@@ -216,10 +216,14 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 		f.HasData, err = s.restoreTarget().HasData(ctx)
 		return err
 	}
-	if f.NoFiles {
-		return datastore.AwaitDatabase(ctx, s.logger, look)
+	switch {
+	case !f.NoFiles:
+		return look()
+	case s.host.Connect != nil: // the caller brings the log
+		f.HasData = true
+		return nil
 	}
-	return look()
+	return datastore.AwaitDatabase(ctx, s.logger, look)
 }
 
 // claim locks the --wal-dir, which keeps servers with different data directories from sharing it. It then makes the member directory.

@@ -91,9 +91,9 @@ type Backup struct {
 	// Found is set if there is a continuous backup. Unusable is set if the listing has failed, or shows something else.
 	Found    bool
 	Unusable error
-	// These two are only for RestoreIfEmpty. InUse is set until the backup's store is known to have stopped.
+	// InUse is set until the backup's store is known to have stopped. It is only for RestoreIfEmpty.
 	InUse error
-	// Fellows has the names of that store's other members, if it had this server as a member.
+	// Fellows has the names of that store's members apart from this server, if it had several.
 	Fellows []string
 }
 

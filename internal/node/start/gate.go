@@ -59,16 +59,27 @@ func (f *Facts) gate() Step {
 		return do(AskFounders)
 	}
 	backup, v := cmp.Or(f.Backup, new(Backup)), f.Founders.vacancy()
+	beginsAlone, called := f.HasPeerPort && f.Others == 0, f.Dir.Has(datadir.Called)
 	switch {
 	case f.RestoreIfEmpty && v.joinable != nil: // V4
 		return f.Founders.join(Begin, []Answer{*v.joinable})
+	case beginsAlone && f.Caller != "" && !called:
+		// The calls end when the operator removes this member. It must not begin a store then, not even after a restart.
+		return do(NoteCall)
+	case called && f.Others == 0: // the other founders can speak for themselves
+		return hold(fmt.Errorf("a member of an earlier store has called this server, so that store has data elsewhere. %s. "+
+			"If all its members are gone for good, move %s away", replaceMember, datadir.MemberDir(f.DataDir)))
+	case beginsAlone && len(backup.Fellows) > 0: // V5
+		return hold(fmt.Errorf("the backup is of a cluster with %s, which may have newer data. Start those members. "+
+			"If they have lost their data too, restore all members with keelson restore", strings.Join(backup.Fellows, ", ")))
 	case f.RestoreIfEmpty && backup.Found:
 		return f.mayRestore(v)
 	}
 	return f.mayFound(backup, v)
 }
 
-const replaceMember = "Replace this member (etcdctl member remove, etcdctl member add), and start it with the flags that etcdctl prints"
+const replaceMember = "Replace this member (etcdctl member remove, etcdctl member add), and start it with the flags that etcdctl prints. " +
+	"If the others have no quorum, first see docs/emergencies/no-leader.md"
 
 // mayFound is the part of the gate for a server that restores nothing.
 func (f *Facts) mayFound(backup *Backup, v vacancy) Step {
@@ -81,13 +92,7 @@ func (f *Facts) mayFound(backup *Backup, v vacancy) Step {
 			return do(Begin)
 		}
 	}
-	switch called := f.Dir.Has(datadir.Called); {
-	case f.Caller != "" && f.Others == 0 && !called:
-		// The calls end when the operator removes this member. It must not found a cluster then, not even after a restart.
-		return do(NoteCall)
-	case called:
-		return hold(fmt.Errorf("a member of an earlier store has called this server, so that store has data elsewhere. %s. "+
-			"If all its members are gone for good, remove %s", replaceMember, datadir.Called.In(f.DataDir)))
+	switch {
 	case f.Caller != "" && !f.Founders.areFounding():
 		return hold(fmt.Errorf("a member at %s calls this server, so its cluster still runs. %s. To bootstrap a new cluster instead, stop all its members", f.Caller, replaceMember))
 	case backup.Unusable != nil:
@@ -123,7 +128,7 @@ var ErrHadStore = errors.New("its certificates belong to an earlier store, whose
 // V4. A member joins a running cluster that lists it as a member that has never run, and gets a copy from the leader. So a late member
 // needs no backup, and cannot choose another moment.
 //
-// V5. A server does not restore alone if the backup names it as one of several members. The others may only be down.
+// V5. A server does not restore alone if the backup is of a cluster with several members. The others may only be down.
 //
 // Several members may restore at once. Each lists the backup before it asks the others. A new timeline needs a majority with data,
 // and a member with data never becomes vacant by itself. So a listing that V1 confirms is older than the new timeline, and all those members
@@ -137,9 +142,6 @@ func (f *Facts) mayRestore(v vacancy) Step {
 		return hold(v.obstacle)
 	case f.Caller != "":
 		return hold(fmt.Errorf("a member at %s calls this server, so its cluster still runs. %s", f.Caller, replaceMember))
-	case f.Others == 0 && len(f.Backup.Fellows) > 0:
-		return hold(fmt.Errorf("the backup shows that this server had a cluster with %s, which may have newer data. Start those members. "+
-			"If they have lost their data too, restore all members with keelson restore", strings.Join(f.Backup.Fellows, ", ")))
 	case !f.Founders.VacantMajority():
 		all := f.Others + 1
 		return hold(fmt.Errorf("the cluster may still run: %d of its %d members must say that they have no data, and these do not: %s. Start them with --restore-if-empty", all/2+1, all, silent))

@@ -34,6 +34,9 @@ func (s *Shipper) keepMarking(ctx context.Context) {
 		if !isIdle && time.Since(markedAt) < maxMarkAge && reflect.DeepEqual(mark.Members, marked) {
 			continue
 		}
+		if s.opts.Issuer != nil {
+			mark.Issuer = s.opts.Issuer()
+		}
 		marked, markedAt = mark.Members, time.Now()
 		if err := archive.PutMark(ctx, s.opts.Place, id, mark); err != nil && ctx.Err() == nil {
 			// The members are written again when the uploads have resumed. The uploader reports a place that is away.

@@ -41,6 +41,8 @@ type Options struct {
 	Buried     func(archive.StoreID, archive.TimelineID) remedy.Plan
 	// Rival returns the plan for a place to which a clone writes too. Optional.
 	Rival func(place string) remedy.Plan
+	// Issuer returns archive.Mark.Issuer. Optional.
+	Issuer func() string
 	// Chosen is the store that --restore-if-empty was given, or 0.
 	Chosen archive.StoreID
 	// NewStore is the ID for a store that has none yet. Optional: see uploader.identify.
