@@ -290,7 +290,9 @@ func (s *starter) enterState(ctx context.Context) error {
 	case start.Member, start.Recovering:
 		return nil
 	case start.Beginning:
-		s.waiting.report("the server has no data, and looks for an earlier store")
+		if f.HasBackup { // the destination may hang
+			s.waiting.report("the server has no data, and looks for a backup")
+		}
 		return s.listen(ctx)
 	}
 	if f.Claimed = false; s.walDir != nil { // the operator may now work on the files
@@ -455,7 +457,9 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 	s.leaveState()
 	f.Admission = step.Admission
 	s.forget()
-	s.waiting.report("the server is starting")
+	if s.waiting.reason.Load() != nil {
+		s.waiting.report("the server is starting")
+	}
 	return nil
 }
 

@@ -49,7 +49,7 @@ type bucket struct {
 	outage  outage
 	ended   chan struct{} // closed when the outage ends
 	struck  int           // requests that the current outage has made fail
-	changes int           // all requests that write or remove
+	changes int           // the requests that write or remove, apart from those for the mark
 	late    []*http.Request
 	// latency is added to each request. downloads counts the GETs of objects.
 	latency   atomic.Int64
@@ -147,7 +147,9 @@ func (b *bucket) admit(r *http.Request) (outage, <-chan struct{}) {
 	o := b.outage
 	switch {
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
-		b.changes++
+		if !strings.Contains(r.URL.Path, "/running/") {
+			b.changes++
+		}
 	case o == delays || o == losesAnswer:
 		o = works
 	}

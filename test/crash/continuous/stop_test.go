@@ -52,7 +52,7 @@ func stopShipperLast(t *testing.T, s store) {
 	assert.OK(t, last.Stop())
 }
 
-// A store that does not change costs no uploads.
+// A store that does not change uploads nothing but its mark.
 func TestIdle(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*testing.T, *bucket, ...string) store{"alone": alone, "cluster": cluster, "postgres": twoOnPostgres} {
