@@ -302,8 +302,8 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 		if len(ev.Value) > 0 {
 			s.cache.put(ev.Position, ev.Value)
 		}
-		if ev.Prev.Position != 0 {
-			s.cache.retire(ev.Prev.Position)
+		if ev.Prev().Position != 0 {
+			s.cache.retire(ev.Prev().Position)
 		}
 	}
 	old := s.index.Load()

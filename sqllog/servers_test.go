@@ -189,7 +189,7 @@ func (c *workload) finish() {
 		s.checkPublished()
 		s.checkSame(c.servers[0])
 		if !slices.EqualFunc(s.events, c.servers[0].events, func(a, b *mvcc.Event) bool {
-			return a.Key == b.Key && a.Version == b.Version && a.Prev == b.Prev && string(a.Value) == string(b.Value)
+			return a.Key == b.Key && a.Version == b.Version && a.Prev() == b.Prev() && string(a.Value) == string(b.Value)
 		}) {
 			c.t.Error("two servers have published different events")
 		}

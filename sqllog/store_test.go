@@ -453,7 +453,7 @@ func testHistory(t *testing.T, start starter) {
 			t.Fatalf("from %d: %d events in %d slices, want %d", from, len(got), calls, len(want))
 		}
 		for i := range got {
-			if got[i].Key != want[i].Key || got[i].Version != want[i].Version || got[i].Prev != want[i].Prev || string(got[i].Value) != string(want[i].Value) {
+			if got[i].Key != want[i].Key || got[i].Version != want[i].Version || got[i].Prev() != want[i].Prev() || string(got[i].Value) != string(want[i].Value) {
 				t.Fatalf("event %d: %+v, want %+v", i, got[i], want[i])
 			}
 		}

@@ -175,7 +175,7 @@ func mayRelax(request any) bool {
 func (s *strictness) allows(class keyClass, ev *mvcc.Event) bool {
 	switch class {
 	case heartbeatKey:
-		return ev.Prev.Position != 0 && !ev.Tombstone()
+		return ev.Prev().Position != 0 && !ev.Tombstone()
 	case leaseKey:
 		before, name := s.holders[ev.Key], kubeobject.Peek(ev.Value).LeaseHolder()
 		if name == "" {
@@ -183,7 +183,7 @@ func (s *strictness) allows(class keyClass, ev *mvcc.Event) bool {
 			return false
 		}
 		s.holders[ev.Key] = holder{name, ev.Position}
-		return before == holder{name, ev.Prev.Position}
+		return before == holder{name, ev.Prev().Position}
 	}
 	return class == relaxedKey
 }

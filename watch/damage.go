@@ -79,7 +79,7 @@ func (s *Stream) Damaged(r *Response, rest []Response, err error) ([]Response, b
 	if s.watchers[w.ID] == w { // otherwise the client has cancelled w, and gets a confirmation
 		h.detach(w)
 		w.ended = true
-		first = append(first, *cancelDamaged(w, e.Main, damage.Value{Key: e.Key, Revision: e.Prev.Main}))
+		first = append(first, *cancelDamaged(w, e.Main, damage.Value{Key: e.Key, Revision: e.Prev().Main}))
 	}
 	return append(first, rest...), true
 }

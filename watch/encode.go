@@ -54,10 +54,10 @@ const partBytes = 256 << 10
 //   - At or above the compact revision, PrevValue returns ok == false. The event is then sent without prev_kv.
 //   - Below the compact revision, PrevValue returns drivers.ErrScrubbed. The caller must then call Compacted.
 func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool, err error) {
-	if e.Prev.Size == 0 {
+	if e.Prev().Size == 0 {
 		return nil, true, nil
 	}
-	got, err := s.hub.store.Values(ctx, []int64{e.Prev.Position})
+	got, err := s.hub.store.Values(ctx, []int64{e.Prev().Position})
 	switch {
 	case errors.Is(err, drivers.ErrScrubbed) && s.hub.store.Index().Compact <= e.Main:
 		return nil, false, nil
@@ -79,8 +79,8 @@ const prefetchBatch, prefetchSize = 256, 16 << 10
 func (h *Hub) prefetch(ctx context.Context, events []*Event) {
 	var positions []int64
 	for _, e := range events {
-		if e.Prev.Size > 0 && e.Prev.Size <= prefetchSize && e.prev.Load() == nil {
-			positions = append(positions, e.Prev.Position)
+		if e.Prev().Size > 0 && e.Prev().Size <= prefetchSize && e.prev.Load() == nil {
+			positions = append(positions, e.Prev().Position)
 		}
 	}
 	if len(positions) > 1 {

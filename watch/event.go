@@ -20,7 +20,7 @@ type Event struct {
 
 func (e *Event) withoutPrev() *Event {
 	c := *e.Event
-	c.Prev = mvcc.Version{}
+	c.Replaces = nil
 	return &Event{Event: &c}
 }
 
@@ -30,8 +30,8 @@ func (e *Event) cost() int { return len(e.Key) + len(e.Value) + 256 }
 // size returns the bytes of the keys and values that a watcher gets.
 func (e *Event) size(prevKV bool) int64 {
 	size := int64(len(e.Key) + len(e.Value))
-	if prevKV && e.Prev.Main != 0 {
-		size += int64(len(e.Key)) + int64(e.Prev.Size)
+	if prevKV && e.Prev().Main != 0 {
+		size += int64(len(e.Key)) + int64(e.Prev().Size)
 	}
 	return size
 }
@@ -48,7 +48,7 @@ const (
 // concatenated. The result is shared and must not be modified.
 // The callback fetches the previous value. If the callback is nil, prev_kv is omitted.
 func (e *Event) Encode(prevValue func() (value []byte, ok bool, err error)) ([]byte, error) {
-	cached, withPrev := &e.plain, prevValue != nil && e.Prev.Main != 0
+	cached, withPrev := &e.plain, prevValue != nil && e.Prev().Main != 0
 	if withPrev {
 		cached = &e.prev
 	}
@@ -89,7 +89,7 @@ func (e *Event) encode(withPrev bool, prevValue []byte) []byte {
 	size += 1 + protowire.SizeBytes(kv)
 	prev := 0
 	if withPrev {
-		prev = mvcc.KeyValueSize(e.Key, &e.Prev, len(prevValue))
+		prev = mvcc.KeyValueSize(e.Key, e.Replaces, len(prevValue))
 		size += 1 + protowire.SizeBytes(prev)
 	}
 	b := make([]byte, 0, 1+protowire.SizeBytes(size))
@@ -104,7 +104,7 @@ func (e *Event) encode(withPrev bool, prevValue []byte) []byte {
 	if withPrev {
 		b = append(b, tagPrevKV)
 		b = binary.AppendUvarint(b, uint64(prev))
-		b = mvcc.AppendKeyValue(b, e.Key, &e.Prev, prevValue)
+		b = mvcc.AppendKeyValue(b, e.Key, e.Replaces, prevValue)
 	}
 	return b
 }

@@ -8,7 +8,7 @@ import (
 
 // One stream reads a previous value slowly. Another stream encodes the same event meanwhile, and both get the same copy.
 func TestSlowReadStopsNoOtherStream(t *testing.T) {
-	e := &Event{Event: &mvcc.Event{Key: "k", Prev: mvcc.Version{Main: 1}}}
+	e := &Event{Event: &mvcc.Event{Key: "k", Replaces: &mvcc.Version{Main: 1}}}
 	read := func() ([]byte, bool, error) { return []byte("old"), true, nil }
 	var fast []byte
 	slow, err := e.Encode(func() (_ []byte, _ bool, err error) {

@@ -15,7 +15,8 @@ type queued struct {
 }
 
 // enqueue queues either all the given events for w, or none. If the stream has any room, enqueue queues them all, even if that exceeds
-// Options.StreamBytes. If the stream is already full, enqueue returns false. Hub.mu must be held.
+// Options.StreamBytes. If the stream is already full, enqueue returns false. Hub.mu must be held. The stream may keep the
+// slice, and append to it.
 //
 // The last argument is the revision for the response header. For past events, pass the hub's current revision, as etcd does. For new
 // events, pass 0: the response then has the revision of its last event.
@@ -31,11 +32,16 @@ func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	}
 	for _, e := range events {
 		if s.bytes += e.cost(); w.PrevKV {
-			s.prevBytes += int64(e.Prev.Size)
+			s.prevBytes += int64(e.Prev().Size)
 		}
 	}
 	s.hub.stats.Events += int64(len(events))
-	w.pending, w.header = append(w.pending, events...), max(w.header, header)
+	if len(w.pending) == 0 {
+		w.pending = events
+	} else {
+		w.pending = append(w.pending, events...)
+	}
+	w.header = max(w.header, header)
 	w.told = max(w.told, events[len(events)-1].Main)
 	if !w.queued {
 		w.queued = true

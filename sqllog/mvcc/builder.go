@@ -195,7 +195,9 @@ func (b *Builder) change(key string, v Version, value []byte) *Version {
 		if old.Version != nil {
 			// As in etcd, Prev is the version before this revision, even if the revision changed the key twice.
 			if prev := old.at(v.Main - 1); prev != nil && !prev.Tombstone() {
-				ev.Prev = *prev
+				if ev.Replaces = prev; prev != old.Version {
+					ev.Replaces = new(*prev)
+				}
 			}
 		}
 		b.events = append(b.events, ev)

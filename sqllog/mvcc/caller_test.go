@@ -59,7 +59,7 @@ func TestEventsOfAnEntry(t *testing.T) {
 		got, err := events(e, int64(i+2))
 		assert.OK(t, err)
 		assert.Equal(t, len(got), []int{1, 1, 2}[i])
-		assert.Equal(t, got[0].Prev.Main, []int64{0, 0, 2}[i])
+		assert.Equal(t, got[0].Prev().Main, []int64{0, 0, 2}[i])
 		got, err = events(e, int64(i+3))
 		assert.OK(t, err)
 		assert.Equal(t, len(got), 0)

@@ -145,7 +145,7 @@ func TestManyDeletes(t *testing.T) {
 		t.Fatalf("got %v, want all keys deleted in one revision", got)
 	}
 	for i, ev := range b.Events() {
-		if ev.Main != n+2 || int(ev.Sub) != i || ev.Prev.Main == 0 {
+		if ev.Main != n+2 || int(ev.Sub) != i || ev.Prev().Main == 0 {
 			t.Fatalf("event %d is %+v, want the delete's revision, the event's number as Sub, and a Prev", i, ev)
 		}
 	}

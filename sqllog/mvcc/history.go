@@ -2,8 +2,9 @@ package mvcc
 
 import "github.com/keelson-io/keelson/drivers"
 
-// Events returns the key changes in the entry e. It returns none if the entry's revision is below the argument "from". It sets Event.Prev
-// if the index has the key's previous version. It returns *drivers.DamagedValues if a change lacks its value (Entry.Damaged).
+// Events returns the key changes in the entry e. It returns none if the entry's revision is below the argument "from". It sets
+// Event.Replaces if the index has the key's previous version. It returns *drivers.DamagedValues if a change lacks its value
+// (Entry.Damaged).
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {
@@ -37,7 +38,7 @@ func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 func (ix *Index) event(key string, v Version, value []byte) *Event {
 	ev := &Event{Key: key, Value: value, Version: v}
 	if prev := ix.PrevVersion(key, v.Main); prev != nil {
-		ev.Prev = *prev
+		ev.Replaces = new(*prev)
 	}
 	return ev
 }

@@ -547,8 +547,8 @@ func checkEvents(t *testing.T, b *Builder, after int64, m *model) {
 			t.Fatalf("event %+v, the model has %q %+v", ev, w.key, w.v)
 		}
 		prev := m.at(w.key, w.v.main-1)
-		if (ev.Prev.Main == 0) != (prev == nil) || prev != nil && ev.Prev.Main != prev.main {
-			t.Fatalf("event %+v replaces %+v, in the model %+v", ev.Version, ev.Prev, prev)
+		if (ev.Prev().Main == 0) != (prev == nil) || prev != nil && ev.Prev().Main != prev.main {
+			t.Fatalf("event %+v replaces %+v, in the model %+v", ev.Version, ev.Prev(), prev)
 		}
 	}
 }

@@ -56,6 +56,15 @@ type Event struct {
 	Key   string
 	Value []byte
 	Version
-	// Prev is the previous version. It is zero if the key did not exist, or if that version is no longer known.
-	Prev Version
+	// Replaces is the previous version. It is nil if the key did not exist, or if that version is no longer known. It must not point
+	// into a list of older versions: the event would then keep the whole list in memory after a compaction.
+	Replaces *Version
+}
+
+// Prev returns the previous version, or the zero Version if Event.Replaces is nil.
+func (e *Event) Prev() Version {
+	if e.Replaces == nil {
+		return Version{}
+	}
+	return *e.Replaces
 }

@@ -188,7 +188,7 @@ func (s *Standby) writesAfter(ctx context.Context, revision int64) (writes []*st
 	err := s.store.History(ctx, ix, max(revision, ix.Compact)+1, func(events []*mvcc.Event) bool {
 		for _, e := range events {
 			listed := len(writes) > 0 && writes[len(writes)-1].Revision == e.Main
-			if !listed && (!e.Tombstone() || e.Prev.Lease == 0) {
+			if !listed && (!e.Tombstone() || e.Prev().Lease == 0) {
 				writes = append(writes, &standbypb.Write{Revision: e.Main, Key: []byte(fmt.Sprintf("%.200s", e.Key))})
 			}
 		}

@@ -54,7 +54,7 @@ func (w *world) write(key, value string, version int64) {
 	w.rev++
 	e := &mvcc.Event{Key: key, Value: []byte(value), Main: w.rev, Size: int32(len(value)), Count: version}
 	if version != 1 {
-		e.Prev = mvcc.Version{Size: e.Size, Count: 1}
+		e.Replaces = &mvcc.Version{Size: e.Size, Count: 1}
 	}
 	w.Observe(sqllog.Update{Kind: sqllog.Committed, Events: []*mvcc.Event{e}})
 }
@@ -195,7 +195,7 @@ func TestGrowth(t *testing.T) {
 	} {
 		simtime.Test(t, func(t *testing.T) {
 			w := newWorld(t)
-			e := &mvcc.Event{Key: "k", Size: int32(c.size), Count: c.version, Prev: mvcc.Version{Size: int32(c.size)}}
+			e := &mvcc.Event{Key: "k", Size: int32(c.size), Count: c.version, Replaces: &mvcc.Version{Size: int32(c.size)}}
 			for second := 1; second <= 700; second++ {
 				compacts := c.compacts && second%300 == 0
 				if compacts {

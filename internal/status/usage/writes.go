@@ -45,7 +45,7 @@ func (c *writeCounts) add(o writeCounts) {
 }
 
 func countsOf(e *mvcc.Event) writeCounts {
-	c := writeCounts{writes: 1, bytes: int64(len(e.Key)) + int64(e.Size), live: int64(e.Size - e.Prev.Size)}
+	c := writeCounts{writes: 1, bytes: int64(len(e.Key)) + int64(e.Size), live: int64(e.Size - e.Prev().Size)}
 	switch e.Count {
 	case 0:
 		c.deletes, c.live = 1, c.live-int64(len(e.Key))
