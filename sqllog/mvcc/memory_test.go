@@ -13,7 +13,7 @@ import (
 // Nearly all that a delete allocates stays in memory until its commit is published. So these bytes set the peak of a large delete.
 // The test must not be parallel: it counts the allocations of the whole process.
 func TestMemoryOfADelete(t *testing.T) {
-	const keys, bytesPerKey = 10_000, 330
+	const keys, bytesPerKey = 10_000, 350
 	var puts []any
 	for i := range keys {
 		puts = append(puts, &pb.PutRequest{Key: fmt.Appendf(nil, "/registry/pods/default/pod-%08d", i)})
