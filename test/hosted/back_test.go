@@ -16,6 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -219,8 +220,8 @@ func TestCatalogGoesBack(t *testing.T) {
 		}
 		m.awaitConditions()
 		m.wantRefused("red", "paused", "deleted", "purged", "late")
-		if revision := m.mustPut(1, "successor"); revision != 2 {
-			m.t.Errorf("no write was lost, but the revision is %d", revision)
+		if revision := m.mustPut(1, "successor"); revision < headroom.Unattended {
+			m.t.Errorf("no host has watched the store go back, but its revision is only %d", revision)
 		}
 		m.wantShown("accept red", "no loss to accept")
 	})

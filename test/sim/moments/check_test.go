@@ -125,7 +125,13 @@ func TestEras(t *testing.T) {
 		era(older, 5, "a timeline of another era")
 		s.command("restore", "--to=3", "--data-dir="+restored)
 		era(restored, 3, "a timeline of another era")
-		era(t.TempDir(), 3, "a moment by its time") // another store
+
+		// Another store does not begin beside this backup, so it begins elsewhere.
+		own, other := s.flags[0], t.TempDir()
+		s.flags[0] = "--backup-to=s3://backups/elsewhere"
+		s.start(other)()
+		s.flags[0] = own
+		era(other, 3, "a moment by its time")
 	})
 }
 
