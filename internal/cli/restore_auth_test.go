@@ -56,6 +56,32 @@ func TestRestoreOfAnOldTimelineAsksBeforeItOpensTheStore(t *testing.T) {
 	runLine(t, 0, "", "restore --from %s --dry-run", place)
 }
 
+func TestRestoreOfAnOldSnapshotAsksBeforeItOpensTheStore(t *testing.T) {
+	snapshots, continuous := t.TempDir(), t.TempDir()
+	c, stop := serveBackedUp(t, t.TempDir(), continuous)
+	endpoint := c.Endpoints()[0]
+	nt.AwaitBackup(t, continuous, etcdtest.Create(t, c, "a", "v"))
+	var older []string
+	for _, place := range []string{snapshots, continuous} {
+		runLine(t, 0, "", "backup --backup-to %s --endpoints %s", place, endpoint)
+		file := nt.Must[[]string](t)(filepath.Glob(place + "/*.db"))[0]
+		runLine(t, 0, "", "restore --from %s --dry-run", file)
+		older = append(older, file)
+	}
+	nt.Users(t, endpoint)
+	nt.AwaitBackup(t, continuous, etcdtest.Create(t, nt.ClientAs(t, "root", endpoint), "b", "v"))
+	runLine(t, 0, "", "backup --backup-to %s --endpoints %s --user root:root", snapshots, endpoint)
+	assert.OK(t, stop())
+	for _, file := range older {
+		dir := newPath(t)
+		runLine(t, 1, opensStore, "restore --from %s --data-dir %s", file, dir)
+		runLine(t, 0, "", "restore --from %s --data-dir %s --yes", file, dir)
+		runLine(t, 1, opensStore, "init --dir %s --address %s --from %s --dry-run", newPath(t), nt.FreeURL(t)[len("http://"):], file)
+		runLine(t, 0, "", "snapshot restore %s --data-dir %s", file, newPath(t))
+	}
+	runLine(t, 0, "", "restore --from %s --dry-run", snapshots)
+}
+
 func TestStoreRestoreAsksBeforeItOpensTheStore(t *testing.T) {
 	slow.Test(t)
 	place := t.TempDir()

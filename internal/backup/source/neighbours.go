@@ -82,8 +82,28 @@ func (s *Source) lookBeside(ctx context.Context, o Options) {
 	}
 	folder, _ := path.Split(o.Name)
 	o.Name = cmp.Or(folder, ".")
+	s.folder = o
 	found, err := listHistories(ctx, o)
 	s.addNeighbours(o.Name, found, err)
+}
+
+// authBeside reports whether the newest snapshot in s.folder, or the end of its continuous backup, has authentication on.
+func (s *Source) authBeside(ctx context.Context) bool {
+	hasAuth := func(kind Kind, name string) bool {
+		other, err := Find(ctx, Options{Name: name, Kind: kind, Access: s.folder.Access, Identities: s.folder.Identities, TempDir: s.folder.TempDir})
+		if err != nil {
+			return false
+		}
+		defer other.Close()
+		return other.hasAuthAt(ctx, Moment{})
+	}
+	place, err := OpenPlace(s.folder)
+	if err != nil {
+		return false
+	}
+	all, _ := Snapshots(ctx, place) // lookBeside has reported the error
+	last, _, _ := ChooseSnapshot(ctx, place, all)
+	return len(all) > 0 && last.Name() != path.Base(s.Name) && hasAuth(Snapshot, place.String()+last.Name()) || hasAuth(Continuous, s.folder.Name)
 }
 
 // notePassedOver tells the user of the neighbour that has gone furthest beyond a snapshot with the given lineage.

@@ -34,7 +34,7 @@ func FromFile(file *etcdfile.File, name string) *Source {
 	}
 	first := max(m.Compact, 0)
 	return &Source{
-		Name: name, Noun: "snapshot", Fixed: true, kind: s,
+		Name: name, Noun: "snapshot", Fixed: true, File: file, kind: s,
 		Histories: []History{{Name: "the snapshot", Reached: m.Revision}},
 		Spans:     []Span{{First: Point{Revision: first}, Last: Point{Revision: m.Revision}, Bases: []int64{first}}},
 	}

@@ -64,16 +64,19 @@ type Source struct {
 	Notes []string
 	// Fixed is set if the name in Options always stands for the same newest moment.
 	Fixed bool
+	// File is set if the source is a snapshot, or a member's database.
+	File *etcdfile.File
 	// Histories has all that the store is known to have gone through, also what cannot be opened.
 	Histories []History
 	// Spans has the stretches that can be opened, the newest first.
 	Spans []Span
-	// KeepAuth makes Open refuse a moment that has authentication off, if the newest moment has it on, or if HadAuth is set.
+	// KeepAuth makes Open refuse a moment that has authentication off, if the newest moment or a neighbour has it on, or if HadAuth is set.
 	// The caller sets both. HadAuth says that the store which it replaces has authentication on.
 	KeepAuth, HadAuth bool
 
 	kind       kind
 	neighbours []History // the part of Histories that Options.Neighbours has added
+	folder     Options   // for the place of a scheduled snapshot, with Options.Neighbours
 }
 
 // kind is what differs between the kinds of sources.
@@ -110,23 +113,27 @@ var ErrNoAuth = errors.New("the store has authentication on, but the restored da
 
 // Open returns the store at a moment. The caller must close the State before the Source.
 func (s *Source) Open(ctx context.Context, at Moment) (*State, error) {
-	needAuth := s.KeepAuth && s.HadAuth
 	var last Moment // it names the newest of several timelines, because Options.Timeline may have chosen another
 	if n := len(s.Spans); n > 0 && s.Spans[0].Timeline != s.Spans[n-1].Timeline {
 		last.Timeline = s.Spans[0].Timeline
 	}
-	if s.KeepAuth && !needAuth && at != last {
-		// A newest moment that cannot be read is no obstacle, because that is a usual reason to restore an earlier one.
-		if newest, err := s.OpenSince(ctx, last, 0); err == nil {
-			needAuth = newest.hasAuth(ctx)
-			_ = newest.Close() // it was only read
-		}
-	}
+	needAuth := s.KeepAuth && (s.HadAuth || at != last && s.hasAuthAt(ctx, last))
 	state, err := s.OpenSince(ctx, at, 0)
-	if err == nil && needAuth && !state.hasAuth(ctx) && state.unreadable == nil {
+	askNeighbours := s.KeepAuth && s.folder.Name != "" // they may need a download, so they are asked last
+	if err == nil && (needAuth || askNeighbours) && !state.hasAuth(ctx) && state.unreadable == nil && (needAuth || s.authBeside(ctx)) {
 		return nil, errors.Join(ErrNoAuth, state.Close())
 	}
 	return state, err
+}
+
+// hasAuthAt reports false if the moment cannot be read, because that is a usual reason to restore an earlier one.
+func (s *Source) hasAuthAt(ctx context.Context, at Moment) bool {
+	state, err := s.OpenSince(ctx, at, 0)
+	if err != nil {
+		return false
+	}
+	defer state.Close()
+	return state.hasAuth(ctx)
 }
 
 // OpenSince is like Open. The log of the State has the changes from an earlier revision on, as far as the source has them.
