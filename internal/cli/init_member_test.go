@@ -1,0 +1,31 @@
+package cli
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
+)
+
+// A member that lagged has a consistent database, so nothing in the file shows the missing writes.
+func TestInitRefusesTheDatabaseOfOneMember(t *testing.T) {
+	snapshotOf := func(members ...etcdfile.Member) string {
+		path := newPath(t)
+		w := nt.Must[*etcdfile.Writer](t)(etcdfile.Create(path))
+		assert.OK(t, errors.Join(w.Finish(&etcdfile.Meta{Compact: -1, Members: members}), w.Close(), etcdfile.AppendHash(path)))
+		return path
+	}
+	initFrom := func(code int, says, from string) {
+		t.Helper()
+		runLine(t, code, says, "init --dir %s --address %s --skip-hash-check --from %s", newPath(t), nt.FreeURL(t)[len("http://"):], from)
+	}
+	snapshot := snapshotOf(etcdfile.Member{ID: 1}, etcdfile.Member{ID: 2}, etcdfile.Member{ID: 3})
+	database := withoutHash(t, snapshot)
+	initFrom(1, "one of 3 members", database)
+	initFrom(0, "", database+" --yes")
+	initFrom(0, "", snapshot)
+	initFrom(0, "", withoutHash(t, snapshotOf(etcdfile.Member{ID: 1})))
+	runLine(t, 0, "", "snapshot restore %s --skip-hash-check --data-dir %s", database, newPath(t))
+}
