@@ -278,7 +278,7 @@ func (f *flags) ours(o *Options) {
 		"each put, for 'keelson history'. Deletes record that name even without this flag. Use the same value on all servers. "+
 		"Once you have used this flag, Keelson 0.1 can no longer open the store or be a member of the cluster.")
 	f.boolean(&o.MetricsNamePrefixes, "metrics-name-prefixes", "Show key prefixes in /metrics even if authentication is enabled, "+
-		"or if the metrics port is less protected than the client port.")
+		"if the metrics port is less protected than the client port, or if --enable-grpc-gateway is off.")
 	f.duration(&o.PatrolInterval, "patrol-interval", "How often the server slowly reads the whole store in the background, to detect corruption. "+
 		"The first scan begins 5 minutes after the start. 0: never.")
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")

@@ -135,6 +135,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		server:         serverOptionsOf(&a.opts, a.host),
 		web:            a.webOptions(o.Shared.Answers),
 		enableGateway:  a.opts.EnableGRPCGateway,
+		openToBrowsers: protectionOf(a.opts.ClientTLS, a.opts.ListenClientURLs) <= thisMachine,
 		guardedMetrics: protectionOf(a.opts.ClientTLS, a.opts.ListenMetricsURLs) >= protectionOf(a.opts.ClientTLS, a.opts.ListenClientURLs),
 		limits:         o.Limits,
 		bugReport:      a.bugReport(&o),

@@ -38,17 +38,21 @@ func TestWeakerMetricsPortNamesNoPrefix(t *testing.T) {
 		return named
 	}
 	for _, c := range []struct {
-		clients, metrics string
-		asked, want      bool
+		clients, metrics     string
+		gateway, asked, want bool
 	}{
-		{"https", "http", false, false},
-		{"unix", "http", false, false},
-		{"https", "http", true, true},
-		{"https", "https", false, true},
-		{"http", "http", false, true},
+		{"https", "http", true, false, false},
+		{"unix", "http", true, false, false},
+		{"https", "http", true, true, true},
+		{"https", "https", true, false, true},
+		{"http", "http", true, false, true},
+		{"https", "https", false, false, true},
+		{"http", "http", false, false, false}, // a web page can read the metrics, but no key
+		{"http", "http", false, true, true},
 	} {
 		clients, metrics := c.clients+"://"+ports.Address(t), c.metrics+"://"+ports.Address(t)
 		args := []string{"--data-dir=" + t.TempDir(), "--listen-metrics-urls=" + metrics, fmt.Sprint("--metrics-name-prefixes=", c.asked)}
+		args = append(args, fmt.Sprint("--enable-grpc-gateway=", c.gateway))
 		var client clientv3.Config
 		switch c.clients {
 		case "unix":
@@ -65,8 +69,8 @@ func TestWeakerMetricsPortNamesNoPrefix(t *testing.T) {
 		if got := names(metrics); got != c.want {
 			t.Errorf("%+v: the metrics port names the prefix: %v", c, got)
 		}
-		if c.clients != "unix" && !names(clients) {
-			t.Errorf("%+v: the client port hides the prefix", c)
+		if want := c.want || c.gateway; c.clients != "unix" && names(clients) != want {
+			t.Errorf("%+v: the client port names the prefix: %v", c, !want)
 		}
 		assert.OK(t, s.Stop())
 	}

@@ -23,6 +23,7 @@ type front struct {
 	server         listen.ServerOptions // for each endpoint
 	web            httpapi.Options      // without the gateway
 	enableGateway  bool
+	openToBrowsers bool // a web page can reach a client URL
 	guardedMetrics bool // the metrics URLs are as protected as the client URLs
 	limits         store.Limits
 	bugReport      bugreportpb.BugReportServer
@@ -63,7 +64,10 @@ func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 	if f.enableGateway {
 		f.web.Gateway = f.gateway
 	}
-	if f.web.ClientPage = f.store.Prefixes.ForClients(f.metrics); f.guardedMetrics {
+	if f.enableGateway || !f.openToBrowsers { // otherwise a web page could read the prefixes, although it can read no key
+		f.web.ClientPage = f.store.Prefixes.ForClients(f.metrics)
+	}
+	if f.guardedMetrics {
 		f.web.MetricsPage = f.web.ClientPage
 	}
 	web, err := httpapi.New(f.web)

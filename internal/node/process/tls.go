@@ -72,9 +72,10 @@ func (s tlsSettings) forClients(urls []url.URL) (*listen.TLS, error) {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
+const anybody, thisMachine, socketUsers, certified = 0, 1, 2, 3
+
 // protectionOf ranks the least protected of the URLs. A higher rank lets fewer connect.
 func protectionOf(t config.TLS, urls config.URLs) int {
-	const anybody, thisMachine, socketUsers, certified = 0, 1, 2, 3
 	least := certified
 	for _, u := range urls {
 		switch {

@@ -192,7 +192,7 @@ func TestCompaction(t *testing.T) {
 	assert.OK(t, err)
 }
 
-// kine has no JSON API, which any web page could call on a loopback address. Its metrics port, which is open to all, names no keys.
+// kine has no JSON API, which any web page could call on a loopback address. Its metrics, which anybody can read, name no keys.
 func TestShowsNoKeysOverHTTP(t *testing.T) {
 	clients, metrics, log, done := ports.Address(t), ports.Address(t), new(testlog.Log), make(chan error, 1)
 	go func() {
@@ -210,7 +210,10 @@ func TestShowsNoKeysOverHTTP(t *testing.T) {
 	if got := read(http.Post("http://"+clients+"/v3/kv/range", "text/plain", strings.NewReader(`{"key": "dGVuYW50L2s="}`))); !strings.HasPrefix(got, "404") {
 		t.Errorf("a JSON request gets %s", got)
 	}
-	if got := read(http.Get("http://" + metrics + "/metrics")); strings.Contains(got, "tenant") || !strings.Contains(got, `keelson_prefix_keys{prefix="all"`) {
-		t.Error("the metrics name the prefix, or lack the total")
+	for port, address := range map[string]string{"client": clients, "metrics": metrics} {
+		got := read(http.Get("http://" + address + "/metrics"))
+		if strings.Contains(got, "tenant") || !strings.Contains(got, `keelson_prefix_keys{prefix="all"`) {
+			t.Errorf("the metrics on the %s port name the prefix, or lack the total", port)
+		}
 	}
 }
