@@ -132,8 +132,10 @@ func (r *firstRoot) attempt(ctx context.Context, hash []byte) error {
 	switch ix, err := r.Data.Linearizable(ctx); {
 	case err != nil || ix.AuthEnabled():
 		return err
+	case ix.User(mvcc.RootName) != nil && ix.User(mvcc.RootName).Options.GetNoPassword():
+		return errors.New("the user root exists without a password: restart without the flag, run 'etcdctl user delete root', and add the flag again")
 	case ix.User(mvcc.RootName) != nil && !r.rootHasPassword(ix):
-		return errors.New("the user root exists with another password, or with none: put root's password into the file, and restart this server")
+		return errors.New("the user root exists with another password: put it into the file, or restart without the flag and run 'etcdctl user delete root'")
 	}
 	if err := r.mayEnableAuth(ctx); err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -94,6 +95,25 @@ func TestFirstRootNeverChangesAPassword(t *testing.T) {
 
 	s = beginMember(t, m, 0, rootFlag(t, "other"))
 	assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
+}
+
+// No file can have the password of such a root, and "user passwd" does not give it one.
+func TestFirstRootNamesAWayOnIfRootHasNoPassword(t *testing.T) {
+	t.Parallel()
+	m, flag, ctx := nt.NewMembers(t, 1), rootFlag(t, "root"), await.Context(t)
+	s := beginMember(t, m, 0)
+	_, err := nt.ClientAs(t, "", s.Ready(t).Address()).UserAddWithOptions(ctx, "root", "", &clientv3.UserAddOptions{NoPassword: true})
+	assert.OK(t, errors.Join(err, s.Stop()))
+
+	s = beginMember(t, m, 0, flag)
+	awaitLog(t, s, "the user root exists")
+	assert.OK(t, errors.Join(s.Log.Has("etcdctl user delete root"), s.Stop()))
+	assert.Equal(t, strings.Contains(s.Log.String(), "into the file"), false)
+
+	s = beginMember(t, m, 0)
+	_, err = nt.ClientAs(t, "", s.Ready(t).Address()).UserDelete(ctx, "root")
+	assert.OK(t, errors.Join(err, s.Stop()))
+	awaitLog(t, beginMember(t, m, 0, flag), inForce)
 }
 
 func TestFirstRootOnAStoreWithARole(t *testing.T) {
