@@ -39,6 +39,7 @@ func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.
 
 // added is like committed, for a request that makes the store grow.
 func added[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (none R, _ error) {
+	s.scrubOldRoles(ctx)
 	if err := s.checkQuota(ctx, otherGrowth(kvOverhead+proto.Size(request))); err != nil {
 		return none, err
 	}
@@ -214,6 +215,7 @@ func (s *authServer) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGran
 }
 
 func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {
+	s.scrubOldRoles(ctx)
 	return committed[*pb.AuthRoleRevokePermissionResponse](ctx, s.Server, r)
 }
 

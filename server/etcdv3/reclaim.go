@@ -39,3 +39,12 @@ func (s *Server) reclaim(ctx context.Context, need int64) bool {
 	s.quota.measured.Store(size)
 	return size+need < s.opts.QuotaBytes-s.opts.QuotaBytes/reclaimPart
 }
+
+// scrubOldRoles keeps the changes of a large role from outrunning the scrubs. Only a Reclaimer would shrink again at the quota.
+func (s *Server) scrubOldRoles(ctx context.Context) {
+	if _, shrinks := s.opts.Backend.(Reclaimer); !shrinks && s.opts.Store.Index().MuchGarbage() {
+		ctx, cancel := context.WithTimeout(ctx, time.Second) // a snapshot or a large compaction may hold the scrub up
+		defer cancel()
+		_ = s.opts.Compactor.Finish(ctx) // the compactor tries again
+	}
+}

@@ -171,12 +171,13 @@ func (ix *Index) Versions() (n, bytes int64) {
 // Garbage returns the number of superseded entries other than puts and deletes.
 func (ix *Index) Garbage() int { return ix.garbage.size() }
 
-// GarbageBytes returns the size of the large ones among those entries.
-func (ix *Index) GarbageBytes() (bytes int64) {
+// MuchGarbage reports whether those entries are so large that they are worth a scrub of their own.
+func (ix *Index) MuchGarbage() bool {
+	var bytes int64
 	for h := ix.garbage; h != nil; h = h.below {
 		for _, f := range h.freed {
 			bytes += f.Size
 		}
 	}
-	return bytes
+	return bytes > 1<<20
 }

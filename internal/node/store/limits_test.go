@@ -134,6 +134,25 @@ func TestOldRolesAreScrubbed(t *testing.T) {
 	})
 }
 
+// Changes of a large role must not outrun the scrubs of its old versions.
+func TestOldRolesDoNotFillQuota(t *testing.T) {
+	slow.Test(t)
+	address, ctx := nt.ServeNode(t, "--quota-backend-bytes=12000000"), await.Context(t)
+	c := etcdtest.Client(t, clientv3.Config{Endpoints: []string{address}})
+	grant := func(key string) {
+		nt.Must[*clientv3.AuthRoleGrantPermissionResponse](t)(c.RoleGrantPermission(ctx, "r", key, "", clientv3.PermissionType(clientv3.PermRead)))
+	}
+	nt.Must[*clientv3.AuthRoleAddResponse](t)(c.RoleAdd(ctx, "r"))
+	grant(strings.Repeat("k", 1<<20))
+	for i := range 100 {
+		grant(fmt.Sprint(i))
+	}
+	for i := range 100 {
+		nt.Must[*clientv3.AuthRoleRevokePermissionResponse](t)(c.RoleRevokePermission(ctx, "r", fmt.Sprint(i), ""))
+	}
+	etcdtest.Create(t, c, "k", "v")
+}
+
 // The server does not hold all previous values of a large delete at once, if the client can join fragments. Other clients get the
 // revision in one message, as etcd guarantees.
 func TestLargeRevisionIsSentInParts(t *testing.T) {

@@ -36,9 +36,6 @@ func (s *Store) tellWatchers(u sqllog.Update) {
 	}
 }
 
-// muchGarbage is the size of old users and roles that is worth a scrub of its own.
-const muchGarbage = 1 << 20
-
 // notifyBackgroundTasks passes an update to the lessor, the compactor and the other servers.
 func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	switch {
@@ -53,7 +50,7 @@ func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 		s.Lessor.Changed(u.Index, nil) // a running lessor removes another server's Rest
 	}
 	// Each change of a user or role stores all of it again. A series of grants would fill the quota before the next regular scrub.
-	if u.Compacted || u.AuthAt > 0 && u.Index.GarbageBytes() > muchGarbage {
+	if u.Compacted || u.AuthAt > 0 && u.Index.MuchGarbage() {
 		s.Compactor.Compacted()
 	}
 	wait.Nudge(s.updated)
