@@ -231,12 +231,12 @@ func (s *Store) readFailed(ctx context.Context, err error) error {
 const probeRoom = 64 << 10
 
 // Probe tests whether the log works again, by appending an entry that changes no data. If the last read failed, Probe also reads
-// an entry.
+// an entry. If the log is read-only but can be read, the error is drivers.ErrReadOnly without ErrStorage.
 func (s *Store) Probe(ctx context.Context) error {
 	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: probeRoom}, probeRoom); {
 	case errors.Is(err, drivers.ErrNotLeader):
 		s.failure.Store(nil) // a follower does not append, so an old write error no longer matters
-	case err != nil:
+	case err != nil && !errors.Is(err, drivers.ErrReadOnly):
 		return err
 	}
 	if s.unreadable.Load() == nil {

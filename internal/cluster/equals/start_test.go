@@ -86,7 +86,7 @@ func TestReadOnlyDatabase(t *testing.T) {
 	t.Parallel()
 	db, ctx := pg.Run(t, pg.Options{}), await.Context(t)
 	set := func(value string) { assert.OK(t, db.Set(ctx, "default_transaction_read_only", value)) }
-	_, first := nt.StartEqual(t, db.URL("postgres"))
+	n, first := nt.StartEqual(t, db.URL("postgres"))
 	etcdtest.Create(t, first, "k", "v")
 	set("on")
 	_, err := first.Put(ctx, "k", "refused")
@@ -94,6 +94,7 @@ func TestReadOnlyDatabase(t *testing.T) {
 	_, second := nt.StartEqual(t, db.URL("postgres"), "--name=second")
 	assert.Equal(t, etcdtest.Get(t, first, "k"), "v")
 	assert.Equal(t, etcdtest.Get(t, second, "k"), "v")
+	assert.OK(t, n.Store().LinearizableRead(ctx)) // or all pods would leave their Service
 	set("off")
 	etcdtest.Create(t, second, "later", "v")
 }

@@ -48,7 +48,9 @@ func (s *Store) LinearizableRead(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		err = s.healthy(ctx)
+		if err = s.healthy(ctx); s.raft == nil && errors.Is(err, drivers.ErrReadOnly) && !errors.Is(err, sqllog.ErrStorage) {
+			err = nil // only writes fail, and they do so on all servers of the database
+		}
 	}
 	if err == nil && s.opts.Relay != nil {
 		return s.opts.Relay.Serves()
