@@ -90,8 +90,9 @@ type Group struct {
 	lossPlan   remedy.Plan
 	seen       loss.Seen
 	forgetful  bool
-	epoch      uint64      // in which the log's home was last recorded
-	diverged   chan func() // gets the argument of Diverged
+	home       atomic.Int64 // the last home that this server has tried to record
+	epoch      uint64       // in which the log's home was last recorded
+	diverged   chan func()  // gets the argument of Diverged
 
 	// The next three fields are nil for a store in memory.
 	db        Remote

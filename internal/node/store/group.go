@@ -139,6 +139,8 @@ type Equals interface {
 	UpdateMember(ctx context.Context, peerURLs []string) error
 	// Tenure returns how often this server has taken charge.
 	Tenure() uint64
+	// BeforeRevision is like sqllog.Options.BeforeRevision.
+	BeforeRevision(context.Context) error
 	// Lost implements sqllog.Options.Lost.
 	Lost([]mvcc.Alarm) error
 	// Diverged is called once if the log has lost writes. The group takes this server off the list of servers, and calls recorded when

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -104,6 +105,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		leases.Keeper = g.InCharge
 		data.Peers = g.Peers()
 		data.Lost = g.Lost
+		data.BeforeRevision = func(ctx context.Context) error { return cmp.Or(g.BeforeRevision(ctx), s.beforeRevision(ctx)) }
 		if db := g.Database(); db != nil {
 			leases.Polled = db.Polled
 		}
