@@ -24,8 +24,10 @@ func TestSettingsOfRunningServer(t *testing.T) {
 	stop := func() {}
 	for _, name := range []string{"former", "current"} {
 		stop()
-		stop = m.serve("http://"+ports.Address(t), flags+" --data-dir "+name)
+		stop = m.serve("http://"+ports.Address(t), "--data-dir "+name) // it would not begin beside the other's backup
 		m.await("put /"+name+" v --local", 0)
+		stop()
+		stop = m.serve("http://"+ports.Address(t), flags+" --data-dir "+name)
 		m.await("history / --local --from-backup", 0, "/"+name)
 	}
 	for _, spelling := range []string{"--local --from", "--from --local", "--local --from place"} {
