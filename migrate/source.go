@@ -170,7 +170,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		if err != nil {
 			return err
 		}
-		if recorded := store.Index().Home().Name; recorded != 0 && recorded != home { // a server would raise it (L6 in package loss)
+		if recorded := store.Index().Home().Name; recorded != 0 && recorded != home { // a server would raise this store at its start
 			m.wentBack = "the database was promoted or restored while no server ran"
 		}
 	}
