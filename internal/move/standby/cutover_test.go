@@ -330,6 +330,10 @@ func cutoverUnderLoad(t *testing.T) {
 	standbys, stopStandby := start(standbyOf(sources[0])) // the others are found by their advertised URLs
 	await.Until(t, "the copy", func() bool { return standbys[0].record().Phase == mvcc.Following })
 	leader := standbys[slices.IndexFunc(standbys, func(s *server) bool { return s.Group.InCharge() })]
+	for _, s := range standbys { // the last one has only just started, and its first put waits for the source
+		_, err := s.tryPut("ready", "v", 0)
+		assert.OK(t, err)
+	}
 
 	loaded, stop := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
