@@ -158,11 +158,15 @@ func (w *world) rotateCA() {
 }
 
 // emptyFirstInJoin starts the first machine without its data while it is cut off, at any moment of the cluster's growth. Once another
-// machine has been admitted, it must neither found nor restore a cluster.
+// machine has been admitted, it must not restore a cluster. It must never found an empty one.
 func (w *world) emptyFirstInJoin() {
 	w.resizeTo(1)
 	first, size := w.nodes[0], w.plan.sizes()[1]
 	newcomers := w.nodes[1:size]
+	var uploaded mark
+	if w.plan.restoreIfEmpty {
+		uploaded = w.uploadedMark(first)
+	}
 	kept := w.mark(first)
 	each(newcomers, func(n *node) { n.admitted.Store(false) })
 	admitted := func() bool { return slices.ContainsFunc(newcomers, func(n *node) bool { return n.admitted.Load() }) }
@@ -182,19 +186,27 @@ func (w *world) emptyFirstInJoin() {
 	meet := w.isolate(first)
 	w.withinWrite(first, func() { first.change(func() { first.disabled = true }); first.crash(simdisk.PowerCut)() })
 	repair()
+	w.founded.Store(false)
 	putBack := w.images([]*node{first})
 	first.wipe()
 	first.enable()
-	if within(2*time.Minute, func() bool { return first.store() != nil }) {
-		w.fail(promiseNoEmptyStore, "%s begins a second cluster", first)
-	}
-	if admitted() {
+	switch begins := within(2*time.Minute, func() bool { return first.store() != nil }); {
+	case begins && admitted():
+		w.fail(promiseOneHistory, "%s begins a second cluster, although another machine was admitted to the first", first)
+	case begins && !w.plan.restoreIfEmpty:
+		w.fail(promiseNoEmptyStore, "%s has begun an empty store", first)
+	case begins: // no other machine has ever had the data, so it restores its backup
+		if !w.contents(first).has(uploaded) {
+			w.fail(promiseNoEmptyStore, "%s has begun a store without %s of its backup", first, uploaded.key)
+		}
+	case admitted():
 		w.reach(pathFirstWaits)
 	}
 	if _, err := w.tryMark(newcomers[0]); err != nil { // the others cannot do without its data
 		putBack()
 		first.enable()
 	}
+	w.founded.Store(true)
 	meet()
 	calm()
 	operator.Wait()
