@@ -65,6 +65,8 @@ type Cluster struct {
 	port    peerPort
 	rivalry *rivalry
 	reports *removalReports
+	// strangers has the callers that checkStrangers must look into. It is nil unless this server has begun its store empty.
+	strangers chan uint64
 
 	clientURLs func() []string
 	whenLoaded func(context.Context, *Cluster) error
@@ -243,7 +245,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
 			return nil, err
 		}
-		net := c.network(id, c.removedBy, c.reportedDataLoss)
+		net := c.network(id, c.removedBy, c.reportedDataLoss, func() bool { return c.hasPublished(id.Member) })
 		c.membersChanged(ix)
 		return net, c.initialCheck(ctx)
 	})
@@ -263,8 +265,8 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	if err != nil {
 		return err
 	}
-	if !c.needsPeerPort(ix) {
-		return c.watchForEarlier(ctx)
+	if err := c.watchForEarlier(ctx, ix); err != nil || !c.needsPeerPort(ix) {
+		return err
 	}
 	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.port.bind)
 }

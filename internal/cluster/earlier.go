@@ -4,18 +4,27 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"sync/atomic"
+	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file is for a server that has founded an empty store alone. It may be the first member of a cluster, and have lost its data while
-// the others were down. Its flags then give it the old IDs, and only a call of those members reveals the mistake.
+// This file is for a server that has founded an empty store. It may be a member of a cluster, and have lost its data while the members
+// with data were down. Its flags then give it the old IDs, and only a call of those members reveals the mistake. There are two proofs:
+//
+//   - A member with data calls, although this store has never had another member.
+//   - A member calls whose own store has its client URLs, and a later linearizable read of this store has neither those URLs nor the
+//     member's removal. The caller has applied an entry that this cluster has never committed.
+//
+// A restored store is meant to replace the earlier one, and so is a forced one. Neither gives way. With --peers, IDs are random.
 
 const (
 	foundedText = "This server has begun its store empty. It stops serving if a member of an earlier store with the same cluster ID calls it.\n"
@@ -31,29 +40,71 @@ func NoteCall(dataDir string) error {
 	return datadir.WriteFile(path, []byte(calledText))
 }
 
-// watchForEarlier listens on the peer port of such a server, until peerPort.bind takes the port over. It refuses all calls, because
-// the port may lack the authentication of the client port. A restored store does not listen: it is meant to replace the earlier one.
-func (c *Cluster) watchForEarlier(ctx context.Context) error {
-	if founded, err := datadir.Exists(datadir.Founded.In(c.flags.DataDir)); !founded || !c.flags.HasPeerPort {
+// watchForEarlier prepares both proofs. A server that is alone listens on its peer port, until peerPort.bind takes the port over. It
+// refuses all calls, because the port may lack the authentication of the client port.
+func (c *Cluster) watchForEarlier(ctx context.Context, ix *mvcc.Index) error {
+	note := datadir.Founded.In(c.flags.DataDir)
+	switch founded, err := datadir.Exists(note); {
+	case !founded || !c.flags.HasPeerPort:
 		return err
+	case c.forcing != nil || c.manager != nil:
+		return datadir.Remove(note)
 	}
-	var noted atomic.Bool
-	giveWay := func(cluster uint64) {
-		if cluster != c.Self().Cluster || noted.Swap(true) { // a stray peer of another cluster must not stop this one
-			return
+	c.strangers = make(chan uint64, 16)
+	if c.needsPeerPort(ix) {
+		return nil
+	}
+	giveWay := sync.OnceFunc(func() { c.giveWay(ctx, 0) })
+	called := func(cluster uint64) {
+		if cluster == c.Self().Cluster { // a stray peer of another cluster must not stop this one
+			giveWay()
 		}
-		var why error = &start.Transition{To: start.Beginning, Why: "a member of an earlier store calls this server"}
-		if err := NoteCall(c.flags.DataDir); err != nil {
-			why = fmt.Errorf("%v, so this member must not serve: %w", why, err)
-		}
-		c.end(why)
 	}
 	refusal := status.Error(codes.Unavailable, c.flags.Name+" is the only member of its cluster")
-	w, err := openWaiter(context.WithoutCancel(ctx), Options{Listen: c.port.listen, Logger: c.logger}, &Waiter{called: giveWay}, refusal)
+	w, err := openWaiter(context.WithoutCancel(ctx), Options{Listen: c.port.listen, Logger: c.logger}, &Waiter{called: called}, refusal)
 	if err != nil {
 		c.logger.Warn("the peer port cannot be opened, so calls of an earlier cluster would go unnoticed", "error", err)
 		return nil
 	}
 	c.port.unwatch = w.Close
 	return nil
+}
+
+// noteStranger is called for each call of a member that has published its client URLs. Usually this member only lags if it lacks them.
+func (c *Cluster) noteStranger(id uint64) {
+	if !c.hasPublished(id) {
+		select {
+		case c.strangers <- id:
+		default:
+		}
+	}
+}
+
+// checkStrangers makes the second proof. The calls are admitted meanwhile, because the read may need the caller for its quorum.
+func (c *Cluster) checkStrangers(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case id := <-c.strangers:
+			for _, err := c.store.Linearizable(ctx); err != nil; _, err = c.store.Linearizable(ctx) {
+				if !wait.Sleep(ctx, memberRetry) {
+					return nil
+				}
+			}
+			if !c.hasPublished(id) && !c.store.Index().Removed(id) { // in this order, because the member may be removed meanwhile
+				c.giveWay(ctx, time.Second) // the other founders are called too, and their reads need this member
+			}
+		}
+	}
+}
+
+// giveWay keeps this server from serving after a restart, and stops it after a delay.
+func (c *Cluster) giveWay(ctx context.Context, delay time.Duration) {
+	var why error = &start.Transition{To: start.Beginning, Why: "a member of an earlier store calls this server"}
+	if err := NoteCall(c.flags.DataDir); err != nil {
+		why = fmt.Errorf("%v, so this member must not serve: %w", why, err)
+	}
+	wait.Sleep(ctx, delay)
+	c.end(why)
 }

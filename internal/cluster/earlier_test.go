@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
@@ -107,6 +109,76 @@ func TestFounderStopsWhenEarlierMemberCalls(t *testing.T) {
 
 		assert.OK(t, os.Remove(datadir.Called.In(c.Dir[0])))
 		c.begin(t, 0).Ready(t)
+	})
+}
+
+// Two of three founders lose their data while the third is down. Either history may be the longer one when the third returns.
+func TestFoundersStopWhenEarlierMemberCalls(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ before, after int }{{1, 1}, {50, 1}, {1, 50}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			t.Parallel()
+			bubble.Test(t, func(t *testing.T) {
+				m := nt.NewMembers(t, 3)
+				begin := func(i int) *nt.Starting {
+					return nt.Begin(t, nt.Must[config.Options](t)(m.Options(i, config.ClusterStateNew)))
+				}
+				serve := func(prefix string, writes int, running ...*nt.Starting) []*nt.Starting {
+					for _, s := range running {
+						s.Ready(t)
+					}
+					client := nt.ClientAs(t, "", m.Clients[0])
+					for i := range writes {
+						etcdtest.Create(t, client, fmt.Sprint(prefix, i), "v")
+					}
+					time.Sleep(5 * time.Second)
+					return running
+				}
+				for _, s := range serve("old", c.before, begin(0), begin(1), begin(2)) {
+					assert.OK(t, s.Stop())
+				}
+				assert.OK(t, errors.Join(os.RemoveAll(m.Dir[0]), os.RemoveAll(m.Dir[1])))
+				founders := serve("new", c.after, begin(0), begin(1)) // nothing shows the earlier store
+
+				earlier := begin(2)
+				time.Sleep(time.Minute)
+				for i, s := range founders {
+					if err := s.Stop(); !errors.As(err, new(*start.Transition)) {
+						t.Fatalf("founder %d has ended with %v", i, err)
+					}
+				}
+				_ = earlier.Stop()
+				begin(0).Waits(t, "this server has begun an empty store")
+
+				// The earlier member has kept its data whole.
+				nt.Begin(t, nt.Must[config.Options](t)(m.Options(2, config.ClusterStateNew, "--force-new-cluster"))).Ready(t)
+				keys, err := nt.ClientAs(t, "", m.Clients[2]).Get(t.Context(), "", clientv3.WithPrefix())
+				assert.OK(t, err)
+				assert.Equal(t, len(keys.Kvs), c.before)
+				assert.Equal(t, string(keys.Kvs[0].Key), "old0")
+			})
+		})
+	}
+}
+
+// A founder that was down has missed the first start of another. It only lags, and needs that member for its quorum.
+func TestLateFounderIsNoEarlierMember(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		m := nt.NewMembers(t, 3)
+		begin := func(i int) *nt.Starting {
+			return nt.Begin(t, nt.Must[config.Options](t)(m.Options(i, config.ClusterStateNew)))
+		}
+		first, second := begin(0), begin(1)
+		first.Ready(t)
+		second.Ready(t)
+		assert.OK(t, second.Stop())
+		begin(2).Ready(t)
+		assert.OK(t, first.Stop())
+
+		begin(1).Ready(t)
+		time.Sleep(time.Minute)
+		etcdtest.Create(t, nt.ClientAs(t, "", m.Clients[1]), "k", "v")
 	})
 }
 

@@ -20,6 +20,11 @@ import (
 
 // bootstrap carries out the part of a step that comes before the log is opened.
 func (c *Cluster) bootstrap(ctx context.Context, o raft.Options, step start.Step) error {
+	if step.Action == start.Found && c.flags.HasPeerPort {
+		if err := datadir.WriteFile(datadir.Founded.In(c.flags.DataDir), []byte(foundedText)); err != nil {
+			return err
+		}
+	}
 	switch {
 	case step.Action == start.Join:
 		return c.join(o, step.Admission)
@@ -49,9 +54,6 @@ func (c *Cluster) join(o raft.Options, a *peerspb.Admission) error {
 // Unlike Cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 	id, err := founder(ctx, c.flags.Founding)
-	if err == nil && c.flags.HasPeerPort {
-		err = datadir.WriteFile(datadir.Founded.In(c.flags.DataDir), []byte(foundedText))
-	}
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 }
 
 func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) (started bool) {
-	for _, task := range []store.Task{c.run, c.pollMembers, c.detectNoLeader, c.abandonOldLeaders, c.compareMembers, c.watchRivals} {
+	for _, task := range []store.Task{c.run, c.pollMembers, c.detectNoLeader, c.abandonOldLeaders, c.compareMembers, c.watchRivals, c.checkStrangers} {
 		spawn(task)
 	}
 	// The old members of a forced cluster must not be served as if they were still in it.

@@ -137,13 +137,13 @@ func (l *links) connections() *peer.Network {
 }
 
 // network connects this member to the others.
-func (l *links) network(id raft.Identity, removedBy, lostData func(by uint64)) raft.Network {
+func (l *links) network(id raft.Identity, removedBy, lostData func(by uint64), published func() bool) raft.Network {
 	net := peer.NewNetwork(peer.NetworkOptions{
 		Machine: l.dialing.Machine,
 		Count:   l.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: l.dialing.TLS, LocalAddr: l.dialing.LocalAddr, Logger: l.logger,
 		Unreachable: l.log.Unreachable, Refused: l.log.Refused, SnapshotLost: l.log.SnapshotLost, Removed: removedBy,
-		AwaitsFirstEntry: l.log.AwaitsFirstEntry, LostData: lostData,
+		AwaitsFirstEntry: l.log.AwaitsFirstEntry, LostData: lostData, Published: published,
 	})
 	l.mu.Lock()
 	l.net = net

@@ -26,6 +26,7 @@ func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 
 func (n *Network) withState(who caller) caller {
 	who.noEntries = n.o.AwaitsFirstEntry != nil && n.o.AwaitsFirstEntry()
+	who.published = n.o.Published != nil && n.o.Published()
 	return who
 }
 

@@ -28,6 +28,8 @@ type GuardOptions struct {
 	HadEntries func(id uint64) bool
 	// Deprecated: use HadEntries.
 	Begun func(id uint64) bool
+	// Published is called for each admitted call of a member whose own store has its client URLs. It must not block. Optional.
+	Published func(id uint64)
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
 	// Seen is called when a member opens a message stream, which shows that the member is up. Seen must not block. Optional.
@@ -101,6 +103,9 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	}
 	if c.noEntries && g.o.HadEntries != nil && g.o.HadEntries(c.from) {
 		return c, refuse(peerpb.Refusal_BEGUN, "%x has been here before", c.from)
+	}
+	if c.published && g.o.Published != nil {
+		g.o.Published(c.from)
 	}
 	g.count(ctx, c.from)
 	return c, nil

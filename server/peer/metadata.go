@@ -14,8 +14,9 @@ const (
 	keyCluster   = "keelson-cluster-id"
 	keyFrom      = "keelson-from"
 	keyTo        = "keelson-to"
-	keyOrigin    = "keelson-origin"  // left out if it is 0
-	keyNoEntries = "keelson-unbegun" // present if the caller has never had a Raft entry
+	keyOrigin    = "keelson-origin"    // left out if it is 0
+	keyNoEntries = "keelson-unbegun"   // present if the caller has never had a Raft entry
+	keyPublished = "keelson-published" // present if the caller's own store has the client URLs that it has published
 )
 
 // keyAbilities is a header of the MemberList response. It lists the features that this member has and older versions lack.
@@ -32,6 +33,7 @@ type caller struct {
 	cluster, from, to uint64
 	origin            uint64
 	noEntries         bool
+	published         bool
 }
 
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
@@ -47,8 +49,12 @@ func (c caller) attach(ctx context.Context) context.Context {
 	md.Set(keyTo, hex(c.to))
 	md.Delete(keyOrigin)
 	md.Delete(keyNoEntries)
+	md.Delete(keyPublished)
 	if c.noEntries {
 		md.Set(keyNoEntries, "1")
+	}
+	if c.published {
+		md.Set(keyPublished, "1")
 	}
 	if c.origin != 0 {
 		md.Set(keyOrigin, hex(c.origin))
@@ -75,6 +81,7 @@ func readCaller(ctx context.Context) (caller, bool, error) {
 	case 0:
 		var err error
 		c.noEntries = len(metadata.ValueFromIncomingContext(ctx, keyNoEntries)) > 0
+		c.published = len(metadata.ValueFromIncomingContext(ctx, keyPublished)) > 0
 		c.origin, err = readOrigin(metadata.ValueFromIncomingContext(ctx, keyOrigin))
 		return c, true, err
 	case 3:
