@@ -34,7 +34,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
-// keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry.
+// keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
+// and keelson-published if its own store has its client URLs.
 type PeerClient interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Message, Pulse], error)
@@ -139,7 +140,8 @@ func (c *peerClient) Hashes(ctx context.Context, in *HashesRequest, opts ...grpc
 // for forward compatibility.
 //
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
-// keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry.
+// keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
+// and keelson-published if its own store has its client URLs.
 type PeerServer interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(grpc.BidiStreamingServer[Message, Pulse]) error
