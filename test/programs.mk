@@ -46,7 +46,7 @@ compile-release: tools nfpm ## Build nfpm and the image's programs ahead of test
 	GO=$(GO) deploy/tools/image --root
 
 # The released versions, oldest first. Every later version must open their stores.
-RELEASED := 20a2900 26e47f8 f08451f0 d69cb284 65f42a83
+RELEASED := 20a2900 26e47f8 f08451f0 d69cb284 65f42a83 2a0a8647
 
 .PHONY: released
 released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.

@@ -16,7 +16,7 @@ var released = flag.String("released", "", "the binary of a released version, fo
 const fileOff = "KEELSON_KINE_FILE=off"
 
 // releases has the commits of 0.1, 0.2 and so on. Later ones are not listed.
-var releases = []string{"20a2900", "26e47f8", "f08451f0", "d69cb284", "65f42a83"}
+var releases = []string{"20a2900", "26e47f8", "f08451f0", "d69cb284", "65f42a83", "2a0a8647"}
 
 // needs skips the test unless the released version is at least 0.minor.
 func needs(t *testing.T, minor int, what string) {
@@ -105,7 +105,26 @@ func TestVersionsDroppedFileStaysEmpty(t *testing.T) {
 	s.elsewhere().refuses("its rows were dropped")
 }
 
+// Since 0.6 the file has the current keys. So this version restores a copy that the released version has kept, with or without its store.
+func TestVersionsCopyIsRestored(t *testing.T) {
+	needs(t, 6, "current file")
+	eachEnding(t, func(t *testing.T, end func(*server)) {
+		s := underReleased(t, (*server).stop)
+		s.elsewhere().serve(keelson).write(5).stop()
+		backup, backedUp := s.backUp(), s.clone()
+		s.serve(*released).write(20).stop() // a stop updates the file, so the copy is older
+		end(s.serve(*released).write(5))
+		s.putBack(backup)
+		s.values = backedUp.values // the revision must not go back
+		s.serve(keelson).write(5).stop()
+		assert.Equal(t, len(s.setAside()), 1)
+	})
+}
+
 func TestVersionsOldCopy(t *testing.T) {
+	if !isBefore(6) {
+		t.Skip("a copy of the file is a backup since 0.6: see TestVersionsCopyIsRestored")
+	}
 	needs(t, 2, "command kine")
 	eachEnding(t, func(t *testing.T, end func(*server)) {
 		s := underReleased(t, (*server).stop)

@@ -96,13 +96,25 @@ func TestVersionsAsKine(t *testing.T) {
 	k.run(*released, "kine", "release", "--endpoint="+k.URL)
 	wantReleased()
 
-	// Without a downgrade, the released command leaves the view. This version takes the table over again, or releases it.
+	// Without a downgrade, the command of 0.6 removes the view. An older one leaves it, and this version then takes the table over again, or
+	// releases it.
 	for range 2 {
 		_, stopCurrent = k.serve(current, "/again")
 		stopCurrent()
 		k.run(*released, "kine", "release", "--endpoint="+k.URL)
-		k.WantNoCopy(t)
+		if knowsView() {
+			wantReleased()
+		} else {
+			k.WantNoCopy(t)
+		}
 	}
-	k.run(current, "kine", "release", "--endpoint="+k.URL)
-	wantReleased()
+	if !knowsView() {
+		k.run(current, "kine", "release", "--endpoint="+k.URL)
+		wantReleased()
+	}
+}
+
+// knowsView reports whether the released version is 0.6 or later. Those seal kine's table with a view.
+func knowsView() bool {
+	return recent() && !strings.HasSuffix(*released, "d69cb284") && !strings.HasSuffix(*released, "65f42a83")
 }
