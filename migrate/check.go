@@ -189,6 +189,8 @@ func (s *comparer) renewed() bool {
 		return true
 	case counts[outdated] > 0:
 		return false // the store has the source's revisions, but not its last values: it may come from an earlier state of the source
+	case counts[equal] == len(s.keys):
+		return false // a lower revision then means that the source has gone on, for example with a delete
 	}
 	return s.Current < s.Revision || counts[equal] == 0 && counts[different]+counts[recreated] > 0
 }

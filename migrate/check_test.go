@@ -93,3 +93,16 @@ func TestCheck(t *testing.T) {
 		}
 	}
 }
+
+// The store has a lower revision than its source, but that is no sign of new revisions: the source went on after the migration.
+func TestCheckFindsALaterDelete(t *testing.T) {
+	a, b := put{2, 2, "/a", "a"}, put{3, 3, "/b", "b"}
+	got, err := Check(t.Context(), Options{
+		From:   Place{Kind: Snapshot, Where: storeFile(t, -1, 4, a, b, put{4, 0, "/b", ""})},
+		To:     Place{Kind: Snapshot, Where: storeFile(t, -1, 3, a, b)},
+		Logger: quiet(),
+	})
+	if !errors.Is(err, ErrDiffers) || fmt.Sprint(got.Extra) != "[/b]" {
+		t.Errorf("got %+v and %v, want the extra key /b", got, err)
+	}
+}

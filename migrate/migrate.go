@@ -41,6 +41,8 @@ type Options struct {
 	QuietTime time.Duration
 	// DryRun stops the migration before anything is written.
 	DryRun bool
+	// Written says that an earlier run has written the target, and that no server has used it. Run then only verifies it.
+	Written bool
 	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
 	// Set IgnoreWAL to accept that loss if the source's server was not stopped cleanly.
 	IgnoreWAL bool
@@ -165,8 +167,10 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if err != nil {
 		return proof, err
 	}
-	if err := t.vacant(ctx); err != nil {
-		return proof, err
+	if !o.Written {
+		if err := t.vacant(ctx); err != nil {
+			return proof, err
+		}
 	}
 	dir, err := scratch.New(o.TempDir, "migrate")
 	if err != nil {
@@ -204,8 +208,10 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if err := m.approvePlan(ctx, t, c); err != nil || o.DryRun {
 		return proof, err
 	}
-	if err := t.write(ctx, f, c); err != nil {
-		return proof, fmt.Errorf("write %v: %w", o.To, err)
+	if !o.Written {
+		if err := t.write(ctx, f, c); err != nil {
+			return proof, fmt.Errorf("write %v: %w", o.To, err)
+		}
 	}
 	m.written = true
 	proof, err = t.prove(ctx, f, c)

@@ -24,7 +24,7 @@ type group struct {
 
 // The commands that run others get them here, because their packages do not know each other.
 var (
-	setupTools       = setupcmd.Tools{Migrate: datacmd.RunMigration, CheckMigration: datacmd.CheckMigration, Status: healthcmd.Status}
+	setupTools       = setupcmd.Tools{Migrate: datacmd.RunMigration, Status: healthcmd.Status}
 	cmdInit, cmdJoin = setupcmd.Init(setupTools), setupcmd.Join(setupTools)
 )
 

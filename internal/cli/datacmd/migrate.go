@@ -241,7 +241,7 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 	defer backup.Close()
 	c.opts.OpenBackup, c.opts.Reached = backup.Open, backup.Reached
 	if c.check {
-		return CheckMigration(ctx, p.Printer(), c.opts)
+		return checkMigration(ctx, p.Printer(), c.opts)
 	}
 	if c.opts.To.Kind == migrate.HostedStore {
 		conn, err := c.host.ConnectHost(ctx)
@@ -254,8 +254,8 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 	return RunMigration(ctx, p.Printer(), c.opts)
 }
 
-// CheckMigration calls migrate.Check, and prints the comparison.
-func CheckMigration(ctx context.Context, to display.Printer, o migrate.Options) error {
+// checkMigration calls migrate.Check, and prints the comparison.
+func checkMigration(ctx context.Context, to display.Printer, o migrate.Options) error {
 	out := newMigrateOutput(to, &o)
 	found, err := migrate.Check(ctx, o)
 	out.Bar.Clear()

@@ -154,7 +154,7 @@ func (c *initCommand) checkSource(ctx context.Context) error {
 // output to the result.
 func (c *initCommand) migrate(ctx context.Context, do func(context.Context, display.Printer, migrate.Options) error) error {
 	o := c.source.migration
-	o.Accept = c.source.yes
+	o.Accept, o.Written = c.source.yes, c.copied
 	o.Member = c.member()
 	o.To = migrate.Place{Kind: migrate.KeelsonDir, Where: c.opts.DataDir}
 	if c.opts.Datastore != "" {
@@ -228,8 +228,8 @@ func (c *initCommand) copyData(ctx context.Context) error {
 		return nil
 	case c.source.restores:
 		return c.restore(ctx)
-	case c.copied: // a migration proves them afterwards, and may not have got that far
-		if err := c.migrate(ctx, c.tools.CheckMigration); err != nil {
+	case c.copied: // a migration proves them afterwards. It may not have got that far, or the proof has failed
+		if err := c.migrate(ctx, c.tools.Migrate); err != nil {
 			return fmt.Errorf("an unfinished run has copied the data, but the copy does not match the source: %w\n%s", err, c.copyAnew())
 		}
 		return nil

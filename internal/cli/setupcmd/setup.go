@@ -20,9 +20,9 @@ import (
 
 // Tools are the parts of other commands that init and join use.
 type Tools struct {
-	// Migrate runs a migration, and CheckMigration compares an earlier one with its source. Both print their findings.
-	Migrate, CheckMigration func(context.Context, display.Printer, migrate.Options) error
-	Status                  *command.Command
+	// Migrate runs a migration, and prints its findings.
+	Migrate func(context.Context, display.Printer, migrate.Options) error
+	Status  *command.Command
 }
 
 // machineFlags are the flags of both commands.
