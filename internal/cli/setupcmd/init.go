@@ -296,7 +296,7 @@ func (c *initCommand) describeBackup() error {
 	c.file.section("The continuous backup.")
 	c.file.set("backup-to", o.BackupTo)
 	c.file.set("backup-continuous", "5s")
-	c.file.set("backup-keep-for", "30d")
+	c.describeRetention()
 	if len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "" {
 		c.p.Note("Without --backup-identity-file the server cannot decrypt its backup, so it will not restore it by itself.")
 	} else {

@@ -129,6 +129,7 @@ func (c *initCommand) checkOldBackup(ctx context.Context) error {
 			if err = cmp.Or(err, restore.CheckSilent(ctx, store, mark, c.p.Machine)); err != nil {
 				return err
 			}
+			c.keepRetention(store)
 		}
 		return nil
 	})

@@ -4,14 +4,16 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/move/standby"
 	"github.com/keelson-io/keelson/server/config"
 )
 
 // This file gives the new server the limits of its source. With lower ones, a large object could never be updated again, and a large
-// store would refuse all writes.
+// store would refuse all writes. A backup that the server continues keeps its retention too.
 
 // limitsHeading begins the last section of the settings.
 const limitsHeading = "\n# The source needs these limits, which are above the defaults.\n"
@@ -58,5 +60,28 @@ func (c *initCommand) describeLimits() {
 	if len(lines) > 0 && !c.earlier.exists {
 		c.p.Note("The server gets the limits that its source needs: " + strings.Join(lines, ", ") + ".")
 		c.file.lines = append(c.file.lines, fixed(limitsHeading+strings.Join(lines, "\n")))
+	}
+}
+
+// usualKeepDays is the retention of a new backup.
+const usualKeepDays = 30
+
+// describeRetention adds backup-keep-for to the settings. A repeated run has the value from the earlier one.
+func (s *setup) describeRetention() {
+	const key = "backup-keep-for: "
+	s.keepFor = fmt.Sprint(usualKeepDays, "d")
+	if _, rest, found := strings.Cut(s.earlier.text, "\n"+key); found {
+		s.keepFor, _, _ = strings.Cut(rest, "\n")
+	}
+	s.file.lines = append(s.file.lines, func(locator) string { return key + s.keepFor })
+}
+
+// keepRetention takes over a longer retention from the last server of a backup. The new server would otherwise delete backups early.
+func (s *setup) keepRetention(store *archive.Store) {
+	if len(store.Timelines) == 0 || s.earlier.exists {
+		return
+	}
+	if last, known := store.Timelines[0].Settings(); known && last.Outlasts(usualKeepDays*24*time.Hour) {
+		s.keepFor = last.KeepFor.String()
 	}
 }

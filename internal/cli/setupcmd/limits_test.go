@@ -70,3 +70,30 @@ func TestInitKeepsTheLimitsOfItsSource(t *testing.T) {
 		m.wantSettings("max-request-bytes: 3600010")
 	}
 }
+
+// With the default of 30 days, the new server would delete backups that the operator expects to find.
+func TestInitKeepsTheRetentionOfItsBackup(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	for _, c := range []struct{ name, old, want string }{
+		{"longer", "backup-keep-for: 365d", "backup-keep-for: 8760h0m0s"},
+		{"for ever", "backup-keep-for:", "backup-keep-for: 0s"},
+		{"shorter", "backup-keep-for: 7d", "backup-keep-for: 30d"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			old, m, backups := inDir(t, "old"), inDir(t, "new"), filepath.Join(t.TempDir(), "backups")
+			old.init("--backup-to", backups).want(t, 0)
+			write(t, old.settings+"/keelson.yaml", with(read(t, old.settings+"/keelson.yaml"), c.old))
+			stop := old.serve()
+			old.client("put", "k", "v")
+			stop()
+
+			m.init("--backup-to", backups, "--from", backups, "--dry-run").want(t, 0, c.want)
+			for range 2 { // the second run must take the settings for its own
+				m.init("--backup-to", backups, "--ca", old.state+"/pki/ca-and-key.pem").want(t, 0)
+				m.wantSettings(c.want)
+			}
+		})
+	}
+}

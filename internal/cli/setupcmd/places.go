@@ -273,6 +273,7 @@ func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 				return err
 			}
 			watches[store.ID], quiet = w, max(quiet, w.Quiet)
+			s.keepRetention(store)
 		}
 		reached, err = source.ReachedIn(ctx, catalog)
 		return err

@@ -54,6 +54,8 @@ type setup struct {
 	at      address
 
 	file settingsFile
+	// keepFor is the value of backup-keep-for in file. The checks may still raise it.
+	keepFor string
 	// secrets has the contents of the files that go into the directory of the settings, by their names.
 	secrets map[string][]byte
 	// staged has the paths at which the checks read the secrets, by the same names. open has the files behind such paths.
