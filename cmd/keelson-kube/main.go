@@ -15,6 +15,7 @@ import (
 	"io"
 	"os"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/yaml"
@@ -85,12 +86,33 @@ func (d *decoder) yaml(value []byte) ([]byte, error) {
 	}
 	object.GetObjectKind().SetGroupVersionKind(*kind)
 	text, err := yaml.Marshal(object)
-	// Kubernetes' decoders drop unknown fields without a word. The object is then smaller than what was stored.
+	// Kubernetes' decoders drop unknown fields without a word. The object then has less content than what was stored.
 	var stored runtime.Unknown
-	if known, ok := object.(interface{ Size() int }); ok && stored.Unmarshal(bytes.TrimPrefix(value, []byte("k8s\x00"))) == nil {
-		if dropped := len(stored.Raw) - known.Size(); dropped > 0 {
+	if m, ok := object.(interface{ Marshal() ([]byte, error) }); ok && stored.Unmarshal(bytes.TrimPrefix(value, []byte("k8s\x00"))) == nil {
+		known, _ := m.Marshal() // after an error, all content counts as left out
+		if dropped := contentSize(stored.Raw) - contentSize(known); dropped > 0 {
 			text = fmt.Appendf(text, "keelsonLeftOut: %d bytes, in fields that keelson-kube does not know\n", dropped)
 		}
 	}
 	return text, err
+}
+
+// contentSize returns the size of a protobuf message without the tags and lengths of its strings and nested messages. So an empty field,
+// which Kubernetes writes for each string of its release, counts as nothing. Data that is no message counts in full.
+func contentSize(message []byte) (size int) {
+	for rest := message; len(rest) > 0; {
+		_, kind, n := protowire.ConsumeField(rest)
+		switch {
+		case n < 0:
+			return len(message)
+		case kind == protowire.BytesType:
+			_, _, tag := protowire.ConsumeTag(rest)
+			content, _ := protowire.ConsumeBytes(rest[tag:])
+			size += contentSize(content)
+		default:
+			size += n
+		}
+		rest = rest[n:]
+	}
+	return size
 }

@@ -63,14 +63,18 @@ func TestCutInput(t *testing.T) {
 	}
 }
 
-// A newer Kubernetes may store fields that these types lack.
+// Another release of Kubernetes may store fields that these types lack.
 func TestUnknownFields(t *testing.T) {
 	known, err := (&core.Pod{Spec: core.PodSpec{Containers: []core.Container{{Name: "web"}}}}).Marshal()
 	if err != nil {
 		t.Fatal(err)
 	}
 	const unknownInMetadata = "\x0a\x06" + "\xa2\x38\x03new" // the field 900, in a second part of the field 1
-	for more, leavesOut := range map[string]bool{"": false, unknownInMetadata: true} {
+	const emptyClusterName = "\x0a\x02" + "\x7a\x00"         // Kubernetes wrote it into all metadata until 1.24
+	const unknownFalse = "\xa0\x38\x00"                      // an optional bool
+	for more, leavesOut := range map[string]bool{
+		"": false, emptyClusterName: false, unknownInMetadata: true, emptyClusterName + unknownInMetadata: true, unknownFalse: true,
+	} {
 		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: []byte(string(known) + more)}
 		encoded, err := stored.Marshal()
 		if err != nil {
