@@ -85,7 +85,7 @@ func (c *restoreCommand) Define(f *command.Flags) {
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Own("--new-revision N", "the revision after the restore. For the other members, use the value that the first member's restore printed", &c.request.Revision)
 	f.Own("--alone", "with --peers: restore on any one peer, which then serves without waiting for the others. Never start the others on their old data again", &c.request.Alone)
-	f.Own("--yes", "do not ask for confirmation of the plan of --local or --dir, or of a restore that turns authentication off", &c.yes)
+	f.Own("--yes", "do not ask about the plan of --local or --dir, about turning authentication off, or about a source that is one of several etcd members", &c.yes)
 	f.Output("one object")
 	c.source.Define(f)
 	flaggroup.DefineDestination(f, &c.opts)
@@ -125,6 +125,9 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	defer r.From.Close()
+	if err := r.From.CheckNotLagging(); err != nil && !c.yes {
+		return err
+	}
 	r.From.KeepAuth = !c.yes
 	r.SeveralMembers = len(c.others) > 0
 	r.Opened = func(s *source.State) { c.announce(p, s) }

@@ -174,6 +174,9 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 		p.Note(fmt.Sprintf("The server's present revision is unknown: %v.", err))
 	}
 	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
+	if err := r.request.From.CheckNotLagging(); err != nil { // the user confirms this with the plan
+		p.Note("WARNING: " + err.Error() + ".")
+	}
 	preview := r.request
 	preview.From.KeepAuth, preview.From.HadAuth = true, r.present.HasAuth
 	preview.Opened = func(s *source.State) {

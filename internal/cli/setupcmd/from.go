@@ -94,9 +94,8 @@ func (c *initCommand) previewRestore(ctx context.Context, o source.Options, r re
 		return restore.Result{}, err
 	}
 	defer r.From.Close()
-	if f := r.From.File; f != nil && !f.Hashed() && len(f.Meta().Members) > 1 && !c.source.yes { // a member's database, which may have lagged
-		return restore.Result{}, fmt.Errorf("%w (--yes accepts this): any writes that only other members have: the source is one of %d members. "+
-			"To copy everything, give the endpoint of the running cluster", migrate.ErrLoss, len(f.Meta().Members))
+	if err := r.From.CheckNotLagging(); err != nil && !c.source.yes {
+		return restore.Result{}, err
 	}
 	r.Opened = func(s *source.State) { c.p.Note(s.Notes...) }
 	r.From.KeepAuth = !c.source.yes

@@ -64,7 +64,7 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Own("--backup-folder FOLDER", "restore from the backup of another store, or of a purged one. FOLDER is its folder under the host's --backup-to", &c.folder)
 	f.Own("--new-revision N", "the revision after the restore; far above all earlier revisions if not given", &c.newRevision)
-	f.Own("--yes", "continue even if the store has authentication on, and the restored data has it off", &c.yes)
+	f.Own("--yes", "continue even if the store has authentication on, and the restored data has it off, or if the source is the database of one of several etcd members", &c.yes)
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Output("one object")
 	c.source.Define(f)
@@ -124,6 +124,9 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 	}
 	defer from.Close()
 	if err := from.CheckMoment(ctx, c.to); err != nil {
+		return err
+	}
+	if err := from.CheckNotLagging(); err != nil && !c.yes {
 		return err
 	}
 	from.KeepAuth = !c.yes
