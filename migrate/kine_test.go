@@ -184,7 +184,7 @@ func TestFromKine(t *testing.T) {
 			t.Errorf("seed %d: verify.Walk = %+v, %v; want the table's current revision", seed, sum, err)
 		}
 		back := filepath.Join(t.TempDir(), "state.db")
-		mustRun(t, Options{From: Place{Kind: Snapshot, Where: path}, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
+		mustRun(t, Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
 		again := read(t, back)
 		if got, at := kineViews(again, compact); fmt.Sprint(got) != fmt.Sprint(want) || at != current || again[0].PrevRevision != compact {
 			t.Errorf("seed %d: converted back: got revision %d,\n%v\nwant revision %d,\n%v", seed, at, got, current, want)
@@ -288,7 +288,7 @@ func TestSharedRevision(t *testing.T) {
 		t.Fatal(err)
 	}
 	to := filepath.Join(t.TempDir(), "state.db")
-	o := Options{From: Place{Kind: Snapshot, Where: path}, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: to}, Accept: true, Logger: quiet()}
+	o := Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: to}, Accept: true, Logger: quiet()}
 	var planned Plan
 	o.Plan = func(p Plan) { planned = p }
 	if _, err := Run(t.Context(), o); !errors.Is(err, ErrLoss) || len(planned.Kept) == 0 || len(planned.Lost) != 2 {

@@ -36,7 +36,7 @@ func TestLineageOfTheCopy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.to.Where = filepath.Join(t.TempDir(), "copy")
-			mustRun(t, Options{From: from, To: c.to, Prefix: c.prefix, Member: config.Default(), Accept: true})
+			mustRun(t, Options{From: stoppedEtcd(t, from.Where), IgnoreWAL: true, To: c.to, Prefix: c.prefix, Member: config.Default(), Accept: true})
 			m := &migration{Options: Options{From: c.to, Member: config.Default(), Logger: quiet(), Progress: func(string, int64, int64) {}}, dir: t.TempDir()}
 			f, err := m.openFrom(t.Context())
 			if err != nil {

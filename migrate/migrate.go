@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
@@ -179,8 +180,8 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	defer func() { err = errors.Join(err, dir.Remove()) }()
 	m.dir = dir.Path
 	f, err := m.openFrom(ctx)
-	if o.From.Kind == Backup {
-		m.wentBack = "the source is a backup"
+	if o.From.Kind == Backup || o.From.Kind == Snapshot { // no file shows whether its store has gone on
+		m.wentBack = "the source is a backup or a snapshot"
 	}
 	if err == nil && m.wentBack != "" && o.To.Kind != Endpoint && o.To.Kind != Snapshot {
 		f, err = m.raise(ctx, f)
@@ -235,6 +236,12 @@ func (m *migration) dropQuotas(meta *etcdfile.Meta) {
 
 func (m *migration) toKeelson() bool {
 	return m.To.Kind == KeelsonDir || m.To.Kind == Datastore || m.To.Kind == HostedStore
+}
+
+// toSeveralMembers reports whether other members get their own copies of the source.
+func (m *migration) toSeveralMembers() bool {
+	others, _ := m.Member.Others() // the write reports the error
+	return m.To.Kind == KeelsonDir && len(others) > 0
 }
 
 // approvePlan reports the plan. It returns ErrLoss if the plan has losses that the caller has not accepted.
@@ -294,7 +301,7 @@ func (m *migration) planLossless(c *Content, p *Plan) {
 	if m.From.Kind == Kine {
 		keys = "every key with its value, create and mod revision"
 	}
-	if m.Prefix == "" && (m.From.Kind != Backup || c.Compact < c.Revision) {
+	if m.Prefix == "" && (m.wentBack == "" || c.Compact < c.Revision) {
 		p.Kept = append(p.Kept, keys, "the history since the last compaction", "the compact revision and the current revision")
 	} else {
 		p.Kept = append(p.Kept, keys, "the current revision")
@@ -363,6 +370,9 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 		Progress: func(rows int64) { t.Progress("writing", rows, c.Rows) },
 		Proved:   func(rows int64) { t.Progress("reading the copy back", rows, c.Rows) },
 	}, t.Logger)
+	if err == nil && t.wentBack != "" && t.toSeveralMembers() {
+		err = datadir.NoteUnraised(opts.DataDir, c.Revision)
+	}
 	return err
 }
 

@@ -45,10 +45,10 @@ func targets(dir string) []Place {
 
 // TestNothingOverwritten checks that an existing target is refused. Leftovers of an earlier attempt must not block a migration.
 func TestNothingOverwritten(t *testing.T) {
-	from := Place{Kind: Snapshot, Where: smallFile(t, etcdfile.Meta{Compact: -1})}
+	from := stoppedEtcd(t, smallFile(t, etcdfile.Meta{Compact: -1}))
 	dir := t.TempDir()
 	for _, to := range targets(dir) {
-		o := Options{From: from, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
+		o := Options{From: from, IgnoreWAL: true, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
 		left := to.Where + unfinished
 		if to.Kind == KeelsonDir {
 			left = filepath.Join(to.Where, server.Restoring, "member")
@@ -120,4 +120,15 @@ func TestDryRun(t *testing.T) {
 	if got, err := os.ReadDir(dir); err != nil || len(got) != 0 {
 		t.Errorf("got files %v, %v; want none", got, err)
 	}
+}
+
+// stoppedEtcd returns an etcd's directory with a copy of a database. Unlike a snapshot, it keeps its revisions in a migration.
+func stoppedEtcd(t *testing.T, database string) Place {
+	dir := t.TempDir()
+	data, err := os.ReadFile(database)
+	path := filepath.Join(dir, etcdDatabase)
+	if err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, data, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return Place{Kind: EtcdDir, Where: dir}
 }

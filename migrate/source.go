@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"time"
 
 	"filippo.io/age"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -104,7 +105,11 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 	if m.Reached != nil {
 		meta.Revision = max(meta.Revision, m.Reached())
 	}
-	meta.Revision = headroom.First(headroom.Restored, meta.Revision, m.Member.Machine.Now())
+	var now time.Time
+	if !m.toSeveralMembers() { // they must get the same log, so they take the clock's floor when they start
+		now = m.Member.Machine.Now()
+	}
+	meta.Revision = headroom.First(headroom.Restored, meta.Revision, now)
 	meta.Compact = meta.Revision
 	m.notes = append(m.notes, fmt.Sprintf("%s, so its revision %d is raised and compacted: clients list again", m.wentBack, f.Meta().Revision))
 	complete(&meta)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -66,12 +67,22 @@ func TestMigrationFromBackupRaises(t *testing.T) {
 	runLine(t, 0, "equal", "migrate --yes --from %s --to dir:%s", kine, dir)
 	servesAbove(t, "--data-dir="+dir, seen)
 
-	// A snapshot is no store yet. It keeps the revision, as a migration of that snapshot does.
+	// A snapshot is no store yet. It keeps the revision, and so does snapshot restore.
 	file := newPath(t)
 	runLine(t, 0, "equal", "%s --to snapshot:%s", from, file)
 	dir = newPath(t)
-	runLine(t, 0, "equal", "migrate --from snapshot:%s --to dir:%s", file, dir)
+	runLine(t, 0, "", "snapshot restore %s --data-dir %s", file, dir)
 	assert.Equal(t, servesAbove(t, "--data-dir="+dir, 0), 53)
+}
+
+func TestSameSnapshotIsMigratedTwice(t *testing.T) {
+	file, seen := snapshotFile(t, 4, plain()), int64(5)
+	for _, from := range []string{file, "snapshot:" + file} {
+		dir := newPath(t)
+		runLine(t, 0, "equal", "migrate --from %s --to dir:%s", from, dir)
+		runLine(t, 0, "", "migrate --check --from %s --to dir:%s", from, dir)
+		seen = servesAbove(t, "--data-dir="+dir, seen)
+	}
 }
 
 func TestMigrationFromRestoredDumpRaises(t *testing.T) {
@@ -98,10 +109,12 @@ func TestMigrationOverUsedStoreRaises(t *testing.T) {
 	slow.Test(t)
 	h, file := startHost(t), snapshotFile(t, 6, plain())
 	h.create("red")
-	h.want(0, "equal", "migrate --from snapshot:%s --to store:red", file)
+	dir := newPath(t)
+	runLine(t, 0, "", "snapshot restore %s --data-dir %s", file, dir)
+	h.want(0, "equal", "migrate --from dir:%s --to store:red", dir)
 	assert.Equal(t, h.all("red").Header.Revision, 7)
 	seen := h.put("red", "v")
-	h.want(0, "raised and compacted", "migrate --from snapshot:%s --to store:red --replace", file)
+	h.want(0, "raised and compacted", "migrate --from dir:%s --to store:red --replace", dir)
 	if r := h.all("red"); r.Header.Revision <= seen || len(r.Kvs) != 6 {
 		t.Errorf("the store has %d keys at revision %d, and clients have seen %d", len(r.Kvs), r.Header.Revision, seen)
 	}
@@ -116,5 +129,16 @@ func TestMembersRestoreWithoutTheClock(t *testing.T) {
 		var got struct{ Revision int64 }
 		assert.OK(t, json.NewDecoder(strings.NewReader(out.stdout)).Decode(&got))
 		assert.Equal(t, got.Revision, 1_000_000_004)
+	}
+}
+
+// The manual of 0.6 starts a cluster this way.
+func TestMembersMigrateWithoutTheClock(t *testing.T) {
+	file := snapshotFile(t, 3, plain())
+	for member := 1; member <= 2; member++ {
+		dir := newPath(t)
+		runLine(t, 0, "revision 1000000004,", "migrate --from %s --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2 "+
+			"--name m%d --initial-advertise-peer-urls http://127.0.0.1:%[2]d --to dir:%s", file, member, dir)
+		assert.Equal(t, datadir.UnraisedAt(dir), 1_000_000_004)
 	}
 }

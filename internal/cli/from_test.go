@@ -114,9 +114,7 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 		"migrate": func(t *testing.T, from string) {
 			dir := newPath(t)
 			runLine(t, 0, "equal", "migrate --to dir:%s --from %s", dir, from)
-			_, err := os.Stat(strings.Fields(from)[0])
-			isBackup := err != nil || strings.HasSuffix(t.Name(), "/continuous") || strings.HasSuffix(t.Name(), "/snapshots")
-			assert.Equal(t, revisionIn(t, dir) > 4, isBackup)
+			assert.Equal(t, revisionIn(t, dir) > 4+headroom.Revisions, true)
 		},
 		"store restore": func(t *testing.T, from string) {
 			runLine(t, 0, "1 key, 1 lease", "store restore red --dial-timeout=1m --data-dir %s --from %s", host.dir, from)

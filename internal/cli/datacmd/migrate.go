@@ -68,7 +68,7 @@ SOURCE and TARGET are one of:
 With --local, the source is the server that runs on this machine. Its certificates and password are not used for the target.
 
 From a continuous backup, the command copies the keys as of one point in time, without their history.
-A store that is made from a backup gets a raised revision, so that all clients list again.
+A store that is made from a backup or a snapshot gets a raised revision, so that all clients list again.
 
 A password on the command line is visible in the process list. Put it into a file and use --from-password-file or
 --to-password-file. The command also reads etcdctl's environment variables, such as ETCDCTL_PASSWORD. ETCDCTL_USER applies only to

@@ -35,7 +35,7 @@ func TestPostgresIndexes(t *testing.T) {
 			t.Fatal(err)
 		}
 		url := "kine+" + s.URL(database)
-		migrate(t, bigFile(t, 100), url, "--yes")
+		migrate(t, bigStore(t, 100), url, "--yes")
 		hideRows(t, s, database, index, `INSERT INTO kine SELECT i, '/x' || i, 1, 0, 0, 0, 0, 'x', NULL FROM generate_series(102, 111) AS i`,
 			`UPDATE kine SET prev_revision = 105 WHERE name = 'compact_rev_key'`)
 		for _, setting := range []string{"enable_seqscan", "enable_hashagg", "enable_sort"} {
@@ -57,7 +57,7 @@ func TestPostgresIndexes(t *testing.T) {
 // TestMariaDBNames checks that two names stay separate keys, even if the database's collation treats them as equal.
 func TestMariaDBNames(t *testing.T) {
 	source, _, _ := mariadb(t)
-	migrate(t, bigFile(t, 10), "kine+"+source, "--yes")
+	migrate(t, bigStore(t, 10), "kine+"+source, "--yes")
 	db, err := sql.Open("mysql", strings.TrimPrefix(source, "mysql://"))
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestMariaDBNames(t *testing.T) {
 // TestCheckRunning compares a source with a running server that has changed since the migration.
 func TestCheckRunning(t *testing.T) {
 	source, dir := "kine+sqlite:"+filepath.Join(t.TempDir(), "state.db"), t.TempDir()
-	migrate(t, bigFile(t, 10), source, "--yes")
+	migrate(t, bigStore(t, 10), source, "--yes")
 	migrate(t, source, "dir:"+filepath.Join(dir, "data"))
 	s := start(t, "keelson", dir)
 	check := func(ok bool, want ...string) {
@@ -105,4 +105,11 @@ func TestCheckRunning(t *testing.T) {
 	check(true, "9 keys are equal; 1 has changed since")
 	must[*pb.CompactionResponse](t)(s.Compact(t.Context(), &pb.CompactionRequest{Revision: s.revision(), Physical: true}))
 	check(false, "8 keys are equal; 1 has changed since", `unknown  "/registry/k000000002"`, "1 key is unknown")
+}
+
+// bigStore returns a data directory with the keys of bigFile. Unlike the file, it keeps its revisions in a migration.
+func bigStore(t *testing.T, keys int64) string {
+	dir := filepath.Join(t.TempDir(), "data")
+	run(t, "keelson", "snapshot", "restore", bigFile(t, keys), "--skip-hash-check", "--data-dir", dir)
+	return dir
 }
