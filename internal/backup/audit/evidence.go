@@ -24,6 +24,20 @@ func Repair(place string, err error) remedy.Plan {
 	return diagnose.Place(place, err).Noting("The server retries by itself")
 }
 
+// MarkReporter returns a function for the result of each attempt to write an archive.Mark. It reports backup_failing from the second
+// failure in a row, because the mark is overdue only then. The function is for one goroutine.
+func MarkReporter(conditions *condition.List, place string) func(error) {
+	part, failed := conditions.NewPart(), false
+	return func(err error) {
+		var found []condition.Condition
+		if failed && err != nil {
+			found = failing("the backup cannot be marked as in use, so another machine may take it over: "+Cause(err), Repair(place, err)).Against
+		}
+		failed = err != nil
+		part.Report(found...)
+	}
+}
+
 func absolute(dir string) string { return destination.Dir(dir).Absolute().String() }
 
 func kept(lag time.Duration, oldest time.Time) condition.Evidence {

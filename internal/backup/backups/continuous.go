@@ -48,8 +48,8 @@ func (c *continuous) open(s *store.Store) error {
 	o := s.Options()
 	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
 	source.Apart = c.auditor.Apart
-	if !o.Hosted { // a host restores no store by itself
-		source.Members = c.members
+	if !o.Hosted { // a host writes one mark for all its stores
+		source.Members, source.Marked = c.members, audit.MarkReporter(o.Conditions, c.opts.Continuous.Place.String())
 	}
 	asked := s.Guard.AddBackup(c.recall)
 	source.Compare, source.Vanished = asked.Ask, asked.Forget

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -21,11 +20,12 @@ func (s *Shipper) keepMarking(ctx context.Context) {
 	due, pause := quiet*2/3, min(quiet/6, time.Second)
 	var marked []archive.MarkedMember
 	var markedAt time.Time
-	var failures reminder.Reminder
+	defer s.source.Marked(nil)
 	for wait.Sleep(ctx, pause) {
 		id := archive.StoreID(s.source.Store.Index().Identity().Store)
 		if id == 0 || !s.source.InCharge() {
 			marked = nil // another server may write a mark meanwhile
+			s.source.Marked(nil)
 			continue
 		}
 		mark := archive.Mark{Tag: rand.Uint64(), Quiet: quiet}
@@ -38,12 +38,14 @@ func (s *Shipper) keepMarking(ctx context.Context) {
 			mark.Issuer = s.opts.Issuer()
 		}
 		marked, markedAt = mark.Members, time.Now()
-		if err := archive.PutMark(ctx, s.opts.Place, id, mark); err != nil && ctx.Err() == nil {
-			// The members are written again when the uploads have resumed. The uploader reports a place that is away.
-			if s.current().failure == nil && failures.Due("") {
-				s.logger.Warn("the backup cannot be marked as in use", "error", err)
-			}
-			marked = nil
+		err := archive.PutMark(ctx, s.opts.Place, id, mark)
+		if ctx.Err() != nil || s.Failure() != nil { // the uploader reports a place that is away
+			s.source.Marked(nil)
+		} else {
+			s.source.Marked(err)
+		}
+		if err != nil {
+			marked = nil // so a busy store tries again too
 			wait.Sleep(ctx, due)
 		}
 	}

@@ -69,6 +69,8 @@ type Source struct {
 	Tenure func() uint64
 	// Members returns the cluster's ID and servers, for the mark. Without it the Shipper writes no mark.
 	Members func() (cluster uint64, _ []archive.MarkedMember)
+	// Marked gets the error of each attempt at the mark, and nil when there is nothing to report. Members needs it.
+	Marked func(error)
 	// Ranked returns the highest claim that the place is known to have had. Optional.
 	Ranked func() int64
 	// Apart returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
