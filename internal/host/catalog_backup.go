@@ -6,6 +6,7 @@ import (
 	"maps"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -46,6 +47,8 @@ type catalogSaver struct {
 	// saving is held during a comparison or an acceptance. It guards saved.
 	saving wait.Mutex
 	saved  map[string]*catalog.Store // the entries that the backup is known to have
+	// hasAll is set if the catalog had stores at the last comparison, and lacked no store or change that the backup has.
+	hasAll atomic.Bool
 
 	mu       sync.Mutex
 	troubles map[string]condition.Condition
@@ -142,14 +145,17 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	}
 	troubles := map[string]condition.Condition{}
 	s.saved = map[string]*catalog.Store{}
+	hasAll := len(all.Stores) > 0
 	for name, history := range histories {
 		e := all.Stores[name]
+		hasAll = hasAll && !lacks(history, e)
 		if e != nil && (e.WentBack != nil || e.State == catalog.Damaged) {
 			continue // it is reported already, and the backup may know better
 		}
 		switch err := s.Save(ctx, history, e); {
 		case errors.Is(err, catalogbackup.ErrNewer):
 			troubles[name] = newerCatalog(name, history, e)
+			hasAll = false // its remedy is a purge and a recovery, which may come before the next comparison
 		case err != nil:
 			troubles[name] = s.unsaved(err)
 			failure = err
@@ -157,6 +163,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 			s.saved[name] = e
 		}
 	}
+	s.hasAll.Store(hasAll)
 	s.report(troubles)
 	return failure
 }

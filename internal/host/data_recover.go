@@ -33,6 +33,7 @@ type recovery struct {
 	histories  map[string]catalogbackup.History
 	listing    *catalog.Listing
 	watched    map[string]folderState // by the store's name; nil in a dry run
+	mark       archive.Mark           // at the start of the watch
 }
 
 // Recover implements keelson.v1.StoreData.

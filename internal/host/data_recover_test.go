@@ -19,10 +19,14 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
@@ -265,6 +269,60 @@ func TestRecoverBesideLiveHost(t *testing.T) {
 		t.Errorf("with a late write: got %v, want a refusal", err)
 	}
 	drill.wantOwner(drill.clientCA.Client("idle"), "")
+}
+
+func TestRecoverBesideIdleHost(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	p := newPlace(t)
+	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path(), "--idle-time=10ms"}
+	old, next := newFixture(t, flags...), newFixture(t, flags...)
+	for _, name := range []string{"red", "blue"} {
+		old.create(name)
+		old.awaitUnloaded(name)
+	}
+	old.wantSaved()
+	awaitMark := func() {
+		before, _ := os.ReadFile(p.path() + "/running/v1/host.json")
+		await.Until(t, "another mark", func() bool {
+			now, err := os.ReadFile(p.path() + "/running/v1/host.json")
+			return err == nil && !bytes.Equal(now, before)
+		})
+	}
+	next.duringWatch(awaitMark)
+	r := &recovery{Host: next.Host, request: new(adminpb.StoreRecoverRequest)}
+	if _, err := r.plan(nt.Patient(t)); !errors.Is(err, errOldHostRuns) {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+
+	// The old host starts again after the watch, and stays idle.
+	old.stop()
+	nt.Must[[]string](t)(r.plan(nt.Patient(t)))
+	old.start(flags...)
+	awaitMark()
+	if err := r.store(nt.Patient(t), &adminpb.StoreRecoverResponse{Name: "red"}); !strings.Contains(fmt.Sprint(err), errOldHostRuns.Error()) {
+		t.Fatalf("after a late start: got %v, want a refusal", err)
+	}
+
+	// A host that has only a part of the stores does not take itself for the old host. It marks once it has them all.
+	old.stop()
+	next.saver.sleep = wait.Sleep
+	for _, name := range []string{"red", "blue"} {
+		next.wantRecovery(&adminpb.StoreRecoverRequest{Names: []string{name}}, map[string]string{name: "active"})
+	}
+	awaitMark()
+}
+
+func TestHostReportsItsMark(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	assert.OK(t, os.WriteFile(dir+"/running", nil, 0o600))
+	f := newFixture(t, "--backup-continuous=100ms", "--backup-dir="+dir)
+	f.create("red")
+	failing := func() bool { return hasCondition(f.ownConditions(), condition.BackupFailing) }
+	await.Until(t, "backup_failing", failing)
+	assert.OK(t, os.Remove(dir+"/running"))
+	await.Until(t, "the end of backup_failing", func() bool { return !failing() })
 }
 
 // A recovery of many stores takes long. Meanwhile another command may recover one of them, and the operator may go on with it.

@@ -4,16 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file notices that the old host still writes its backup. A recovery would then bury the newer writes, and become its rival.
+// This file notices that the old host still runs. A recovery would then bury the newer writes, and become its rival.
 
 // maxListing is how many folders are listed at a time.
 const maxListing = 8
@@ -22,6 +26,30 @@ var errOldHostRuns = errors.New("the old host may still run. Stop it, and run th
 
 func stillWritten(name string) error {
 	return fmt.Errorf("the backup of the store %s has just changed, so %w", name, errOldHostRuns)
+}
+
+// keepMarking shows that this host runs, also while all its stores are idle or unloaded. A host that lacks a store of the backup
+// writes no mark. So a recovery never sees one of its own host, or of another host on the same database.
+func (h *Host) keepMarking(ctx context.Context) error {
+	quiet, report := archive.QuietTime(h.settings.backup.continuous), audit.MarkReporter(h.own.checks, h.saver.name)
+	for pause := pollInterval; wait.Sleep(ctx, pause); {
+		var err error
+		if pause = pollInterval; h.saver.hasAll.Load() {
+			err = archive.PutMark(ctx, h.saver.Place, archive.WholeHost, archive.Mark{Tag: rand.Uint64(), Quiet: quiet})
+			pause = quiet / 2
+		}
+		report(err)
+	}
+	return nil
+}
+
+// checkMark returns an error if a host has marked the backup since the start of the watch.
+func (r *recovery) checkMark(ctx context.Context) error {
+	mark, err := archive.ReadHostMark(ctx, r.saver.Place)
+	if err == nil && mark.Tag != r.mark.Tag {
+		err = fmt.Errorf("a host has just marked the backup as in use, so %w", errOldHostRuns)
+	}
+	return err
 }
 
 // folderState is the state of a store's folder at one time.
@@ -66,9 +94,12 @@ func (r *recovery) listFolders(ctx context.Context) map[string]folderState {
 }
 
 // watch returns an error unless the backup stands still. It also watches the stores that were not named, because those may be busier.
-func (r *recovery) watch(ctx context.Context) error {
+func (r *recovery) watch(ctx context.Context) (err error) {
+	if r.mark, err = archive.ReadHostMark(ctx, r.saver.Place); err != nil {
+		return err
+	}
 	r.watched = r.listFolders(ctx)
-	var quiet time.Duration
+	quiet := min(r.mark.Quiet, archive.MaxQuiet)
 	for _, s := range r.watched {
 		quiet = max(quiet, s.quiet)
 	}
@@ -88,10 +119,10 @@ func (r *recovery) watch(ctx context.Context) error {
 			return stillWritten(name)
 		}
 	}
-	return nil
+	return r.checkMark(ctx)
 }
 
-// confirm returns an error if a store's folder has changed since the start of the watch.
+// confirm returns an error if a store's folder or the mark has changed since the start of the watch.
 func (r *recovery) confirm(ctx context.Context, name, folder string) error {
 	before := r.watched[name]
 	now := r.listFolder(ctx, folder)
@@ -101,5 +132,5 @@ func (r *recovery) confirm(ctx context.Context, name, folder string) error {
 	if !slices.Equal(before.extents, now.extents) {
 		return stillWritten(name)
 	}
-	return nil
+	return r.checkMark(ctx)
 }

@@ -216,6 +216,7 @@ func (h *Host) Run(ctx context.Context) error {
 	g.Go(func() error { return h.recheckFindings(ctx) })
 	if h.settings.backup.continuous != 0 {
 		g.Go(func() error { return h.finishPendingBackups(ctx) })
+		g.Go(func() error { return h.keepMarking(ctx) })
 	}
 	if h.saver != nil {
 		g.Go(func() error { return h.saveCatalog(ctx) })

@@ -48,7 +48,20 @@ type MarkedMember struct {
 	ClientURLs []string `json:"client_urls,omitempty"`
 }
 
-func markName(id StoreID) string { return markFolder + id.String() + ".json" }
+// WholeHost stands for a store in the mark of a host. That mark is in the host's destination, above the folders of its stores.
+const WholeHost StoreID = 0
+
+func markName(id StoreID) string {
+	if id == WholeHost {
+		return markFolder + "host.json"
+	}
+	return markFolder + id.String() + ".json"
+}
+
+// ReadHostMark is Store.ReadMark for the destination of a host.
+func ReadHostMark(ctx context.Context, place Objects) (Mark, error) {
+	return (&Store{ID: WholeHost, place: place}).ReadMark(ctx)
+}
 
 // PutMark replaces the mark of a store.
 func PutMark(ctx context.Context, place Objects, id StoreID, m Mark) error {
