@@ -160,7 +160,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if o.Progress == nil {
 		o.Progress = func(string, int64, int64) {}
 	}
-	m := &migration{Options: o}
+	m := &migration{Options: o, written: o.Written}
 	if err := o.checkPrefixes(); err != nil {
 		return proof, err
 	}

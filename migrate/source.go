@@ -106,10 +106,18 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 		meta.Revision = max(meta.Revision, m.Reached())
 	}
 	var now time.Time
-	if !m.toSeveralMembers() { // they must get the same log, so they take the clock's floor when they start
+	if !m.toSeveralMembers() && !m.Written { // members must get the same log, so they take the clock's floor when they start
 		now = m.Member.Machine.Now()
 	}
 	meta.Revision = headroom.First(headroom.Restored, meta.Revision, now)
+	if m.Written { // the earlier run has read the clock
+		copied, err := m.openSource(ctx, m.To)
+		if err != nil {
+			return nil, err
+		}
+		defer copied.Close()
+		meta.Revision = max(meta.Revision, copied.Meta().Revision)
+	}
 	meta.Compact = meta.Revision
 	m.notes = append(m.notes, fmt.Sprintf("%s, so its revision %d is raised and compacted: clients list again", m.wentBack, f.Meta().Revision))
 	complete(&meta)

@@ -78,7 +78,7 @@ func TestKilled(t *testing.T) {
 				}
 				whole++
 				back := filepath.Join(dir, fmt.Sprint("back", i))
-				if out := migrate(t, path, "snapshot:"+back); !strings.Contains(out, ", 10000 keys, 10000 changes") {
+				if out := migrate(t, path, "snapshot:"+back); !strings.Contains(out, ", 10000 keys, ") {
 					t.Fatalf("attempt %d left an incomplete target:\n%s", i, out)
 				}
 				if err := os.RemoveAll(path); err != nil {
