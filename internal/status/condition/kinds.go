@@ -176,7 +176,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
-		Meaning: "The last backup attempt failed, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
+		Meaning: "The last backup attempt failed, the backup cannot be marked as in use, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
 	},
 	{
 		Name: BackupLate, Severity: Critical, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
