@@ -3,7 +3,6 @@ module github.com/keelson-io/keelson/cmd/keelson-kube
 go 1.27.0
 
 require (
-	google.golang.org/protobuf v1.36.12
 	k8s.io/api v0.38.0
 	k8s.io/apimachinery v0.38.0
 	k8s.io/client-go v0.38.0

@@ -15,7 +15,6 @@ import (
 	"io"
 	"os"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/yaml"
@@ -86,33 +85,15 @@ func (d *decoder) yaml(value []byte) ([]byte, error) {
 	}
 	object.GetObjectKind().SetGroupVersionKind(*kind)
 	text, err := yaml.Marshal(object)
-	// Kubernetes' decoders drop unknown fields without a word. The object then has less content than what was stored.
+	// Kubernetes' decoders drop unknown fields without a word. The object is then smaller than what was stored.
 	var stored runtime.Unknown
 	if m, ok := object.(interface{ Marshal() ([]byte, error) }); ok && stored.Unmarshal(bytes.TrimPrefix(value, []byte("k8s\x00"))) == nil {
-		known, _ := m.Marshal() // after an error, all content counts as left out
-		if dropped := contentSize(stored.Raw) - contentSize(known); dropped > 0 {
+		known, _ := m.Marshal() // after an error, everything counts as left out
+		// Until 1.24, all metadata had an empty clusterName. It takes two bytes, and may lengthen the size of its parent by one.
+		empty := max(bytes.Count(stored.Raw, []byte("\x7a\x00"))-bytes.Count(known, []byte("\x7a\x00")), 0)
+		if dropped := len(stored.Raw) - len(known); dropped > 3*empty {
 			text = fmt.Appendf(text, "keelsonLeftOut: %d bytes, in fields that keelson-kube does not know\n", dropped)
 		}
 	}
 	return text, err
-}
-
-// contentSize returns the size of a protobuf message without the tags and lengths of its strings and nested messages. So an empty field,
-// which Kubernetes writes for each string of its release, counts as nothing. Data that is no message counts in full.
-func contentSize(message []byte) (size int) {
-	for rest := message; len(rest) > 0; {
-		_, kind, n := protowire.ConsumeField(rest)
-		switch {
-		case n < 0:
-			return len(message)
-		case kind == protowire.BytesType:
-			_, _, tag := protowire.ConsumeTag(rest)
-			content, _ := protowire.ConsumeBytes(rest[tag:])
-			size += contentSize(content)
-		default:
-			size += n
-		}
-		rest = rest[n:]
-	}
-	return size
 }

@@ -120,7 +120,7 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 // loadRequest describes the restore of a file. Call checkOld first.
 func (r *replacement) loadRequest(ctx context.Context, header *adminpb.StoreLoadHeader, f *etcdfile.File) restore.Request {
 	request := restore.Request{From: source.FromFile(f, ""), AsIs: !header.Raise, Revision: header.NewRevision}
-	request.From.KeepAuth, request.From.HadAuth = !header.AcceptOpen, r.hadAuth
+	request.From.Careful, request.From.HadAuth = !header.AcceptOpen, r.hadAuth
 	request.Seen, request.Replaced = r.seen(ctx)
 	request.Seen = max(request.Seen, header.SeenRevision)
 	if request.AsIs && request.Seen > 1 { // the store's clients have cached other data, so even a move must make them list again

@@ -86,7 +86,7 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 	if q.UnixMs != nil {
 		request.At.Time = time.UnixMilli(*q.UnixMs)
 	}
-	from.KeepAuth, from.HadAuth = !q.AcceptOpen, r.hadAuth
+	from.Careful, from.HadAuth = !q.AcceptOpen, r.hadAuth
 	if folder != r.entry.ID {
 		request.Store = tenantOf(r.entry).BackupStore()
 		return request, nil

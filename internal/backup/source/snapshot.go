@@ -40,16 +40,6 @@ func FromFile(file *etcdfile.File, name string) *Source {
 	}
 }
 
-// CheckNotLagging returns an error if the source is the database of one of several members. Nothing in such a file shows whether
-// the member has lagged.
-func (s *Source) CheckNotLagging() error {
-	if f := s.File; f != nil && !f.Hashed() && len(f.Meta().Members) > 1 {
-		return fmt.Errorf("the source is one of %d members, and may lack writes that the others have. "+
-			"To get everything, save a snapshot of the running cluster. --yes accepts the loss", len(f.Meta().Members))
-	}
-	return nil
-}
-
 // LineageOf returns the lineage of a snapshot, or nil.
 func LineageOf(m *etcdfile.Meta) *lineage.Lineage {
 	return lineage.Unseal(m.Lineage, m.Revision, m.Auth.Revision)

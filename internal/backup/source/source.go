@@ -3,6 +3,8 @@ package source
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 
 	"filippo.io/age"
 
@@ -70,9 +72,10 @@ type Source struct {
 	Histories []History
 	// Spans has the stretches that can be opened, the newest first.
 	Spans []Span
-	// KeepAuth makes Open refuse a moment that has authentication off, if the newest moment or a neighbour has it on, or if HadAuth is set.
+	// Careful makes Open refuse a moment that has authentication off, if the newest moment or a neighbour has it on, or if HadAuth is set.
+	// Open then also refuses the database of one of several members.
 	// The caller sets both. HadAuth says that the store which it replaces has authentication on.
-	KeepAuth, HadAuth bool
+	Careful, HadAuth bool
 
 	kind       kind
 	neighbours []History // the part of Histories that Options.Neighbours has added
@@ -107,9 +110,8 @@ type Span struct {
 	Bases []int64
 }
 
-// ErrNoAuth means that a restore would open a store to every client. See Source.KeepAuth.
-var ErrNoAuth = errors.New("the store has authentication on, but the restored data has authentication off, so every client could read and " +
-	"write all keys. --yes accepts this")
+// ErrUnconfirmed means that a restore has a risk that the user must accept. See Source.Careful.
+var ErrUnconfirmed = errors.New("--yes accepts this")
 
 // Open returns the store at a moment. The caller must close the State before the Source.
 func (s *Source) Open(ctx context.Context, at Moment) (*State, error) {
@@ -117,11 +119,18 @@ func (s *Source) Open(ctx context.Context, at Moment) (*State, error) {
 	if n := len(s.Spans); n > 0 && s.Spans[0].Timeline != s.Spans[n-1].Timeline {
 		last.Timeline = s.Spans[0].Timeline
 	}
-	needAuth := s.KeepAuth && (s.HadAuth || at != last && s.hasAuthAt(ctx, last))
+	needAuth := s.Careful && (s.HadAuth || at != last && s.hasAuthAt(ctx, last))
 	state, err := s.OpenSince(ctx, at, 0)
-	askNeighbours := s.KeepAuth && s.folder.Name != "" // they may need a download, so they are asked last
+	askNeighbours := s.Careful && s.folder.Name != "" // they may need a download, so they are asked last
+	var risks []string
 	if err == nil && (needAuth || askNeighbours) && !state.hasAuth(ctx) && state.unreadable == nil && (needAuth || s.authBeside(ctx)) {
-		return nil, errors.Join(ErrNoAuth, state.Close())
+		risks = append(risks, "the store has authentication on, but the restored data has authentication off, so every client could read and write all keys")
+	}
+	if f := s.File; err == nil && s.Careful && f != nil && !f.Hashed() && len(f.Meta().Members) > 1 { // no file shows whether a member has lagged
+		risks = append(risks, fmt.Sprintf("the source is one of %d members, and may lack writes that a snapshot of the running cluster has", len(f.Meta().Members)))
+	}
+	if risks != nil {
+		return nil, errors.Join(fmt.Errorf("%s. %w", strings.Join(risks, ". Also, "), ErrUnconfirmed), state.Close())
 	}
 	return state, err
 }

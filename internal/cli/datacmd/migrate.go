@@ -237,7 +237,7 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 	}
 	backup := flaggroup.BackupAsFile{Program: p, Options: c.source.Named(c.opts.From.Where), At: c.at}
 	backup.Options.TempDir, backup.Options.Neighbours = c.opts.TempDir, true
-	backup.KeepAuth = !c.opts.Accept && !c.check && c.opts.To.Kind != migrate.Endpoint // a running server keeps its own users
+	backup.Careful = !c.opts.Accept && !c.check && c.opts.To.Kind != migrate.Endpoint // a running server keeps its own users
 	defer backup.Close()
 	c.opts.OpenBackup, c.opts.Reached = backup.Open, backup.Reached
 	if c.check {

@@ -162,10 +162,10 @@ func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Sou
 
 // BackupAsFile is a backup as the source of a migration. The caller must call Close when the migration has ended.
 type BackupAsFile struct {
-	Program  *command.Program
-	Options  source.Options
-	At       source.Moment
-	KeepAuth bool // as in source.Source
+	Program *command.Program
+	Options source.Options
+	At      source.Moment
+	Careful bool // as in source.Source
 
 	opened  []io.Closer
 	reached int64
@@ -184,7 +184,7 @@ func (b *BackupAsFile) Open(ctx context.Context) (*etcdfile.File, error) {
 	if err := from.CheckMoment(ctx, b.At); err != nil {
 		return nil, err
 	}
-	from.KeepAuth = b.KeepAuth
+	from.Careful = b.Careful
 	state, err := from.Open(ctx, b.At)
 	if err != nil {
 		return nil, err

@@ -125,10 +125,7 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	defer r.From.Close()
-	if err := r.From.CheckNotLagging(); err != nil && !c.yes {
-		return err
-	}
-	r.From.KeepAuth = !c.yes
+	r.From.Careful = !c.yes
 	r.SeveralMembers = len(c.others) > 0
 	r.Opened = func(s *source.State) { c.announce(p, s) }
 	if c.dryRun {
@@ -141,10 +138,10 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 			result, err = restoreTo(ctx, p, &c.opts, *r)
 		}
 	}
-	if errors.Is(err, source.ErrNoAuth) && p.CanAsk() {
-		p.Note("WARNING: " + source.ErrNoAuth.Error() + ".")
+	if errors.Is(err, source.ErrUnconfirmed) && p.CanAsk() {
+		p.Note("WARNING: " + err.Error() + ".")
 		if err = p.Confirm(ctx); err == nil {
-			r.From.KeepAuth = false
+			r.From.Careful = false
 			result, err = restoreTo(ctx, p, &c.opts, *r)
 		}
 	}

@@ -174,11 +174,8 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 		p.Note(fmt.Sprintf("The server's present revision is unknown: %v.", err))
 	}
 	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
-	if err := r.request.From.CheckNotLagging(); err != nil { // the user confirms this with the plan
-		p.Note("WARNING: " + err.Error() + ".")
-	}
 	preview := r.request
-	preview.From.KeepAuth, preview.From.HadAuth = true, r.present.HasAuth
+	preview.From.Careful, preview.From.HadAuth = true, r.present.HasAuth
 	preview.Opened = func(s *source.State) {
 		p.Note(s.Notes...)
 		if r.in.opts.StandbyOf != "" {
@@ -193,9 +190,9 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 			r.shown, err = restore.Preview(ctx, preview)
 		}
 	}
-	preview.From.KeepAuth = false // the user confirms the rest with the plan
-	if errors.Is(err, source.ErrNoAuth) {
-		p.Note("WARNING: " + source.ErrNoAuth.Error() + ".")
+	preview.From.Careful = false // the user confirms the rest with the plan
+	if errors.Is(err, source.ErrUnconfirmed) {
+		p.Note("WARNING: " + err.Error() + ".")
 		r.shown, err = restore.Preview(ctx, preview)
 	}
 	return err

@@ -94,11 +94,8 @@ func (c *initCommand) previewRestore(ctx context.Context, o source.Options, r re
 		return restore.Result{}, err
 	}
 	defer r.From.Close()
-	if err := r.From.CheckNotLagging(); err != nil && !c.source.yes {
-		return restore.Result{}, err
-	}
 	r.Opened = func(s *source.State) { c.p.Note(s.Notes...) }
-	r.From.KeepAuth = !c.source.yes
+	r.From.Careful = !c.source.yes
 	found, err := restore.Preview(ctx, r)
 	c.limits.fit(found.Largest, found.Bytes)
 	return found, err

@@ -126,10 +126,7 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 	if err := from.CheckMoment(ctx, c.to); err != nil {
 		return err
 	}
-	if err := from.CheckNotLagging(); err != nil && !c.yes {
-		return err
-	}
-	from.KeepAuth = !c.yes
+	from.Careful = !c.yes
 	state, err := from.Open(ctx, c.to)
 	if err != nil {
 		return err
