@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 	"testing"
 
@@ -69,13 +70,18 @@ func TestUnknownFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const unknownInMetadata = "\x0a\x06" + "\xa2\x38\x03new" // the field 900, in a second part of the field 1
-	const emptyClusterName = "\x0a\x02" + "\x7a\x00"         // Kubernetes wrote it into all metadata until 1.24
-	const unknownFalse = "\xa0\x38\x00"                      // an optional bool
+	const (
+		unknown      = "\xa2\x38\x03new" // the field 900
+		unknownFalse = "\xa0\x38\x00"
+		clusterName  = "\x7a\x00" // Kubernetes wrote it until 1.24
+	)
 	for more, leavesOut := range map[string]bool{
-		"": false, emptyClusterName: false, unknownInMetadata: true, emptyClusterName + unknownInMetadata: true, unknownFalse: true,
+		"": false, clusterName: false, unknown: true, unknownFalse: true, clusterName + unknownFalse: true,
 	} {
-		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: []byte(string(known) + more)}
+		end := 2 + int(known[1]) // of the metadata, which is the first field
+		raw := slices.Insert(slices.Clone(known), end, []byte(more)...)
+		raw[1] += byte(len(more))
+		stored := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: raw}
 		encoded, err := stored.Marshal()
 		if err != nil {
 			t.Fatal(err)
