@@ -18,7 +18,7 @@ import (
 )
 
 // authServer manages users and roles, and logs users in. The store gets only the hash of a password. As in etcd, alarms do not
-// block these requests. Unlike in etcd, the quota refuses those that add data.
+// block these requests. Unlike in etcd, the quota refuses those that add data beyond freeAuthBytes.
 type authServer struct {
 	*Server
 	pb.UnsafeAuthServer
@@ -37,11 +37,16 @@ func (s *authServer) current(ctx context.Context, request proto.Message) (*mvcc.
 	return ix, s.fill(&pb.ResponseHeader{Revision: ix.Rev}), nil
 }
 
+// freeAuthBytes is the size of users and roles that even a full store takes, so that it can still be closed to strangers.
+const freeAuthBytes = 1 << 20
+
 // added is like committed, for a request that makes the store grow.
 func added[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (none R, _ error) {
 	s.scrubOldRoles(ctx)
-	if err := s.checkQuota(ctx, otherGrowth(kvOverhead+proto.Size(request))); err != nil {
-		return none, err
+	if size := kvOverhead + proto.Size(request); s.opts.Confined || s.opts.Store.Index().AuthExceeds(freeAuthBytes-size) {
+		if err := s.checkQuota(ctx, otherGrowth(size)); err != nil {
+			return none, err
+		}
 	}
 	return committed[R](ctx, s, request)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/authpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // RootName is the name of the user and of the role that may do everything.
@@ -75,6 +76,21 @@ func (ix *Index) Role(name string) *Role {
 
 // Roles yields every role, sorted by name.
 func (ix *Index) Roles() iter.Seq2[string, *Role] { return ix.roles.all(Everything) }
+
+// AuthExceeds reports whether the users and roles have more than so many bytes together.
+func (ix *Index) AuthExceeds(bytes int) bool {
+	for _, u := range ix.Users() {
+		if bytes -= proto.Size(u.User); bytes < 0 {
+			return true
+		}
+	}
+	for _, r := range ix.Roles() {
+		if bytes -= proto.Size(r.Role); bytes < 0 {
+			return true
+		}
+	}
+	return bytes < 0
+}
 
 func (b *Builder) applyUser(u *User) {
 	name := string(u.Name)

@@ -113,6 +113,18 @@ func TestRolesStayWithinQuota(t *testing.T) {
 	nt.Must[*clientv3.AuthRoleDeleteResponse](t)(c.RoleDelete(ctx, "1"))
 }
 
+// As in etcd, an operator can turn authentication on while the store is full.
+func TestFullStoreTakesItsFirstUsers(t *testing.T) {
+	address, ctx := nt.ServeNode(t, "--quota-backend-bytes=5120"), await.Context(t)
+	c := etcdtest.Client(t, clientv3.Config{Endpoints: []string{address}})
+	_, err := c.Put(ctx, "k", strings.Repeat("v", 8<<10))
+	assert.Equal(t, err, rpctypes.ErrNoSpace)
+	nt.Must[*clientv3.AuthRoleAddResponse](t)(c.RoleAdd(ctx, "root"))
+	nt.Must[*clientv3.AuthUserAddResponse](t)(c.UserAdd(ctx, "root", "secret"))
+	nt.Must[*clientv3.AuthUserGrantRoleResponse](t)(c.UserGrantRole(ctx, "root", "root"))
+	nt.Must[*clientv3.AuthEnableResponse](t)(c.AuthEnable(ctx))
+}
+
 // Each change of a role stores the whole role again. Its old versions must go at once, or a few grants would fill the quota.
 func TestOldRolesAreScrubbed(t *testing.T) {
 	address, log := serveWithTranscript(t)
