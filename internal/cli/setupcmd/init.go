@@ -37,13 +37,13 @@ it as root. With --dir it needs neither root nor systemd, and prints the command
 The command checks everything before it changes anything, and never overwrites data or settings. If it is interrupted, run it
 again with the same flags. The service cannot start until the setup is complete.
 
-With --backup-to the server backs up continuously, keeps the backup for 30 days, and restores it automatically if the server's
-data is lost. The service cannot see credentials in your environment, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, so they are
-written to files that only the service can read.
+With --backup-to the server backs up continuously, and restores the backup automatically if the server's data is lost. It keeps
+the backup for 30 days, or as long as the last server of that backup did. The service cannot see credentials in your environment,
+such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, so they are written to files that only the service can read.
 
 --from accepts every source that 'keelson restore' or 'keelson migrate' accepts. A backup or a snapshot file is restored: the
-store's revision is raised, so that all clients relist. Any other source is migrated, and the revisions stay the same. To migrate
-a snapshot instead of restoring it, write snapshot:FILE. The server keeps those limits of the source that are above the defaults.
+store's revision is raised, so that all clients relist. Any other source is migrated, and the revisions stay the same.
+The server keeps those limits of the source that are above the defaults.
 
 --standby-of moves the data of a running etcd or Keelson to the new server without downtime. The new server copies that source and
 keeps replicating from it, until you run 'keelson cutover'.

@@ -82,6 +82,6 @@ func (s *setup) keepRetention(store *archive.Store) {
 		return
 	}
 	if last, known := store.Timelines[0].Settings(); known && last.Outlasts(usualKeepDays*24*time.Hour) {
-		s.keepFor = last.KeepFor.String()
+		s.keepFor = last.KeepFor.String() + " # as the last server of this backup had it. 0s keeps everything"
 	}
 }

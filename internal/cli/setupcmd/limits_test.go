@@ -75,9 +75,10 @@ func TestInitKeepsTheLimitsOfItsSource(t *testing.T) {
 func TestInitKeepsTheRetentionOfItsBackup(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
+	const why = " # as the last server of this backup had it. 0s keeps everything"
 	for _, c := range []struct{ name, old, want string }{
-		{"longer", "backup-keep-for: 365d", "backup-keep-for: 8760h0m0s"},
-		{"for ever", "backup-keep-for:", "backup-keep-for: 0s"},
+		{"longer", "backup-keep-for: 365d", "backup-keep-for: 8760h0m0s" + why},
+		{"for ever", "backup-keep-for:", "backup-keep-for: 0s" + why},
 		{"shorter", "backup-keep-for: 7d", "backup-keep-for: 30d"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
