@@ -65,7 +65,8 @@ type Cluster struct {
 	port    peerPort
 	rivalry *rivalry
 	reports *removalReports
-	// strangers has the callers that checkStrangers must look into. It is nil unless this server has begun its store empty.
+	// began is the time in the note Founded, in Unix milliseconds, or 0. strangers has the callers that checkStrangers must look into.
+	began     uint64
 	strangers chan uint64
 
 	clientURLs func() []string
@@ -245,7 +246,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
 			return nil, err
 		}
-		net := c.network(id, c.removedBy, c.reportedDataLoss, func() bool { return c.hasPublished(id.Member) })
+		net := c.network(id, c.removedBy, c.reportedDataLoss, func() uint64 { return c.publishedSince(id.Member) })
 		c.membersChanged(ix)
 		return net, c.initialCheck(ctx)
 	})

@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -22,12 +25,13 @@ import (
 //
 //   - A member with data calls, although this store has never had another member.
 //   - A member calls whose own store has its client URLs, and a later linearizable read of this store has neither those URLs nor the
-//     member's removal. The caller has applied an entry that this cluster has never committed.
+//     member's removal. The caller has applied an entry that this cluster has never committed. That shows two histories, but not their
+//     order. So the caller's data must also have begun before this server's, by the clocks of both.
 //
 // A restored store is meant to replace the earlier one, and so is a forced one. Neither gives way. With --peers, IDs are random.
 
 const (
-	foundedText = "This server has begun its store empty. It stops serving if a member of an earlier store with the same cluster ID calls it.\n"
+	foundedText = "%d is the time in Unix milliseconds at which this server has begun without data. It gives way to a member of an earlier store.\n"
 	calledText  = "A member of an earlier store has called this server. The server does not serve while this file exists.\n"
 )
 
@@ -40,18 +44,41 @@ func NoteCall(dataDir string) error {
 	return datadir.WriteFile(path, []byte(calledText))
 }
 
+// loadBeginning sets c.began. It first writes the note, if the step gives this server its first log.
+func (c *Cluster) loadBeginning(step start.Step) error {
+	note := datadir.Founded.In(c.flags.DataDir)
+	if c.flags.HasPeerPort && (step.Action == start.Found || step.Action == start.Join) {
+		if err := datadir.WriteFile(note, fmt.Appendf(nil, foundedText, c.flags.Machine.Now().UnixMilli())); err != nil {
+			return err
+		}
+	}
+	text, err := os.ReadFile(note)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	_, _ = fmt.Sscan(string(text), &c.began) // a damaged note counts as none
+	return err
+}
+
+// publishedSince implements peer.NetworkOptions.Published. Data without the note count as the oldest.
+func (c *Cluster) publishedSince(self uint64) uint64 {
+	if !c.hasPublished(self) {
+		return 0
+	}
+	return max(c.began, 1)
+}
+
 // watchForEarlier prepares both proofs. A server that is alone listens on its peer port, until peerPort.bind takes the port over. It
 // refuses all calls, because the port may lack the authentication of the client port.
 func (c *Cluster) watchForEarlier(ctx context.Context, ix *mvcc.Index) error {
-	note := datadir.Founded.In(c.flags.DataDir)
-	switch founded, err := datadir.Exists(note); {
-	case !founded || !c.flags.HasPeerPort:
-		return err
+	switch {
+	case c.began == 0:
+		return nil
 	case c.forcing != nil || c.manager != nil:
-		return datadir.Remove(note)
+		return datadir.Remove(datadir.Founded.In(c.flags.DataDir))
 	}
 	c.strangers = make(chan uint64, 16)
-	if c.needsPeerPort(ix) {
+	if !c.flags.HasPeerPort || c.needsPeerPort(ix) {
 		return nil
 	}
 	giveWay := sync.OnceFunc(func() { c.giveWay(ctx, 0) })
@@ -71,8 +98,8 @@ func (c *Cluster) watchForEarlier(ctx context.Context, ix *mvcc.Index) error {
 }
 
 // noteStranger is called for each call of a member that has published its client URLs. Usually this member only lags if it lacks them.
-func (c *Cluster) noteStranger(id uint64) {
-	if !c.hasPublished(id) {
+func (c *Cluster) noteStranger(id, began uint64) {
+	if began < c.began && !c.hasPublished(id) {
 		select {
 		case c.strangers <- id:
 		default:

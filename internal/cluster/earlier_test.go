@@ -10,6 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
@@ -115,7 +116,10 @@ func TestFounderStopsWhenEarlierMemberCalls(t *testing.T) {
 // Two of three founders lose their data while the third is down. Either history may be the longer one when the third returns.
 func TestFoundersStopWhenEarlierMemberCalls(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ before, after int }{{1, 1}, {50, 1}, {1, 50}} {
+	for _, c := range []struct {
+		before, after int
+		first         int // 1 if the earlier store has never seen the first founder, which is then a stranger to it too
+	}{{1, 1, 0}, {50, 1, 0}, {1, 50, 0}, {20, 1, 1}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			t.Parallel()
 			bubble.Test(t, func(t *testing.T) {
@@ -127,14 +131,18 @@ func TestFoundersStopWhenEarlierMemberCalls(t *testing.T) {
 					for _, s := range running {
 						s.Ready(t)
 					}
-					client := nt.ClientAs(t, "", m.Clients[0])
+					client := nt.ClientAs(t, "", m.Clients[1])
 					for i := range writes {
 						etcdtest.Create(t, client, fmt.Sprint(prefix, i), "v")
 					}
 					time.Sleep(5 * time.Second)
 					return running
 				}
-				for _, s := range serve("old", c.before, begin(0), begin(1), begin(2)) {
+				var old []*nt.Starting
+				for i := c.first; i < 3; i++ {
+					old = append(old, begin(i))
+				}
+				for _, s := range serve("old", c.before, old...) {
 					assert.OK(t, s.Stop())
 				}
 				assert.OK(t, errors.Join(os.RemoveAll(m.Dir[0]), os.RemoveAll(m.Dir[1])))
@@ -143,12 +151,14 @@ func TestFoundersStopWhenEarlierMemberCalls(t *testing.T) {
 				earlier := begin(2)
 				time.Sleep(time.Minute)
 				for i, s := range founders {
-					if err := s.Stop(); !errors.As(err, new(*start.Transition)) {
+					switch err := s.Stop(); {
+					case errors.As(err, new(*start.Transition)):
+						begin(i).Waits(t, "this server has begun an empty store")
+					case !errors.Is(err, drivers.ErrDiverged): // the earlier member may win an election first
 						t.Fatalf("founder %d has ended with %v", i, err)
 					}
 				}
 				_ = earlier.Stop()
-				begin(0).Waits(t, "this server has begun an empty store")
 
 				// The earlier member has kept its data whole.
 				nt.Begin(t, nt.Must[config.Options](t)(m.Options(2, config.ClusterStateNew, "--force-new-cluster"))).Ready(t)
@@ -159,6 +169,36 @@ func TestFoundersStopWhenEarlierMemberCalls(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The founders go back to copies of their disks, while a learner that they added afterward still runs. That learner is no earlier member.
+func TestLaterMemberDoesNotStopFounders(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		m, copies := nt.NewMembers(t, 2), t.TempDir()
+		begin := func() *nt.Starting {
+			s := nt.Begin(t, nt.Must[config.Options](t)(m.First(1).Options(0, config.ClusterStateNew)))
+			s.Ready(t)
+			return s
+		}
+		s, client := begin(), nt.ClientAs(t, "", m.Clients[0])
+		gone := nt.Must[*clientv3.MemberAddResponse](t)(client.MemberAddAsLearner(t.Context(), []string{"http://127.0.0.1:1"}))
+		nt.Must[*clientv3.MemberRemoveResponse](t)(client.MemberRemove(t.Context(), gone.Member.ID)) // the copy has had members
+		assert.OK(t, errors.Join(s.Stop(), os.CopyFS(copies, os.DirFS(m.Dir[0]))))
+
+		s = begin()
+		await.Success(t, "member add", func(ctx context.Context) error {
+			_, err := client.MemberAddAsLearner(ctx, m.Peers[1:])
+			return err
+		})
+		nt.Begin(t, nt.Must[config.Options](t)(m.Options(1, config.ClusterStateExisting))).Ready(t)
+		time.Sleep(5 * time.Second)
+		assert.OK(t, errors.Join(s.Stop(), os.RemoveAll(m.Dir[0]), os.CopyFS(m.Dir[0], os.DirFS(copies))))
+
+		s = begin()
+		time.Sleep(time.Minute)
+		assert.OK(t, s.Stop())
+	})
 }
 
 // A founder that was down has missed the first start of another. It only lags, and needs that member for its quorum.

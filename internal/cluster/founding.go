@@ -20,10 +20,8 @@ import (
 
 // bootstrap carries out the part of a step that comes before the log is opened.
 func (c *Cluster) bootstrap(ctx context.Context, o raft.Options, step start.Step) error {
-	if step.Action == start.Found && c.flags.HasPeerPort {
-		if err := datadir.WriteFile(datadir.Founded.In(c.flags.DataDir), []byte(foundedText)); err != nil {
-			return err
-		}
+	if err := c.loadBeginning(step); err != nil {
+		return err
 	}
 	switch {
 	case step.Action == start.Join:

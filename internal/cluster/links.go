@@ -137,7 +137,7 @@ func (l *links) connections() *peer.Network {
 }
 
 // network connects this member to the others.
-func (l *links) network(id raft.Identity, removedBy, lostData func(by uint64), published func() bool) raft.Network {
+func (l *links) network(id raft.Identity, removedBy, lostData func(by uint64), published func() uint64) raft.Network {
 	net := peer.NewNetwork(peer.NetworkOptions{
 		Machine: l.dialing.Machine,
 		Count:   l.peerCounter,

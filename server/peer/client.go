@@ -26,7 +26,9 @@ func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
 
 func (n *Network) withState(who caller) caller {
 	who.noEntries = n.o.AwaitsFirstEntry != nil && n.o.AwaitsFirstEntry()
-	who.published = n.o.Published != nil && n.o.Published()
+	if n.o.Published != nil {
+		who.published = n.o.Published()
+	}
 	return who
 }
 

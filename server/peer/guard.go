@@ -29,7 +29,7 @@ type GuardOptions struct {
 	// Deprecated: use HadEntries.
 	Begun func(id uint64) bool
 	// Published is called for each admitted call of a member whose own store has its client URLs. It must not block. Optional.
-	Published func(id uint64)
+	Published func(id, began uint64)
 	// Count returns the Counter for the traffic with a member. Optional.
 	Count func(id uint64) Counter
 	// Seen is called when a member opens a message stream, which shows that the member is up. Seen must not block. Optional.
@@ -104,8 +104,8 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	if c.noEntries && g.o.HadEntries != nil && g.o.HadEntries(c.from) {
 		return c, refuse(peerpb.Refusal_BEGUN, "%x has been here before", c.from)
 	}
-	if c.published && g.o.Published != nil {
-		g.o.Published(c.from)
+	if c.published != 0 && g.o.Published != nil {
+		g.o.Published(c.from, c.published)
 	}
 	g.count(ctx, c.from)
 	return c, nil

@@ -45,7 +45,7 @@ func (d Dialing) Members(ctx context.Context, urls []string) (*ClusterView, erro
 		resp, err := d.membersAt(ctx, text, grpc.Header(&header))
 		if err == nil {
 			k := &ClusterView{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
-			if k.Origin, err = readOrigin(header.Get(keyOrigin)); err == nil {
+			if k.Origin, err = readOptional(keyOrigin, header.Get(keyOrigin)); err == nil {
 				return k, nil
 			}
 		}

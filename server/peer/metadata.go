@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 
@@ -16,7 +17,7 @@ const (
 	keyTo        = "keelson-to"
 	keyOrigin    = "keelson-origin"    // left out if it is 0
 	keyNoEntries = "keelson-unbegun"   // present if the caller has never had a Raft entry
-	keyPublished = "keelson-published" // present if the caller's own store has the client URLs that it has published
+	keyPublished = "keelson-published" // NetworkOptions.Published, left out if it is 0
 )
 
 // keyAbilities is a header of the MemberList response. It lists the features that this member has and older versions lack.
@@ -33,7 +34,7 @@ type caller struct {
 	cluster, from, to uint64
 	origin            uint64
 	noEntries         bool
-	published         bool
+	published         uint64
 }
 
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
@@ -53,8 +54,8 @@ func (c caller) attach(ctx context.Context) context.Context {
 	if c.noEntries {
 		md.Set(keyNoEntries, "1")
 	}
-	if c.published {
-		md.Set(keyPublished, "1")
+	if c.published != 0 {
+		md.Set(keyPublished, hex(c.published))
 	}
 	if c.origin != 0 {
 		md.Set(keyOrigin, hex(c.origin))
@@ -79,11 +80,11 @@ func readCaller(ctx context.Context) (caller, bool, error) {
 	}
 	switch missing {
 	case 0:
-		var err error
+		var originErr, publishedErr error
 		c.noEntries = len(metadata.ValueFromIncomingContext(ctx, keyNoEntries)) > 0
-		c.published = len(metadata.ValueFromIncomingContext(ctx, keyPublished)) > 0
-		c.origin, err = readOrigin(metadata.ValueFromIncomingContext(ctx, keyOrigin))
-		return c, true, err
+		c.origin, originErr = readOptional(keyOrigin, metadata.ValueFromIncomingContext(ctx, keyOrigin))
+		c.published, publishedErr = readOptional(keyPublished, metadata.ValueFromIncomingContext(ctx, keyPublished))
+		return c, true, cmp.Or(originErr, publishedErr)
 	case 3:
 		return c, false, nil
 	}
@@ -98,15 +99,15 @@ func CallerWithData(ctx context.Context) (cluster uint64, ok bool) {
 	return c.cluster, identified && err == nil && !isEmpty
 }
 
-// readOrigin parses the values of keyOrigin. A missing origin is 0.
-func readOrigin(values []string) (origin uint64, err error) {
+// readOptional parses the values of a key that is left out if it is 0.
+func readOptional(key string, values []string) (n uint64, err error) {
 	if len(values) == 0 {
 		return 0, nil
 	}
-	if origin, err = strconv.ParseUint(values[0], 16, 64); err != nil || len(values) > 1 {
-		return 0, status.Errorf(codes.InvalidArgument, "%s is not one number in hex: %q", keyOrigin, values)
+	if n, err = strconv.ParseUint(values[0], 16, 64); err != nil || len(values) > 1 {
+		return 0, status.Errorf(codes.InvalidArgument, "%s is not one number in hex: %q", key, values)
 	}
-	return origin, nil
+	return n, nil
 }
 
 type callerKey struct{}

@@ -50,9 +50,9 @@ type NetworkOptions struct {
 	// AwaitsFirstEntry reports whether this is a founding member without any Raft entry. Such a member is new, or has lost its data.
 	// Each outgoing call carries the result, and the receiver checks it with GuardOptions.HadEntries. Optional.
 	AwaitsFirstEntry func() bool
-	// Published reports whether this member's own store has its client URLs. Each outgoing call carries the result, for
-	// GuardOptions.Published. Optional.
-	Published func() bool
+	// Published returns 0 until this member's own store has its client URLs, and then the time at which its data began. Each outgoing
+	// call carries the result, for GuardOptions.Published. Optional.
+	Published func() (began uint64)
 	// LostData is called when another member refuses a call with ErrLostData. Optional.
 	LostData func(by uint64)
 	// Deprecated: use AwaitsFirstEntry.

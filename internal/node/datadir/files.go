@@ -47,7 +47,7 @@ var (
 	Lineage    = file(inMember, "lineage-v1", stray)  // left by a restore of several members, for the first leader
 	Unraised   = file(inMember, "unraised-v1", stray) // has the revision of a restore of several members, which lacks the clock's floor
 	Lost       = file(inMember, "lost-v1", stray)     // marks a loss of acknowledged writes, until it is accepted
-	Founded    = file(inMember, "founded-v1", stray)  // marks a store that a server with a peer port has begun empty
+	Founded    = file(inMember, "founded-v1", stray)  // has the time at which a server with a peer port has begun without data
 	Called     = file(inMember, "called-v1", stray)   // a member of an earlier store has called this server
 	Repairing  = file(inMember, "repairing", kept)    // exists while a repair exchanges the store's files
 	Notes      = file(inMember, "notes", kept)        // the forks of the history, and the URLs that were left behind

@@ -35,7 +35,7 @@ const (
 //
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
 // keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
-// and keelson-published if its own store has its client URLs.
+// and keelson-published if its own store has its client URLs. That value is the time at which its data began.
 type PeerClient interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Message, Pulse], error)
@@ -141,7 +141,7 @@ func (c *peerClient) Hashes(ctx context.Context, in *HashesRequest, opts ...grpc
 //
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
 // keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
-// and keelson-published if its own store has its client URLs.
+// and keelson-published if its own store has its client URLs. That value is the time at which its data began.
 type PeerServer interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(grpc.BidiStreamingServer[Message, Pulse]) error
