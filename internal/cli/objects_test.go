@@ -87,6 +87,32 @@ func TestRewindOfObjectsMeetsAChange(t *testing.T) {
 	}
 }
 
+// Controllers see the namespace or the owner before the rewind has written the rest. That must not stop it halfway.
+func TestRewindReplacesWhatControllersMakeMeanwhile(t *testing.T) {
+	t.Parallel()
+	endpoint, c, full := serveObjects(t)
+	environ := []string{"ETCDCTL_ENDPOINTS=" + endpoint}
+	made := []string{"/registry/serviceaccounts/shop/default", "/registry/configmaps/shop/kube-root-ca.crt", "/registry/replicasets/shop/web-1",
+		"/registry/services/endpoints/shop/web", "/registry/persistentvolumeclaims/shop/data-db-0"}
+	for _, key := range made {
+		full = etcdtest.Create(t, c, key, "old")
+	}
+	for flag, want := range map[string]string{"": "old", "--only-deleted": "new"} {
+		mustRun(t, environ, "del / --prefix")
+		got := runBetween(t, environ, fmt.Sprint("rewind /registry/ --apply --to ", full, " ", flag), func() {
+			for _, key := range made {
+				etcdtest.Create(t, c, key, "new")
+			}
+		})
+		if got.code != 0 {
+			t.Errorf("flag %q: %+v", flag, got)
+		}
+		for _, key := range made {
+			assert.Equal(t, etcdtest.Get(t, c, key), want)
+		}
+	}
+}
+
 func TestMigrationToAServerGivesEachObjectARevision(t *testing.T) {
 	t.Parallel()
 	from, _, _ := serveObjects(t)

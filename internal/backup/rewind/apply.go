@@ -122,12 +122,12 @@ func (p *Plan) round(from int) [][]*Step {
 }
 
 // txn builds one transaction for the given steps. If a key has changed since the plan was made, the transaction writes nothing.
-// It reads the keys instead, so that the conflict can be reported. With --force the transaction always writes.
+// It reads the keys instead, so that the conflict can be reported.
 func (p *Plan) txn(steps []*Step) (*pb.TxnRequest, error) {
 	txn := new(pb.TxnRequest)
 	for _, s := range steps {
 		key := s.Key
-		if !p.Force {
+		if !p.overwrites(s) {
 			txn.Compare = append(txn.Compare, &pb.Compare{
 				Key: key, Target: pb.Compare_MOD, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_ModRevision{ModRevision: s.Now},
 			})

@@ -7,7 +7,8 @@
 //
 // RW1. NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
 //
-// RW2. Without Options.Force, Apply writes no key that has changed since the plan was made.
+// RW2. Without Options.Force, Apply writes no key that has changed since the plan was made. The exception is a missing object that
+// a controller makes anew, in answer to an earlier write of the same rewind. The old object replaces it.
 //
 // RW3. A key whose lease has ended is not brought back.
 //
