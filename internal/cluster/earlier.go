@@ -24,11 +24,12 @@ import (
 // with data were down. Its flags then give it the old IDs, and only a call of those members reveals the mistake. There are two proofs:
 //
 //   - A member with data calls, although this store has never had another member.
-//   - A member calls whose own store has its client URLs, and a later linearizable read of this store has neither those URLs nor the
-//     member's removal. The caller has applied an entry that this cluster has never committed. That shows two histories, but not their
-//     order. So the caller's data must also have begun before this server's, by the clocks of both.
+//   - The caller has published its client URLs, but a later linearizable read of this store shows neither those URLs nor its removal.
+//     So the caller has applied an entry that this cluster has never committed. That shows two histories, but not their order.
+//     The caller's data must therefore also have begun before this server's, by the clocks of both.
 //
-// A restored store is meant to replace the earlier one, and so is a forced one. Neither gives way. With --peers, IDs are random.
+// A restored or forced store never gives way, because it is meant to replace the earlier one. A server with --peers needs no proof,
+// because its IDs are random.
 
 const (
 	foundedText = "%d is the time in Unix milliseconds at which this server has begun without data. It gives way to a member of an earlier store.\n"
@@ -44,7 +45,7 @@ func NoteCall(dataDir string) error {
 	return datadir.WriteFile(path, []byte(calledText))
 }
 
-// loadBeginning sets c.began. It first writes the note, if the step gives this server its first log.
+// loadBeginning reads c.began from the note Founded. A server that founds or joins a cluster writes that note first.
 func (c *Cluster) loadBeginning(step start.Step) error {
 	note := datadir.Founded.In(c.flags.DataDir)
 	if c.flags.HasPeerPort && (step.Action == start.Found || step.Action == start.Join) {
