@@ -2,11 +2,15 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
+	"github.com/keelson-io/keelson/internal/backup/rewind"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -87,28 +91,89 @@ func TestRewindOfObjectsMeetsAChange(t *testing.T) {
 	}
 }
 
-// Controllers see the namespace or the owner before the rewind has written the rest. That must not stop it halfway.
-func TestRewindReplacesWhatControllersMakeMeanwhile(t *testing.T) {
-	t.Parallel()
-	endpoint, c, full := serveObjects(t)
-	environ := []string{"ETCDCTL_ENDPOINTS=" + endpoint}
-	made := []string{"/registry/serviceaccounts/shop/default", "/registry/configmaps/shop/kube-root-ca.crt", "/registry/replicasets/shop/web-1",
-		"/registry/services/endpoints/shop/web", "/registry/persistentvolumeclaims/shop/data-db-0"}
-	for _, key := range made {
-		full = etcdtest.Create(t, c, key, "old")
+// controller answers the first write of a rewind, before the rewind goes on.
+type controller struct {
+	answer func()
+	notes  []string
+}
+
+func (*controller) Begin(rewind.Target)          {}
+func (*controller) Step(*rewind.Step)            {}
+func (*controller) Conflict(*rewind.Step, int64) {}
+func (*controller) Appeared(*rewind.Step, int64) {}
+func (c *controller) Note(text string)           { c.notes = append(c.notes, text) }
+
+func (c *controller) Progress(step string, done, _ int64) {
+	if step == "writing" && done == 1 {
+		c.answer()
 	}
-	for flag, want := range map[string]string{"": "old", "--only-deleted": "new"} {
-		mustRun(t, environ, "del / --prefix")
-		got := runBetween(t, environ, fmt.Sprint("rewind /registry/ --apply --to ", full, " ", flag), func() {
-			for _, key := range made {
-				etcdtest.Create(t, c, key, "new")
+}
+
+// Controllers must not stop a rewind halfway. And the garbage collector removes the dependents of an object only if it sees a delete.
+func TestRewindBesideControllers(t *testing.T) {
+	t.Parallel()
+	_, c, _ := serveObjects(t)
+	const old, changed, other, none = `{"metadata":{"uid":"a"}}`, `{"metadata":{"uid":"a"},"spec":1}`, `{"metadata":{"uid":"b"}}`, ""
+	const oldSecret, otherSecret = "k8s:enc:kms:v2:key:a", "k8s:enc:kms:v2:key:b"
+	write := func(key string, values ...string) (revision int64) {
+		for _, value := range values {
+			op := clientv3.OpPut(key, value)
+			if value == none {
+				op = clientv3.OpDelete(key)
 			}
-		})
-		if got.code != 0 {
-			t.Errorf("flag %q: %+v", flag, got)
+			revision = nt.Must[*clientv3.TxnResponse](t)(c.Txn(await.Context(t)).Then(op).Commit()).Header.Revision
 		}
-		for _, key := range made {
-			assert.Equal(t, etcdtest.Get(t, c, key), want)
+		return revision
+	}
+	for i, tt := range []struct {
+		old                string
+		since, answer      []string // the writes before the plan, and those of the controller
+		force, onlyDeleted bool
+		want               []string // the writes of the rewind
+	}{
+		{old: old, since: []string{none}, answer: []string{other}, want: []string{none, old}},
+		{old: old, since: []string{none}, answer: []string{other}, force: true, want: []string{none, old}},
+		{old: old, since: []string{none}, answer: []string{other}, onlyDeleted: true},
+		{old: old, since: []string{none, other}, want: []string{none, old}},
+		{old: old, since: []string{none, other}, answer: []string{none}, want: []string{old}},
+		{old: old, since: []string{none, changed}, want: []string{old}}, // as after an earlier rewind
+		{old: old, since: []string{changed}, answer: []string{changed}, want: []string{old}},
+		{old: none, since: []string{other}, answer: []string{other}, want: []string{none}},
+		{old: none, since: []string{other}, answer: []string{none}},
+		{old: oldSecret, since: []string{none}, answer: []string{otherSecret}, want: []string{none, oldSecret}},
+		{old: oldSecret, since: []string{none, otherSecret}, want: []string{oldSecret}},
+	} {
+		namespace := fmt.Sprint("n", i)
+		key, first := "/registry/example.com/widgets/"+namespace+"/w", "/registry/namespaces/"+namespace
+		write(key, tt.old)
+		then := write(first, "v")
+		write(first, none)
+		write(key, tt.since...)
+		var start int64
+		observer := &controller{answer: func() {
+			write(key, tt.answer...)
+			start = write("mark", "v")
+		}}
+		plan := nt.Must[*rewind.Plan](t)(rewind.NewPlan(await.Context(t), c.ActiveConnection(), rewind.Options{
+			Keys: history.Keys{Prefix: "/registry/", Namespace: namespace}, To: source.Moment{Revision: then},
+			ToApply: true, Force: tt.force, OnlyDeleted: tt.onlyDeleted, MaxOps: 128, Observer: observer,
+		}))
+		err := plan.Apply(await.Context(t))
+		plan.Close()
+		write(key, "end")
+		var writes []string
+		for changes := c.Watch(await.Context(t), key, clientv3.WithRev(start)); !slices.Contains(writes, "end"); {
+			resp, ok := <-changes
+			if !ok {
+				t.Fatal("the watch has ended")
+			}
+			for _, ev := range resp.Events {
+				writes = append(writes, string(ev.Kv.Value))
+			}
+		}
+		wantNote := len(tt.answer) > 0 && !tt.force && !tt.onlyDeleted
+		if err != nil || !slices.Equal(writes[:len(writes)-1], tt.want) || wantNote != (len(observer.notes) == 1) {
+			t.Errorf("%+v: got the writes %q, the notes %q and the error %v", tt, writes, observer.notes, err)
 		}
 	}
 }

@@ -12,8 +12,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // write commits the steps, and counts them in p.Summary.
@@ -30,7 +28,7 @@ func (p *Plan) write(ctx context.Context, kv pb.KVClient) (failed error) {
 		responses, errs := make([]*pb.TxnResponse, len(round)), make([]error, len(round))
 		var sending sync.WaitGroup
 		for i, txn := range txns {
-			sending.Go(func() { responses[i], errs[i] = kv.Txn(ctx, txn) })
+			sending.Go(func() { responses[i], errs[i] = p.commit(ctx, kv, round[i][0], txn) })
 		}
 		sending.Wait()
 		for i, steps := range round { // the transactions after a failed one may have been committed, so they count too
@@ -100,17 +98,14 @@ const roundKeys, roundBytes = 1024, 8 << 20
 // of many Kubernetes objects (RW6). The objects have the same rank, because the server may commit them in any order.
 func (p *Plan) round(from int) [][]*Step {
 	steps := p.steps[from:]
-	apart := func(s *Step) bool {
-		return s.object || p.Keys.Namespace != "" || kubeobject.NeedsOwnRevision(s.Key, nil)
-	}
-	objects, maxKeys, maxBytes := apart(steps[0]), p.MaxOps, txnBytes
+	objects, maxKeys, maxBytes := p.isObject(steps[0]), p.MaxOps, txnBytes
 	if objects {
 		maxKeys, maxBytes = roundKeys, roundBytes
 	}
 	n, bytes := 0, 0
 	for _, s := range steps[:min(len(steps), maxKeys)] {
 		bytes += keyCopies*len(s.Key) + s.Size + stepOverhead
-		if n > 0 && bytes > maxBytes || apart(s) != objects || objects && p.rank(s) != p.rank(steps[0]) {
+		if n > 0 && bytes > maxBytes || p.isObject(s) != objects || objects && p.rank(s) != p.rank(steps[0]) {
 			break
 		}
 		n++
@@ -127,11 +122,17 @@ func (p *Plan) txn(steps []*Step) (*pb.TxnRequest, error) {
 	txn := new(pb.TxnRequest)
 	for _, s := range steps {
 		key := s.Key
-		if !p.overwrites(s) {
+		if !p.Force {
 			txn.Compare = append(txn.Compare, &pb.Compare{
 				Key: key, Target: pb.Compare_MOD, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_ModRevision{ModRevision: s.Now},
 			})
-			txn.Failure = append(txn.Failure, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key, KeysOnly: true}}})
+		}
+		if p.mayReplace(s) {
+			txn.Compare = append(txn.Compare, createdUpTo(key, min(s.Then, s.Now)))
+		}
+		if len(txn.Compare) > 0 {
+			read := &pb.RangeRequest{Key: key, KeysOnly: !p.mayReplace(s)}
+			txn.Failure = append(txn.Failure, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: read}})
 		}
 		op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}
 		if s.Then != 0 {
@@ -151,11 +152,7 @@ var errConflict = errors.New("some keys have changed since the list was made, so
 // conflicts reports the steps whose keys have changed, and returns their number. It moves them to the front, and keeps the order of the others.
 func (p *Plan) conflicts(steps []*Step, resp *pb.TxnResponse) (n int) {
 	for i, r := range resp.Responses[:min(len(steps), len(resp.Responses))] {
-		now := int64(0)
-		if kvs := r.GetResponseRange().GetKvs(); len(kvs) > 0 {
-			now = kvs[0].ModRevision
-		}
-		s := steps[i]
+		s, now := steps[i], found(r).GetModRevision()
 		if now == s.Now {
 			continue
 		}

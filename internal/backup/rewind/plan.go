@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -76,6 +77,9 @@ type Plan struct {
 	spool  spool
 	// matched is set if the selection has a key, whether or not it has changed.
 	matched bool
+	// began is the store's revision before the first write. overwritten counts the objects that others have changed since then.
+	began       int64
+	overwritten atomic.Int64
 }
 
 // NewPlan makes a plan, which the caller must close. The connection must accept large messages.
@@ -151,7 +155,17 @@ func (p *Plan) Apply(ctx context.Context) error {
 	}
 	p.Summary.Applied = true
 	p.Summary.Keys, p.Summary.Transactions = 0, 0
-	if err := p.write(ctx, pb.NewKVClient(p.conn)); err != nil {
+	kv := pb.NewKVClient(p.conn)
+	now, err := kv.Range(ctx, &pb.RangeRequest{Key: p.Keys.Range().Key, CountOnly: true})
+	if err == nil {
+		p.began = now.Header.GetRevision()
+		err = p.write(ctx, kv)
+	}
+	if n := int(p.overwritten.Load()); n > 0 {
+		p.Observer.Note(fmt.Sprintf("The rewind has overwritten %s that changed while it wrote, usually by controllers. "+
+			"keelson history --since %d shows those changes.", units.Count(n, "object"), p.began))
+	}
+	if err != nil {
 		return fmt.Errorf("stopped after %d of %s: %w. To see what is left, run the command with %s and without --apply. "+
 			"That list also has keys that others have changed or created meanwhile", p.Summary.Keys, units.Count(len(p.steps), "key"), err, p.Summary.Flags())
 	}

@@ -2,7 +2,6 @@ package rewind
 
 import (
 	"context"
-	"regexp"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -121,7 +120,11 @@ func (p *Plan) rank(s *Step) int {
 		pods
 		deletions
 	)
-	resource, _, _ := strings.Cut(p.belowRoot(s), "/")
+	key, root := string(s.Key), p.Keys.Prefix
+	if o, ok := keyspace.Parse(key); ok {
+		root = o.Root
+	}
+	resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(key, root), "/"), "/")
 	switch {
 	case s.Action == Deleted:
 		return deletions
@@ -133,22 +136,4 @@ func (p *Plan) rank(s *Step) int {
 		return pods
 	}
 	return others
-}
-
-// belowRoot returns a key from its resource on, such as pods/default/web.
-func (p *Plan) belowRoot(s *Step) string {
-	key, root := string(s.Key), p.Keys.Prefix
-	if o, ok := keyspace.Parse(key); ok {
-		root = o.Root
-	}
-	return strings.TrimPrefix(strings.TrimPrefix(key, root), "/")
-}
-
-// madeByControllers matches the objects that Kubernetes creates under a fixed name, as soon as their namespace or their owner is back.
-var madeByControllers = regexp.MustCompile(`^((replicasets|controllerrevisions|jobs|pods|persistentvolumeclaims|services/endpoints)/.+|` +
-	`serviceaccounts/[^/]+/default|configmaps/[^/]+/kube-root-ca\.crt)$`)
-
-// overwrites reports whether a step is written even if its key has changed since the plan was made (RW2).
-func (p *Plan) overwrites(s *Step) bool {
-	return p.Force || s.Action == CreatedAgain && s.object && !p.OnlyDeleted && madeByControllers.MatchString(p.belowRoot(s))
 }

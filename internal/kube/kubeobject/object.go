@@ -156,6 +156,17 @@ func (o Object) HasDeletionTimestamp() bool {
 	return false
 }
 
+// UID returns what tells the object from others that have had its name, or "" if that cannot be read.
+func (o Object) UID() string {
+	switch o.Form {
+	case Protobuf:
+		return string(firstField(o.body, fieldRaw, fieldMetadata, fieldUID))
+	case JSON, CBOR:
+		return string(o.syntax.text(o.item("metadata", "uid")))
+	}
+	return ""
+}
+
 // evicted looks for the condition that a drain, a preemption and the collector of orphaned pods add before they delete a pod.
 func (o Object) evicted() (found bool) {
 	const name = "DisruptionTarget"
@@ -185,7 +196,7 @@ func (o Object) Header() (fields map[string]any, size int) {
 		return nil, 0
 	}
 	raw, names := firstField(o.body, fieldRaw), map[string]any{}
-	for name, number := range map[string]protowire.Number{"name": 1, "generateName": 2, "namespace": 3, "uid": 5} {
+	for name, number := range map[string]protowire.Number{"name": 1, "generateName": 2, "namespace": 3, "uid": fieldUID} {
 		if v := firstField(raw, fieldMetadata, number); len(v) > 0 && utf8.Valid(v) {
 			names[name] = string(v)
 		}

@@ -52,6 +52,19 @@ func TestDeleting(t *testing.T) {
 	}
 }
 
+func TestUID(t *testing.T) {
+	const text = `{"kind":"Pod","spec":{"uid":"other"},"metadata":{"ownerReferences":[{"uid":"owner"}],"uid":"own"}}`
+	for value, want := range map[string]string{
+		text: "own", deflated(text): "own", inCBOR(Open([]byte(text)).Fields()): "own",
+		protobufMagic + field(1, field(2, "Pod")) + field(2, field(1, field(1, "name")+field(5, "own"))): "own",
+		"k8s:enc:kms:v2:name:" + text: "", "{}": "", "": "",
+	} {
+		if got := Open([]byte(value)).UID(); got != want {
+			t.Errorf("%q has the UID %q, want %q", value, got, want)
+		}
+	}
+}
+
 func TestOpaque(t *testing.T) {
 	for _, value := range []string{
 		"k8s:enc:kms:v2:name:{}", "\x00k8s", "\x00k8s\x02CRC.{}", deflated(asJSON(nil))[:20], deflated(strings.Repeat("{", maxInflated+1)),

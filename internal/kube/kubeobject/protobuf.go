@@ -10,6 +10,7 @@ const (
 	fieldTypeMeta, fieldRaw                    = 1, 2  // runtime.Unknown
 	fieldAPIVersion, fieldKind                 = 1, 2  // TypeMeta
 	fieldMetadata                              = 1     // every object
+	fieldUID                                   = 5     // ObjectMeta
 	fieldDeletionTimestamp, fieldManagedFields = 9, 17 // ObjectMeta
 	fieldManager, fieldTime                    = 1, 4  // ManagedFieldsEntry
 	fieldSeconds                               = 1     // Time

@@ -165,4 +165,14 @@ func testUndo(t *testing.T, h *harness) {
 	if again := h.keelson(t, rewind...); strings.Contains(again, "/registry/configmaps/mistake/object-") {
 		t.Errorf("a second rewind still finds changes:\n%s", again)
 	}
+
+	// A new Deployment and its ReplicaSet take the old names. Their pods must go when the old objects come back.
+	if revision, _, err = list(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	h.kubectl(t, "", "--namespace="+namespace, "delete", "deployment", application, "--cascade=foreground")
+	h.kubectl(t, deployment("shop:2", 5), "--namespace="+namespace, "apply", "-f", "-")
+	h.awaitPods(t, namespace, "shop:2", 5)
+	h.keelson(t, "rewind", "--namespace="+namespace, "--to="+revision, "--exclude=/registry/pods/", "--exclude=/registry/events/", "--force", "--apply")
+	h.awaitPods(t, namespace, "shop:2", 3)
 }
