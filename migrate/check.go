@@ -105,6 +105,8 @@ type sourceKey struct {
 	value    [16]byte // the first half of the value's sha256
 	found    finding  // the result if the migration kept the revisions
 	byValue  finding  // the result if the migration assigned new revisions
+
+	sameCreate bool // the store had the key with the source's create revision
 }
 
 type finding int
@@ -165,6 +167,7 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 			same := c.value == shortHash(kv.Value)
 			c.matchAt(s.Revision, row, kv, same)
 			c.matchValue(row, kv, same)
+			c.sameCreate = c.sameCreate || kv.CreateRevision == c.create
 		case row.Tombstone && row.Main <= s.Revision:
 			delete(s.others, string(kv.Key))
 		case !row.Tombstone && kv.CreateRevision <= s.Revision:
@@ -197,10 +200,17 @@ func (s *comparer) renewed() bool {
 
 // useValues replaces the findings by those that ignore revisions.
 func (s *comparer) useValues() {
-	clear(s.others)
-	arrived := false
+	arrived, sameCreate := false, 0
 	for _, c := range s.keys {
 		arrived = arrived || c.byValue == equal
+		if c.sameCreate {
+			sameCreate++
+		}
+	}
+	// A running target may have other keys. But if most create revisions match, the store is an earlier state of a source that has
+	// written some values again. The other keys are then those that the source has deleted.
+	if sameCreate <= len(s.keys)/2 {
+		clear(s.others)
 	}
 	for _, c := range s.keys {
 		switch c.found = c.byValue; {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -94,15 +95,35 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// The store has a lower revision than its source, but that is no sign of new revisions: the source went on after the migration.
+// The source went on after the migration. The store's lower revision, and keys that the source has written again, look like new revisions.
 func TestCheckFindsALaterDelete(t *testing.T) {
-	a, b := put{2, 2, "/a", "a"}, put{3, 3, "/b", "b"}
+	copied := []put{{2, 2, "/a", "a"}, {3, 3, "/b", "b"}, {4, 4, "/c", "c"}, {5, 5, "/gone", "g"}}
+	for name, later := range map[string][]put{
+		"nothing else":      nil,
+		"one key rewritten": {{7, 2, "/a", "a"}},
+		"all rewritten":     {{7, 2, "/a", "a"}, {8, 3, "/b", "b"}, {9, 4, "/c", "c"}},
+		"changed back":      {{7, 2, "/a", "x"}, {8, 2, "/a", "a"}},
+		"created again":     {{7, 0, "/a", ""}, {8, 8, "/a", "a"}},
+	} {
+		got, err := Check(t.Context(), Options{
+			From:   Place{Kind: Snapshot, Where: storeFile(t, -1, 9, slices.Concat(copied, []put{{6, 0, "/gone", ""}}, later)...)},
+			To:     Place{Kind: Snapshot, Where: storeFile(t, -1, 5, copied...)},
+			Logger: quiet(),
+		})
+		if !errors.Is(err, ErrDiffers) || fmt.Sprint(got.Extra) != "[/gone]" {
+			t.Errorf("%s: got %+v and %v, want the extra key /gone", name, got, err)
+		}
+	}
+}
+
+// A running server as the target may have other keys. Its first key has the source's create revision by chance.
+func TestCheckIgnoresOtherKeysOfARunningTarget(t *testing.T) {
 	got, err := Check(t.Context(), Options{
-		From:   Place{Kind: Snapshot, Where: storeFile(t, -1, 4, a, b, put{4, 0, "/b", ""})},
-		To:     Place{Kind: Snapshot, Where: storeFile(t, -1, 3, a, b)},
+		From:   Place{Kind: Snapshot, Where: storeFile(t, -1, 9, put{3, 3, "/b", "b"}, put{9, 2, "/a", "a"})},
+		To:     Place{Kind: Snapshot, Where: storeFile(t, -1, 4, put{2, 2, "/a", "a"}, put{3, 3, "/other", "o"}, put{4, 4, "/b", "b"})},
 		Logger: quiet(),
 	})
-	if !errors.Is(err, ErrDiffers) || fmt.Sprint(got.Extra) != "[/b]" {
-		t.Errorf("got %+v and %v, want the extra key /b", got, err)
+	if err != nil || got.Equal != 2 {
+		t.Errorf("got %+v and %v, want two equal keys", got, err)
 	}
 }
