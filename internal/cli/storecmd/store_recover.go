@@ -32,8 +32,9 @@ var StoreRecover = &command.Command{
 from the backup. A store admits no client until its data is complete.
 
 The old host must be stopped permanently, because the recovered stores write to their old backup folders. To check this, the
-command first watches the backup for about two backup intervals, at most 150 s, and refuses if the backup changes. A running
-host marks its backup also while it is idle. For a recovery drill, use --dry-run or a copy of the backup.
+command first watches the backup for about two backup intervals, at most 150 s, and refuses if the backup changes. It notices
+an idle host only by the mark that the host keeps writing. A host writes none if it has no continuous backup, lacks a store of
+the backup, or runs Keelson 0.6 or earlier. For a recovery drill, use --dry-run or a copy of the backup.
 
 The command skips stores that the host already has, so it is safe to run it again. If one store fails, the command still recovers
 the others, and exits with 1.`,
