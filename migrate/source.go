@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/backup/source/snapshotfile"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
@@ -106,8 +107,15 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 		meta.Revision = max(meta.Revision, m.Reached())
 	}
 	var now time.Time
-	if !m.toSeveralMembers() && !m.Written { // members must get the same log, so they take the clock's floor when they start
+	// Members must get the same log, wherever and whenever each reads its copy of the source. They take the clock's floor when they start.
+	if !m.toSeveralMembers() && !m.Written {
 		now = m.Member.Machine.Now()
+		if m.From.Kind == Snapshot {
+			from := source.FromFile(f, m.From.Where)
+			from.LookBeside(ctx, source.Options{Name: from.Name})
+			meta.Revision = from.Reached()
+			m.notes = append(m.notes, from.Notes...)
+		}
 	}
 	meta.Revision = headroom.First(headroom.Restored, meta.Revision, now)
 	if m.Written { // the earlier run has read the clock

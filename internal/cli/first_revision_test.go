@@ -3,6 +3,7 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -83,6 +84,19 @@ func TestSameSnapshotIsMigratedTwice(t *testing.T) {
 		runLine(t, 0, "", "migrate --check --from %s --to dir:%s", from, dir)
 		seen = servesAbove(t, "--data-dir="+dir, seen)
 	}
+}
+
+func TestMigrationLooksBesideASnapshot(t *testing.T) {
+	const seen = 500_000_000_000_000 // above the clock's floor
+	place, dir := newPath(t), newPath(t)
+	file := addScheduled(t, place, backup.Backup{Revision: 4}, nt.Must[[]byte](t)(os.ReadFile(snapshotFile(t, 3, plain()))))
+	addScheduled(t, place, backup.Backup{Revision: seen}, nil)
+	runLine(t, 0, "equal", "migrate --from %s --to dir:%s", file, dir)
+	servesAbove(t, "--data-dir="+dir, seen)
+
+	// Each member must get the same log, although its copy of the file may have other neighbours.
+	runLine(t, 0, "revision 1000000004,", "migrate --from %s --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2 "+
+		"--name m1 --initial-advertise-peer-urls http://127.0.0.1:1 --to dir:%s", file, newPath(t))
 }
 
 func TestMigrationFromRestoredDumpRaises(t *testing.T) {

@@ -72,8 +72,8 @@ func (s *Source) addNeighbours(place string, found []History, err error) {
 	}
 }
 
-// lookBeside adds the neighbours of the snapshot o.Name if it is a scheduled one, or a link to one.
-func (s *Source) lookBeside(ctx context.Context, o Options) {
+// LookBeside adds the neighbours of the snapshot o.Name if it is a scheduled one, or a link to one.
+func (s *Source) LookBeside(ctx context.Context, o Options) {
 	if !isScheduled(o.Name) && !destination.IsURL(o.Name) {
 		o.Name, _ = filepath.EvalSymlinks(o.Name) // the file has just been opened
 	}
@@ -101,7 +101,7 @@ func (s *Source) authBeside(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	all, _ := Snapshots(ctx, place) // lookBeside has reported the error
+	all, _ := Snapshots(ctx, place) // LookBeside has reported the error
 	last, _, _ := ChooseSnapshot(ctx, place, all)
 	return len(all) > 0 && last.Name() != path.Base(s.Name) && hasAuth(Snapshot, place.String()+last.Name()) || hasAuth(Continuous, s.folder.Name)
 }

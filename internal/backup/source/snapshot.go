@@ -56,7 +56,7 @@ func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 	}
 	s := FromFile(file, o.Name)
 	if o.Neighbours {
-		s.lookBeside(ctx, o)
+		s.LookBeside(ctx, o)
 		s.notePassedOver(LineageOf(file.Meta()))
 	}
 	return s, nil
