@@ -168,7 +168,7 @@ func checkNewest(ctx context.Context, catalog *archive.Catalog, store *archive.S
 	if err != nil {
 		return err
 	}
-	return s.CheckNewest(ctx)
+	return s.CheckMoment(ctx, source.Moment{})
 }
 
 func (c *continuous) damaged(o *archive.Object) bool {

@@ -29,14 +29,14 @@ func (e *NewerSnapshotError) Error() string {
 		e.Place, e.Snapshot.Name(), e.Snapshot.Revision, e.Timeline.ID, e.Timeline.Head().Last)
 }
 
-// CheckMoment is like CheckNewest for a moment that stands for the newest one: the zero Moment, or a time after the end of the source.
-// Only a revision, a timeline or an earlier time shows that the caller means to leave newer data behind.
+// CheckMoment returns an error if the zero Moment, or a time after the end of the source, passes over data that may be newer. See PassesOver.
+// Only a revision, a timeline, a file or an earlier time shows that the caller means to leave newer data behind.
 func (s *Source) CheckMoment(ctx context.Context, at Moment) error {
 	isEarlier := slices.ContainsFunc(s.Spans, func(span Span) bool { return !at.Time.IsZero() && !at.Time.After(span.Last.Time) })
 	if at.Revision != 0 || at.Timeline != "" || isEarlier {
 		return nil
 	}
-	return s.CheckNewest(ctx)
+	return s.kind.checkNewest(ctx)
 }
 
 // checkNewest returns an *archive.BuriedError or a *NewerSnapshotError if the place has data that the newest moment lacks.
@@ -90,7 +90,7 @@ func (c *continuous) standings(t *archive.Timeline, snapshots []backup.Backup) [
 	return all[len(all)-len(snapshots):]
 }
 
-// PassesOver reports whether an error of CheckNewest says that the place has other data that may be newer.
+// PassesOver reports whether an error of CheckMoment says that the place has other data that may be newer.
 func PassesOver(err error) bool {
 	return errors.As(err, new(*archive.BuriedError)) || errors.As(err, new(*NewerSnapshotError)) || errors.Is(err, archive.ErrContested)
 }

@@ -151,10 +151,6 @@ func (s *Source) OpenSince(ctx context.Context, at Moment, since int64) (*State,
 	return s.kind.open(ctx, at, since)
 }
 
-// CheckNewest returns an error if the newest moment passes over other data that may be newer. See PassesOver.
-// It returns nil if the user has named a timeline or a file, because that is a choice.
-func (s *Source) CheckNewest(ctx context.Context) error { return s.kind.checkNewest(ctx) }
-
 // Close releases the source's files.
 func (s *Source) Close() error { return s.kind.close() }
 

@@ -83,7 +83,7 @@ func TestEverybodyFindsTheSameLoss(t *testing.T) {
 
 		from, err := source.FromListing(catalog, source.Options{Identities: source.Keys(nil)})
 		assert.OK(t, err)
-		found["a restore"] = source.PassesOver(from.CheckNewest(ctx))
+		found["a restore"] = source.PassesOver(from.CheckMoment(ctx, source.Moment{}))
 
 		member := cluster.DataExtent{Cluster: 1, Revision: c.store.Revision, Position: c.store.Revision, Lineage: c.store.Lineage}
 		newer, b := furthestLacked(member, s, snapshots)
