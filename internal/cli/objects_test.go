@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -126,10 +127,10 @@ func TestRewindBesideControllers(t *testing.T) {
 		return revision
 	}
 	for i, tt := range []struct {
-		old                string
-		since, answer      []string // the writes before the plan, and those of the controller
-		force, onlyDeleted bool
-		want               []string // the writes of the rewind
+		old                          string
+		since, answer                []string // the writes before the plan, and those of the controller
+		force, onlyDeleted, conflict bool
+		want                         []string // the writes of the rewind
 	}{
 		{old: old, since: []string{none}, answer: []string{other}, want: []string{none, old}},
 		{old: old, since: []string{none}, answer: []string{other}, force: true, want: []string{none, old}},
@@ -142,6 +143,9 @@ func TestRewindBesideControllers(t *testing.T) {
 		{old: none, since: []string{other}, answer: []string{none}},
 		{old: oldSecret, since: []string{none}, answer: []string{otherSecret}, want: []string{none, oldSecret}},
 		{old: oldSecret, since: []string{none, otherSecret}, want: []string{oldSecret}},
+		{old: old, since: []string{none, oldSecret}, want: []string{old}},                     // encryption was turned on
+		{old: "queued", since: []string{"running"}, answer: []string{"paid"}, conflict: true}, // only the key looks like an object's
+		{old: "queued", since: []string{none, "running"}, want: []string{"queued"}},
 	} {
 		namespace := fmt.Sprint("n", i)
 		key, first := "/registry/example.com/widgets/"+namespace+"/w", "/registry/namespaces/"+namespace
@@ -171,10 +175,41 @@ func TestRewindBesideControllers(t *testing.T) {
 				writes = append(writes, string(ev.Kv.Value))
 			}
 		}
-		wantNote := len(tt.answer) > 0 && !tt.force && !tt.onlyDeleted
-		if err != nil || !slices.Equal(writes[:len(writes)-1], tt.want) || wantNote != (len(observer.notes) == 1) {
+		wantNote := len(tt.answer) > 0 && !tt.force && !tt.onlyDeleted && !tt.conflict
+		if (err != nil) != tt.conflict || !slices.Equal(writes[:len(writes)-1], tt.want) || wantNote != (len(observer.notes) == 1) {
 			t.Errorf("%+v: got the writes %q, the notes %q and the error %v", tt, writes, observer.notes, err)
 		}
+	}
+}
+
+// A replacement takes two writes. An interrupt between them must not leave objects missing.
+func TestInterruptedRewindLosesNoObject(t *testing.T) {
+	t.Parallel()
+	_, c, _ := serveObjects(t)
+	const prefix, objects = "/registry/secrets/many/", 100
+	create := func(uid string) int64 {
+		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(await.Context(t), prefix, clientv3.WithPrefix()))
+		var puts []clientv3.Op
+		for i := range objects {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), `{"metadata":{"uid":"`+uid+`"}}`))
+		}
+		return nt.Must[*clientv3.TxnResponse](t)(c.Txn(await.Context(t)).Then(puts...).Commit()).Header.Revision
+	}
+	then, now := create("old"), create("new")
+	plan := nt.Must[*rewind.Plan](t)(rewind.NewPlan(await.Context(t), c.ActiveConnection(), rewind.Options{
+		Keys: history.Keys{Prefix: prefix}, To: source.Moment{Revision: then}, ToApply: true, MaxOps: 128, Observer: &controller{},
+	}))
+	defer plan.Close()
+	ctx, interrupt := context.WithCancel(await.Context(t))
+	firstDelete := c.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(now+1))
+	go func() {
+		<-firstDelete
+		interrupt()
+	}()
+	err := plan.Apply(ctx)
+	left := nt.Must[*clientv3.GetResponse](t)(c.Get(await.Context(t), prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Count
+	if left != objects {
+		t.Errorf("%d of %d objects are left, after the error %v", left, objects, err)
 	}
 }
 

@@ -128,10 +128,14 @@ func (p *Plan) txn(steps []*Step) (*pb.TxnRequest, error) {
 			})
 		}
 		if p.mayReplace(s) {
-			txn.Compare = append(txn.Compare, createdUpTo(key, min(s.Then, s.Now)))
+			created := s.created
+			if s.Now == 0 {
+				created = 0
+			}
+			txn.Compare = append(txn.Compare, createdAt(key, created)) // otherwise commit compares the UIDs
 		}
 		if len(txn.Compare) > 0 {
-			read := &pb.RangeRequest{Key: key, KeysOnly: !p.mayReplace(s)}
+			read := &pb.RangeRequest{Key: key, KeysOnly: !p.isObject(s) || p.OnlyDeleted}
 			txn.Failure = append(txn.Failure, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: read}})
 		}
 		op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}

@@ -40,7 +40,7 @@ func (p *comparison) listKeys(ctx context.Context) (revision int64, err error) {
 	for _, r := range p.selected.Ranges {
 		for key, v := range p.index.Scan(r, p.index.Rev) {
 			if p.selected.Has(key) {
-				p.keys = append(p.keys, &pastKey{Step: &Step{Key: []byte(key), Then: v.Main, Lease: v.Lease, Size: int(v.Size)}, version: v})
+				p.keys = append(p.keys, &pastKey{Step: &Step{Key: []byte(key), Then: v.Main, Lease: v.Lease, Size: int(v.Size), created: v.Create}, version: v})
 			}
 		}
 	}

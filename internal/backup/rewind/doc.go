@@ -19,7 +19,7 @@
 // RW6. Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
 //
 // RW7. An object replaces one with another UID by a delete and a create, never by an update. Kubernetes' garbage collector notices the
-// end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on.
+// end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on. At most one key is missing between the two.
 //
 // A Plan is for one goroutine.
 package rewind

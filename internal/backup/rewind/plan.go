@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -80,6 +81,9 @@ type Plan struct {
 	// began is the store's revision before the first write. overwritten counts the objects that others have changed since then.
 	began       int64
 	overwritten atomic.Int64
+	// replacing guards replaceErr, which ends all later replacements.
+	replacing  sync.Mutex
+	replaceErr error
 }
 
 // NewPlan makes a plan, which the caller must close. The connection must accept large messages.
@@ -163,7 +167,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 	}
 	if n := int(p.overwritten.Load()); n > 0 {
 		p.Observer.Note(fmt.Sprintf("The rewind has overwritten %s that changed while it wrote, usually by controllers. "+
-			"keelson history --since %d shows those changes.", units.Count(n, "object"), p.began))
+			"The history has those changes after revision %d.", units.Count(n, "object"), p.began))
 	}
 	if err != nil {
 		return fmt.Errorf("stopped after %d of %s: %w. To see what is left, run the command with %s and without --apply. "+

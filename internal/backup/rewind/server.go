@@ -44,7 +44,7 @@ func (p *Plan) planFromHistory(ctx context.Context) error {
 			}
 			s := &Step{
 				Key: k.Key, Then: k.Then.GetModRevision(), Now: k.Now.GetModRevision(), UnixMs: k.Then.GetUnixMs(),
-				Lease: k.Then.GetLease(), Size: len(k.Then.GetValue()), same: k.Same, leaseEnded: k.LeaseEnded,
+				Lease: k.Then.GetLease(), Size: len(k.Then.GetValue()), same: k.Same, leaseEnded: k.LeaseEnded, created: k.Then.GetCreateRevision(),
 			}
 			if err := p.findLease(ctx, s.Lease); err != nil {
 				return err

@@ -48,6 +48,9 @@ type Step struct {
 	opaque bool
 	// object is set if the key or its earlier value is that of a Kubernetes object.
 	object bool
+	// These are the UID, if it is readable, and the create revision of the earlier version.
+	uid     string
+	created int64
 }
 
 // add chooses the action for a key, and adds it to the plan. p.leases must know the key's lease.

@@ -26,7 +26,7 @@ import (
 func (s *Step) inspect(value []byte) {
 	o := kubeobject.Open(value)
 	s.Terminating, s.opaque = o.HasDeletionTimestamp(), o.Form == kubeobject.Opaque
-	s.object = kubeobject.NeedsOwnRevision(s.Key, value)
+	s.object, s.uid = kubeobject.NeedsOwnRevision(s.Key, value), o.UID()
 }
 
 // namespaceKey returns the key of the namespace that a key belongs to, or "".

@@ -45,8 +45,9 @@ Each Kubernetes object is written in a transaction of its own, because kube-apis
 keys are written in transactions of at most --max-txn-ops keys and about one megabyte. The dry run says how many transactions are
 needed. A transaction is refused if another client has changed one of its keys since the command listed them. Other transactions
 are not rolled back. In that case, rewind to the same revision again. Do a dry run first, because the new plan also undoes what
-other clients have changed in the meantime. An object that changes after the first write is overwritten, because controllers
-answer each write at once.
+other clients have changed in the meantime. A Kubernetes object that changes after the first write is overwritten, because
+controllers answer each write at once. If an object with another UID has taken the name, it is deleted first, so that Kubernetes
+removes its dependents. The plan lists that as "changed back".
 
 Kubernetes deletes an object again if it was already terminating at that moment, and a namespace with all its contents. The command
 then names the last revision before the deletion began. It refuses --apply if no other key would be brought back.
