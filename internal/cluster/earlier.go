@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -82,10 +82,10 @@ func (c *Cluster) watchForEarlier(ctx context.Context, ix *mvcc.Index) error {
 	if !c.flags.HasPeerPort || c.needsPeerPort(ix) {
 		return nil
 	}
-	giveWay := sync.OnceFunc(func() { c.giveWay(ctx, 0) })
+	var givingWay atomic.Bool // a sync.Once would be a lock that is held across a wait for the disk
 	called := func(cluster uint64) {
-		if cluster == c.Self().Cluster { // a stray peer of another cluster must not stop this one
-			giveWay()
+		if cluster == c.Self().Cluster && !givingWay.Swap(true) { // a stray peer of another cluster must not stop this one
+			c.giveWay(ctx, 0)
 		}
 	}
 	refusal := status.Error(codes.Unavailable, c.flags.Name+" is the only member of its cluster")
