@@ -8,6 +8,7 @@
 //  2. A store is set aside only if the step is meant to do that. That store keeps all its data.
 //  3. If kine starts on the file, it has every acknowledged write. Keelson then takes over what kine writes.
 //  4. After one start and stop of Keelson, kine starts on the file.
+//  5. Keelson uses no revision twice, also after a restore or a reset.
 //
 // TestKills needs Linux 5.5. TestPowerCuts also needs what package device needs. The flag -faults=0 tries every call.
 package askine

@@ -145,12 +145,13 @@ func (tr *trial) run(t *testing.T, holdAt int) {
 	}
 }
 
-// checkRecovery checks the rules 1, 2 and 4.
+// checkRecovery checks the rules 1, 2, 4 and 5.
 func (o outcome) checkRecovery(s *site) {
 	v := s.start(keelson)
 	if o.ignored != nil && len(s.setAside()) > 0 {
 		o.replaced, s.ledger = new(s.clone()), o.ignored.clone()
 	}
+	o.rememberReplaced(s)
 	v.check().write(3).stop()
 	o.checkSetAside(s)
 	s.serve(kine).write(1).stop()
@@ -194,6 +195,14 @@ func (o outcome) checkRollback(s *site) (started bool) {
 	if o.ignored != nil && !started && len(s.setAside()) > 0 {
 		s.ledger = o.ignored.clone()
 	}
+	o.rememberReplaced(s)
 	v.check().kill()
 	return started
+}
+
+// rememberReplaced holds Keelson to rule 5. The ledger of a reset has no revision, because kine would begin at 1 there.
+func (o outcome) rememberReplaced(s *site) {
+	if o.replaced != nil {
+		s.revision = max(s.revision, o.replaced.revision)
+	}
 }
