@@ -21,6 +21,7 @@ var firstMoment = time.Date(2027, 1, 1, 4, 0, 0, 0, time.UTC)
 var knownSetbacks = []string{
 	"all disks are lost", "restore an earlier moment", "restore a snapshot", "a copy uses the same backup", clocksAhead,
 	"all servers start without their data", "the first member starts alone without its data",
+	"a backup is migrated", "migrate from a snapshot", "migrate a running store", "a server in memory restarts", "an earlier member returns to founders",
 	"the only disk is damaged", "the majority is lost", "two volumes are swapped", "the lone member is lost",
 	"a failover loses writes", "a failover loses writes that one server knows", "the only server that knows of a loss stops",
 	"any server compacts while the backup is unreachable", "the database fills up", "compacted writes exceed the quota",

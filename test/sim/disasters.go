@@ -35,6 +35,11 @@ var disasters = append([]event{
 	{kind{"copies from before the pair return", func(p *plan) bool { return witnessed(p) && !invited(p) }}, (*world).unpairedCopiesReturn},
 	{kind{"the lone member is lost", witnessed}, (*world).loseLoneMember},
 	{kind{"the first machine is emptied in a join", invited}, (*world).emptyFirstInJoin},
+	{kind{"a backup is migrated", backedUp}, (*world).migrateBackup},
+	{kind{"migrate from a snapshot", (*plan).trueClocks}, (*world).migrateSnapshot},
+	{kind{"migrate a running store", always}, (*world).migrateLive},
+	{kind{"a server in memory restarts", single}, (*world).restartInMemory},
+	{kind{"an earlier member returns to founders", grownByHand}, (*world).foundAgain},
 }, databaseDisasters...)
 
 func selfManaged(p *plan) bool { return p.peers && redundant(p) }

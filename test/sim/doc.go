@@ -13,13 +13,15 @@
 // One plan in five has equal servers on one log, as on Postgres (equals.go). Its faults strike the database and the way to it.
 // The backups and the witness are in a bucket, or in a directory on a share (place.go). A run with a share first holds the code for
 // directories to its promises, without any server (checks_directories.go).
+// Some disasters migrate the store (disasters_migrate.go). Others strike a second store, such as one in memory (disasters_beside.go).
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // The seeds from 10,000,000,000 on move a store instead (move.go). In one era it goes from cluster to cluster by --standby-of and
 // Cutover, while faults strike both sides, the links between them, and the steps of the copy and the cutover. The backup of each store
 // must have the revisions that it has owned.
 //
-// The seeds from 20,000,000,000 on run keelson host (hosted.go). Crashes strike the steps of keelson store restore and recover.
+// The seeds from 20,000,000,000 on run keelson host (hosted.go). Crashes strike the steps of keelson store restore and recover,
+// and of keelson migrate --replace.
 //
 // # The fault model
 //
@@ -61,5 +63,9 @@
 //     and its operator calls loss.Accept, and not keelson datastore accept.
 //   - A host has its stores in a directory, and a true clock. Nobody uses its socket.
 //   - A failover within an era does not change Log.Home, so no start raises the revision there.
-//   - kine's takeover, migrations and a store in memory are not simulated.
+//   - The member that returns to empty founders has published its URLs, and has stopped cleanly. Otherwise the founders may not notice it,
+//     or may replace its last entries.
+//   - A migration has no fault of its own disk. One from a live source calls package migrate, and not keelson migrate.
+//   - keelson kine is not simulated. It listens on the real network, and the syncs of kine's file bypass the simulated disk, so each
+//     power cut would lose them. test/crash/askine checks its takeover, restore and reset instead.
 package sim

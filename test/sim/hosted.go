@@ -26,7 +26,8 @@ import (
 // Hosts
 //
 // A seed from firstHostSeed on runs keelson host on one machine, with two stores. The clients of the eras use the first. Between two eras
-// the operator restores that store, or recovers both after a loss of the disk. The second store has few clients, so it is often unloaded.
+// the operator restores that store, migrates older data over it, or recovers both after a loss of the disk.
+// The second store has few clients, so it is often unloaded.
 
 const (
 	firstHostSeed = 20_000_000_000
@@ -88,8 +89,8 @@ func (r *run) hostStores() {
 	})
 	w.runEra(w.plan.length)
 	for _, disaster := range shuffled(w.dice, []event{
-		{kind{name: "a store is restored"}, func(*world) { h.restore() }},
-		{kind{name: "a store is restored"}, func(*world) { h.restore() }},
+		{kind{name: "a store is restored"}, func(*world) { h.restore(restoreCommand) }},
+		{kind{name: "a store is replaced"}, func(*world) { h.restore(h.replaceCommand) }},
 		{kind{name: "the host's disk is lost"}, func(*world) { h.recover() }},
 	}) {
 		w.memory.forget()
@@ -182,10 +183,15 @@ func (h hosting) amidCrash(percent int, args ...string) error {
 	return err
 }
 
+func restoreCommand(revision int64) []string {
+	return []string{"store", "restore", busyStore, fmt.Sprint("--to=", revision)}
+}
+
 // restore takes the busy store back to a revision of the last era, while clients write to both stores.
-func (h hosting) restore() {
+func (h hosting) restore(command func(revision int64) []string) {
 	n, revision := h.nodes[0], h.record.Last()-int64(h.dice.intN(int(min(h.record.Last()-h.record.First(), 10))+1))
 	last, quietFirst := h.uploadedMark(n), h.quiet.mark(h.quiet.nodes[0])
+	args := command(revision)
 	marks, stop := h.markAlways(300 * time.Millisecond)
 	quietMarks, stopQuiet := h.quiet.markAlways(pick(h.dice, time.Second, 8*time.Second))
 	// check reports whether the store has restored data. A mark may be missing only if its client has to list again.
@@ -210,7 +216,7 @@ func (h hosting) restore() {
 	crashes := 90
 	h.amidFaults(func() {
 		h.await("the restore", func() error {
-			err := h.amidCrash(crashes, "store", "restore", busyStore, fmt.Sprint("--to=", revision))
+			err := h.amidCrash(crashes, args...)
 			if crashes = max(crashes-20, 0); err == nil || h.dice.chance(30) {
 				return err // the operator may repeat the command at once
 			}
