@@ -80,10 +80,19 @@ func (w *world) checkRestored(revision int64, seen mark) {
 	}
 }
 
+// earlierRevision returns one of the last revisions of the era. A timeline begins with its first base, which faults may have delayed.
+func (w *world) earlierRevision() int64 {
+	last := w.record.Last()
+	if revision := last - int64(w.dice.intN(int(min(last-w.record.First(), 10))+1)); w.backupHas(revision) {
+		return revision
+	}
+	return last
+}
+
 func (w *world) restoreEarlier() {
 	revision := w.record.Last()
 	if !w.login.wanted.Load() && !w.plan.smallQuota && !w.mayHaveGaps() && !w.plan.has(setQuota) && w.plan.keepFor > time.Hour {
-		revision -= int64(w.dice.intN(int(min(revision-w.record.First(), 10)) + 1))
+		revision = w.earlierRevision()
 	}
 	last := w.uploadedMark(w.members()...)
 	w.wipeAll()

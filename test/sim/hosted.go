@@ -189,7 +189,7 @@ func restoreCommand(revision int64) []string {
 
 // restore takes the busy store back to a revision of the last era, while clients write to both stores.
 func (h hosting) restore(command func(revision int64) []string) {
-	n, revision := h.nodes[0], h.record.Last()-int64(h.dice.intN(int(min(h.record.Last()-h.record.First(), 10))+1))
+	n, revision := h.nodes[0], h.earlierRevision()
 	last, quietFirst := h.uploadedMark(n), h.quiet.mark(h.quiet.nodes[0])
 	args := command(revision)
 	marks, stop := h.markAlways(300 * time.Millisecond)
