@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
@@ -29,6 +31,11 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		if err := m.checkKine(ctx, v); err != nil {
 			return err
 		}
+		if left, err := v.Shorten(ctx, m.roomForRows()); err != nil {
+			return err
+		} else if left != "" {
+			m.notes = append(m.notes, left)
+		}
 		k, meta, err := m.copyKine(ctx, v, path)
 		if err != nil {
 			return err
@@ -36,7 +43,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		m.lost = append(m.lost, k.Lost()...)
 		if compact := k.Whole(); compact > 0 {
 			m.lost = append(m.lost, kineconv.Shortened(compact))
-			kinetable.CompactTo(v.View, compact)
+			v.CompactTo(compact)
 			if err := os.Remove(path); err != nil {
 				return err
 			}
@@ -47,6 +54,16 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		m.notes = append(m.notes, k.Notes(meta)...)
 		return m.audit(ctx, v)
 	})
+}
+
+// roomForRows returns how many bytes of kine's rows a target takes, with room to grow. Members must get the same log, whatever their disks have.
+func (m *migration) roomForRows() int64 {
+	room := m.quota() / 2
+	if m.To.Kind == KeelsonDir && !m.toSeveralMembers() && !m.Written {
+		const copies = 6 // the source's and the target's temporary files, and the store, each with pages that may be half empty
+		room = min(room, mounts.SpaceOf(m.dir).Free/copies, mounts.SpaceOf(filepath.Dir(m.To.Where)).Free/copies)
+	}
+	return room
 }
 
 // checkTakeover refuses a table whose rows "keelson kine drop" has removed. It records a loss if the table is only out of date.
@@ -75,10 +92,20 @@ func (m *migration) checkTakeover(ctx context.Context, p Place, source string) e
 	return nil
 }
 
-// checkKine returns an error for a damaged table. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
+// checkKine surveys the table, and returns an error for damage. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
 func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)
+	if err == nil || m.allowDamage {
+		current := v.State().Current
+		if err := v.Survey(ctx, func(id int64) {
+			if id%1024 == 0 {
+				m.Progress("choosing the rows", id, current)
+			}
+		}); err != nil {
+			return err
+		}
+	}
 	if !m.allowDamage || !errors.Is(err, kine.ErrDamaged) {
 		return err
 	}

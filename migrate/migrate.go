@@ -238,6 +238,13 @@ func (m *migration) toKeelson() bool {
 	return m.To.Kind == KeelsonDir || m.To.Kind == Datastore || m.To.Kind == HostedStore
 }
 
+// quota returns that of a hosted target, or else a server's default.
+func (m *migration) quota() int64 {
+	usual := config.Default()
+	usual.EnsureDefaults()
+	return cmp.Or(m.limit, usual.QuotaBackendBytes)
+}
+
 // toSeveralMembers reports whether other members get their own copies of the source.
 func (m *migration) toSeveralMembers() bool {
 	others, _ := m.Member.Others() // the write reports the error
@@ -260,6 +267,9 @@ func (m *migration) approvePlan(ctx context.Context, t target, c *Content) error
 	}
 	if usual := int64(config.Default().MaxRequestBytes); m.toKeelson() && c.Largest > usual {
 		p.Notes = append(p.Notes, fmt.Sprintf("a key has %d bytes with its value, so its server needs a higher --max-request-bytes than the default of %d", c.Largest, usual))
+	}
+	if quota := m.quota(); m.To.Kind != HostedStore && m.toKeelson() && c.Bytes > quota {
+		p.Notes = append(p.Notes, fmt.Sprintf("the keys and their history have %d bytes, so their server needs a higher --quota-backend-bytes than the default of %d", c.Bytes, quota))
 	}
 	if m.Plan != nil {
 		m.Plan(p)

@@ -15,14 +15,14 @@ import (
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
-// fileEvents calls fn with each event in f. It skips deletes at or below the compact revision, because clients cannot see them.
-func fileEvents(f *etcdfile.File, fn func(kineconv.Event)) error {
+// fileEvents calls fn with each event in f. It skips the deletes before a revision.
+func fileEvents(f *etcdfile.File, deletesFrom int64, fn func(kineconv.Event)) error {
 	seconds := map[int64]int64{}
 	for _, l := range f.Meta().Leases {
 		seconds[l.ID] = l.TTL
 	}
 	return changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-		if len(kv.Key) > 0 && (!row.Tombstone || row.Main > f.Meta().Compact) {
+		if len(kv.Key) > 0 && (!row.Tombstone || row.Main >= deletesFrom) {
 			fn(kineconv.Event{Revision: row.Main, Key: string(kv.Key), Value: kv.Value, Seconds: seconds[kv.Lease], Deleted: row.Tombstone})
 		}
 		return nil
@@ -70,7 +70,7 @@ func (t *trace) change(c *kine.Change) {
 // equals returns ErrDiffers unless f has the same events as the table.
 func (t *trace) equals(f *etcdfile.File) error {
 	other := newTrace(t.renumbered)
-	if err := fileEvents(f, other.add); err != nil {
+	if err := fileEvents(f, f.Meta().Compact+1, other.add); err != nil {
 		return err
 	}
 	if t.n != other.n || !bytes.Equal(t.hash.Sum(nil), other.hash.Sum(nil)) {
@@ -82,7 +82,7 @@ func (t *trace) equals(f *etcdfile.File) error {
 // confirm returns ErrDiffers unless the events of f match the checksum in w.
 func confirm(w *kineconv.Audit, f *etcdfile.File) error {
 	var copied kineconv.Sum
-	if err := fileEvents(f, copied.Add); err != nil {
+	if err := fileEvents(f, f.Meta().Compact, copied.Add); err != nil {
 		return err
 	}
 	if err := w.Confirm(&copied); err != nil {

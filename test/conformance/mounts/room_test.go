@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -158,6 +159,45 @@ func refuseAndGrow(t *testing.T, fileBytes int) {
 	assert.Equal(t, etcdtest.Get(t, c, "/after-the-refusal"), "v")
 	d.wantWorking(s, c)
 	d.wantKine("/after-the-stop")
+}
+
+// swell adds updates of the key /2, as if kine's compaction had stopped. Each has a value of so many bytes, twice.
+func (d *mountedFile) swell(updates, valueBytes int) {
+	d.leaveFree(8 * updates * valueBytes)
+	d.Query(d.t, fmt.Sprintf(`WITH RECURSIVE n(first, id) AS (SELECT MAX(id) + 1, MAX(id) + 1 FROM kine UNION ALL SELECT first, id + 1 FROM n LIMIT %d)
+		INSERT INTO kine SELECT id, '/2', 0, 0, 3, iif(id = first, 3, id - 1), 0, randomblob(%d), randomblob(%[2]d) FROM n`, updates, valueBytes))
+}
+
+// The history is several times the free space. The store keeps its last 1000 revisions if they fit, and the file gives its space back.
+func TestRescueOfSwollenFile(t *testing.T) {
+	if !inMountNamespace(t) {
+		return
+	}
+	for _, tt := range []struct{ updates, valueBytes, keeps int }{{20_000, 2000, 1000}, {1100, 40_000, 0}} {
+		d := onSmallDevice(t, 2*mib)
+		d.swell(tt.updates, tt.valueBytes)
+		last := d.Query(t, "SELECT id, hex(value) FROM kine ORDER BY id DESC LIMIT 1")
+		d.leaveFree(30 * mib)
+		s, c := d.mustStart("keelson")
+		got, err := c.Get(await.Context(t), "/2")
+		assert.OK(t, err)
+		assert.Equal(t, fmt.Sprintf("%d|%X", got.Header.Revision, got.Kvs[0].Value) == last, true)
+		oldest := got.Header.Revision - int64(tt.keeps)
+		_, err = c.Get(await.Context(t), "/2", clientv3.WithRev(oldest))
+		assert.OK(t, err)
+		_, err = c.Get(await.Context(t), "/2", clientv3.WithRev(oldest-1))
+		assert.Fails(t, err, "compacted")
+		if want := fmt.Sprintf("history before revision %d is left behind", oldest); !strings.Contains(s.Output(), want) {
+			t.Errorf("the log does not say %q", want)
+		}
+		info, err := os.Stat(d.File)
+		if assert.OK(t, err); info.Size() > 4*mib {
+			t.Errorf("the file still has %d bytes", info.Size())
+		}
+		d.wantWorking(s, c)
+		assert.Equal(t, d.Query(t, "PRAGMA integrity_check"), "ok")
+		d.wantKine("/after-the-stop")
+	}
 }
 
 // Other files have filled the disk. Keelson must start all the same, after a clean stop and after a kill, so that keys can be deleted.

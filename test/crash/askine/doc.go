@@ -7,6 +7,7 @@
 //  1. Keelson starts without an operator, and has every acknowledged write.
 //  2. A store is set aside only if the step is meant to do that. That store keeps all its data.
 //  3. If kine starts on the file, it has every acknowledged write. Keelson then takes over what kine writes.
+//     Until the first takeover has made a store, kine does start, and can write.
 //  4. After one start and stop of Keelson, kine starts on the file.
 //  5. Keelson uses no revision twice, also after a restore or a reset.
 //

@@ -181,12 +181,16 @@ func (o outcome) checkSetAside(s *site) {
 func (o outcome) checkRollback(s *site) (started bool) {
 	t := s.t
 	v := s.prepare(kine)
-	if started = v.tryStart(); started {
+	_, missing := os.Stat(s.store())
+	isKines := missing != nil && o.isFirst && len(s.values) > 0
+	if started = v.tryStart(); isKines && !started {
+		t.Error("kine does not start, although the takeover has made no store")
+	} else if started {
 		if o.ignored != nil {
 			s.ledger = o.ignored.clone()
 		}
 		v.check()
-		if err := s.write(await.Context(t), v.client); errors.Is(err, errWrongResponse) { // the table may be blocked
+		if err := s.write(await.Context(t), v.client); errors.Is(err, errWrongResponse) || isKines && err != nil { // otherwise the table may be blocked
 			t.Error(err)
 		}
 		v.stop()

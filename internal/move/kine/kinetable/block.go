@@ -153,6 +153,19 @@ func (d *DB) Own(ctx context.Context) error {
 	return d.transact(ctx, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
 }
 
+// OwnAt is Block and Own in one transaction, for SQLite. It returns ErrInUse unless the table is at the revision. The phase is then Copying.
+func (d *DB) OwnAt(ctx context.Context, revision int64) error {
+	own := fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d WHERE revision = %d`, Owned, revision)
+	if err := d.transact(ctx, slices.Concat(unblockSQL(SQLite), blockSQL(SQLite), []string{own})...); err != nil {
+		return err
+	}
+	s, err := d.Status(ctx)
+	if err == nil && s.Phase != Owned {
+		err = fmt.Errorf("%w (the revision rose from %d to %d)", ErrInUse, revision, s.Revision)
+	}
+	return err
+}
+
 // Unblock makes the table readable and writable again. The phase is then Free.
 func (d *DB) Unblock(ctx context.Context) error {
 	if err := d.Unseal(ctx); err != nil {

@@ -13,6 +13,9 @@ import (
 // markDropped follows blockSQL.
 var markDropped = []string{`ALTER TABLE keelson_takeover ADD COLUMN dropped INTEGER`, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned)}
 
+// ErrRead means that Drop is complete, but a reader keeps the file from shrinking until a later checkpoint.
+var ErrRead = errors.New("another program is reading the file")
+
 // Drop removes all rows, and returns their space to the file system. The table stays blocked, in the phase Owned.
 // Drop may be repeated. It creates the table if it is missing.
 func (d *DB) Drop(ctx context.Context) error {
@@ -28,14 +31,14 @@ func (d *DB) Drop(ctx context.Context) error {
 	if err != nil || d.dialect == Postgres {
 		return err
 	}
-	// The deleted rows are still in free pages. In WAL mode they leave the file only with a checkpoint, which a reader can hold up.
+	// The deleted rows are still in the file. In WAL mode they leave the file only with a checkpoint, which a reader can hold up.
 	var busy bool
 	var frames, copied int64
 	if err = exec(ctx, d.db, `VACUUM`); err == nil {
 		err = d.db.QueryRowContext(ctx, `PRAGMA wal_checkpoint(TRUNCATE)`).Scan(&busy, &frames, &copied)
 	}
 	if busy {
-		err = errors.New("another program is reading the file")
+		err = ErrRead
 	}
 	if err != nil {
 		return fmt.Errorf("the rows are deleted, but their bytes are still in the file, so repeat the command: %w", err)

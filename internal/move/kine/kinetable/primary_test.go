@@ -29,7 +29,7 @@ func TestTakeoverProvesThePrimary(t *testing.T) {
 	balancer.Divert("to_regclass")
 	_, err = table.Status(ctx)
 	assert.Fails(t, err, "during recovery")
-	balancer.Divert("COUNT(*)")
+	balancer.Divert("MAX(id)")
 	assert.Fails(t, table.All(ctx, func(*kinetable.Change) error { return nil }), "during recovery")
 
 	standbyURL := balancer.Standby.URL("postgres")

@@ -49,6 +49,8 @@ type State struct {
 	Current int64
 	// Rows is the number of rows in the table, including the compacted rows that View.Kept skips.
 	Rows int64
+	// LiveBytes is about the size of the current keys in a copy.
+	LiveBytes int64
 }
 
 var errTable = errors.New("there is no table kine, or it cannot be read")
@@ -117,5 +119,5 @@ func (d *DB) Close() error { return d.db.Close() }
 
 // All calls fn with every row of a consistent snapshot, in id order. A row is valid only during the call.
 func (d *DB) All(ctx context.Context, fn func(*Change) error) error {
-	return d.View(ctx, func(v *View) error { return v.all(ctx, fn) })
+	return d.View(ctx, func(v *View) error { return v.where(ctx, "true", fn) })
 }

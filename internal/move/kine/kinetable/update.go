@@ -122,8 +122,14 @@ func (u *Update) Clear() error {
 		`CREATE TABLE keelson_settings (n INTEGER PRIMARY KEY, kind INTEGER, data BLOB)`)...)
 }
 
-// TurnOff leaves the file as DB.Drop does, but with a header. The old values stay in free pages until DB.Drop is called.
+// TurnOff leaves the file as DB.Drop does, but with a header. The old rows keep their pages until DB.Drop is called.
 func (u *Update) TurnOff(why Off) error {
+	// DROP TABLE would read every page of a swollen table, and write each to the WAL if SQLite erases what it deletes.
+	// So the table is only unlinked. VACUUM frees its pages unread.
+	err := exec(u.ctx, u.tx, `PRAGMA writable_schema = ON`, `DELETE FROM sqlite_master WHERE tbl_name = 'kine'`, `PRAGMA writable_schema = RESET`)
+	if err != nil {
+		return err
+	}
 	if err := u.reset(); err != nil {
 		return err
 	}

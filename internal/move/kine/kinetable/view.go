@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -21,6 +20,7 @@ type View struct {
 	path    string // the database file; set only for SQLite
 	state   State
 	sealed  bool
+	cuts    map[int64]cut // by revision
 }
 
 // adapt makes a query fit a sealed table. In the query, the letters "name" must stand only for the column.
@@ -39,26 +39,26 @@ type statements struct {
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
-	// id is the SQL placeholder for a revision argument.
-	id string
+	// byID is set if the table itself is ordered by id, so that a row can be found without an index.
+	byID bool
 }
 
 var dialects = map[Dialect]statements{
 	SQLite: {
-		table: "kine NOT INDEXED", id: "?",
+		table: "kine NOT INDEXED", byID: true,
 		// Check the types, because SQLite allows any type in any column. Accept an integer in the column "name": older tables declare that
 		// column as INTEGER, so a key that consists of digits is stored as a number.
 		invalid: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
 			OR typeof(create_revision) NOT IN ('integer', 'null') OR typeof(prev_revision) NOT IN ('integer', 'null') OR typeof(lease) NOT IN ('integer', 'null')`,
 	},
 	Postgres: {
-		table: "kine", id: "$1", invalid: `COALESCE(name, '') = ''`,
+		table: "kine", invalid: `COALESCE(name, '') = ''`,
 		// Read forward by a table scan, and backward by an index scan. Override any defaults of the server, the database or the user.
 		forward:  []string{disableTimeouts, "SET LOCAL enable_seqscan = on", "SET LOCAL enable_sort = on", "SET LOCAL enable_indexscan = off", "SET LOCAL enable_indexonlyscan = off", "SET LOCAL enable_bitmapscan = off"},
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
 	// Use the primary key index. It cannot lack rows, because InnoDB stores the rows in that index.
-	MySQL: {table: "kine FORCE INDEX (PRIMARY)", id: "?", invalid: `COALESCE(name, '') = ''`},
+	MySQL: {table: "kine FORCE INDEX (PRIMARY)", byID: true, invalid: `COALESCE(name, '') = ''`},
 }
 
 const columns = "id, name, created, deleted, create_revision, prev_revision, lease, value"
@@ -84,7 +84,7 @@ func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 	return nil
 }
 
-// begin loads v.state. It fails if the table has a row that kine would never write.
+// begin reads the current revision.
 func (v *View) begin(ctx context.Context) (err error) {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.forward...); err != nil {
@@ -95,75 +95,46 @@ func (v *View) begin(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: %w", errTable, err)
 		}
 	}
-	var invalid sql.NullInt64
-	query := `SELECT COALESCE(MAX(id), 0), COUNT(*), COALESCE(MAX(CASE WHEN name = 'compact_rev_key' THEN prev_revision END), 0), MIN(CASE WHEN ` + s.invalid + ` THEN id END) FROM ` + s.table
-	if err := v.tx.QueryRowContext(ctx, v.adapt(query)).Scan(&v.state.Current, &v.state.Rows, &v.state.Compact, &invalid); err != nil {
+	if err := v.tx.QueryRowContext(ctx, `SELECT COALESCE(MAX(id), 0) FROM `+s.table).Scan(&v.state.Current); err != nil {
 		return fmt.Errorf("%w: %w", errTable, err)
-	}
-	if invalid.Valid {
-		return fmt.Errorf("%w: the row with the id %d has no name, or a value of a type that kine does not write: in a copy of the database, correct or delete the row", ErrDamaged, invalid.Int64)
 	}
 	return nil
 }
 
-// State returns the table's revisions and its number of rows.
+// State returns the table's revisions and its size. Before Survey it has only the current revision.
 func (v *View) State() State { return v.state }
 
-// CompactTo makes the view treat the table as compacted up to a revision, unless it is compacted further. The table does not change.
-func CompactTo(v *View, revision int64) {
-	v.state.Compact = max(v.state.Compact, min(revision, v.state.Current))
-}
+// idsAtOnce limits the length of a query.
+const idsAtOnce = 4096
 
 // Kept calls fn with the rows that survive compaction, in id order. A row is valid only during the call. The table may still hold
-// compacted rows: kine deletes them in small steps, and older kine versions left some behind.
+// compacted rows: kine deletes them in small steps, and older kine versions left some behind. As in etcd, a delete at the compact
+// revision survives, because a watch may begin there. Survey must come first.
 func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
-	last, err := v.last(ctx)
+	cut, err := v.cut(ctx)
 	if err != nil {
 		return err
 	}
-	return v.all(ctx, func(c *Change) error {
-		if c.ID <= v.state.Compact {
-			at, ok := slices.BinarySearch(last, c.ID)
-			if last = last[at:]; !ok || c.Deleted {
-				return nil
-			}
+	kept := func(c *Change) error {
+		if _, live := slices.BinarySearch(cut.ids, c.ID); !live && c.ID < v.state.Compact {
+			return nil
 		}
 		return fn(c)
-	})
+	}
+	if !dialects[v.dialect].byID {
+		return v.where(ctx, "true", kept)
+	}
+	for ids := range slices.Chunk(cut.ids, idsAtOnce) {
+		list := strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ",")
+		if err := v.where(ctx, fmt.Sprintf("id IN (%s) AND id <> %d", list, v.state.Compact), kept); err != nil {
+			return err
+		}
+	}
+	return v.where(ctx, fmt.Sprint("id >= ", v.state.Compact), kept)
 }
 
-// last finds each key's last row at or below the compact revision. It returns the ids of these rows in ascending order.
-func (v *View) last(ctx context.Context) (_ []int64, err error) {
-	if v.state.Compact == 0 {
-		return nil, nil
-	}
-	s := dialects[v.dialect]
-	rows, err := v.tx.QueryContext(ctx, v.adapt(`SELECT id, name FROM `+s.table+` WHERE id <= `+s.id), v.state.Compact)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	last := map[string]int64{}
-	for rows.Next() {
-		var id int64
-		var name sql.RawBytes
-		if err := rows.Scan(&id, &name); err != nil {
-			return nil, err
-		}
-		last[string(name)] = max(last[string(name)], id)
-	}
-	return slices.Sorted(maps.Values(last)), rows.Err()
-}
-
-func (v *View) all(ctx context.Context, fn func(*Change) error) error {
-	before := int64(-1)
-	return v.each(ctx, `SELECT `+columns+` FROM `+dialects[v.dialect].table+` ORDER BY id`, func(c *Change) error {
-		if c.ID <= before {
-			return fmt.Errorf("%w: two rows have the id %d: in a copy of the database, delete the wrong one and rebuild the primary key", ErrDamaged, c.ID)
-		}
-		before = c.ID
-		return fn(c)
-	})
+func (v *View) where(ctx context.Context, condition string, fn func(*Change) error) error {
+	return v.each(ctx, `SELECT `+columns+` FROM `+dialects[v.dialect].table+` WHERE `+condition+` ORDER BY id`, fn)
 }
 
 // Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. Backward uses an index

@@ -134,7 +134,7 @@ func besideNewStore(f Facts) Decision {
 	switch {
 	case f.File == Retired && f.Record.Stamp == (Stamp{}):
 		return Decision{Action: Rewrite}
-	case f.File == Blocked: // it may be another file than the one that the store was made from
+	case f.File == Blocked, f.File == Kines: // it may be another file than the one that the store was made from
 		return Decision{TakeOver, "was being taken over when a start was interrupted"}
 	}
 	return besideKeeper(f)

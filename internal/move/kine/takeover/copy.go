@@ -28,6 +28,7 @@ type copier struct {
 	settings mirror.Settings
 	written  uint64 // the result of writeDraft
 	logged   time.Time
+	rows     int64 // counts the calls of progress
 }
 
 // newStore describes the store that is being made.
@@ -42,8 +43,8 @@ type newStore struct {
 	replaced *lineage.Lineage
 	// users has the users and roles of that store, and says whether it had authentication on. It may be nil.
 	users *mvcc.Metadata
-	// begins is the store's revision, and liveBytes the space that its keys take in a kept file. The copy sets both.
-	begins, liveBytes int64
+	// The copy sets these: the table's revision, the store's revision, and the space that its keys take in a kept file.
+	copied, begins, liveBytes int64
 }
 
 // errGaps means that the copy must be repeated with newStore.compact as the compact revision.
@@ -60,7 +61,7 @@ func (s *tableAndStore) makeStore(ctx context.Context) error {
 	return err
 }
 
-// copy makes two passes. The first copies kine's table into a draft store. The second compares the draft with the table.
+// copy chooses the rows of kine's table, and copies them into a draft store. It then compares the draft with the whole table.
 func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	start := time.Now()
 	settings, err := s.inherited(ctx)
@@ -76,9 +77,10 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	}
 	var failed error // keeps the callback's error, because View wraps every error as a read error
 	err = s.table.View(ctx, func(v *kinetable.View) error {
-		kinetable.CompactTo(v, s.compact)
-		c.state = v.State()
-		if failed = c.write(ctx, v, open); failed == nil {
+		if failed = c.choose(ctx, v); failed == nil {
+			failed = c.write(ctx, v, open)
+		}
+		if failed == nil {
 			failed = c.verifyCopy(ctx, v, open)
 		}
 		return failed
@@ -88,6 +90,20 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	}
 	if err == nil && c.state.Rows > 0 {
 		s.Logger.Info("kine's data is copied, and the copy matches the table", "rows", c.state.Rows, "revision", c.state.Current, "took", time.Since(start))
+	}
+	return err
+}
+
+func (c *copier) choose(ctx context.Context, v *kinetable.View) error {
+	c.state = v.State()
+	v.CompactTo(c.compact)
+	if err := v.Survey(ctx, func(id int64) { c.progress("reading kine's table", id) }); err != nil {
+		return err
+	}
+	c.copied, c.liveBytes = v.State().Current, mirror.Bytes(0, v.State().LiveBytes)
+	left, err := v.Shorten(ctx, c.roomForRows())
+	if c.state = v.State(); left != "" {
+		c.Logger.Warn(left)
 	}
 	return err
 }
@@ -118,7 +134,6 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, restorer *mvcc.
 		c.compact = converter.Whole()
 		return errGaps
 	}
-	c.liveBytes = mirror.Bytes(converter.Live())
 	if c.begins = meta.Revision; c.above > 0 {
 		if c.begins, err = c.raisedAbove(max(c.above, meta.Revision)); err != nil {
 			return err
@@ -164,14 +179,17 @@ func (c *copier) readBack(ctx context.Context, open opener, events *kineconv.Sum
 	return readDraft(ctx, open, c.written, func(e *drivers.Entry) error { return dump.Add(e, add) })
 }
 
-// withProgress returns a wrapper for fn that periodically logs the number of rows processed.
+// withProgress returns a wrapper for fn that periodically logs how far it has got.
 func (c *copier) withProgress(text string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
-	var rows int64
 	return func(row *kinetable.Change) error {
-		if rows++; rows%256 == 0 && time.Since(c.logged) >= progressEvery {
-			c.logged = time.Now()
-			c.Logger.Info(text, "rows", rows, "of", c.state.Rows)
-		}
+		c.progress(text, row.ID)
 		return fn(row)
+	}
+}
+
+func (c *copier) progress(text string, id int64) {
+	if c.rows++; c.rows%256 == 0 && time.Since(c.logged) >= progressEvery {
+		c.logged = time.Now()
+		c.Logger.Info(text, "revision", id, "of", c.state.Current)
 	}
 }

@@ -7,22 +7,23 @@
 // The progress is recorded in kine's database as a phase: first Free, then Copying, then Owned.
 //
 //  1. Fail if kine is still running.
-//  2. Block all writes to the table. The phase is now Copying.
+//  2. Block all writes to the table. The phase is now Copying. An SQLite file with rows is blocked only in step 5.
 //  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
+//     A history that is swollen, or does not fit, is left behind: see kinetable.View.Shorten.
 //  4. In SQLite, fail unless the disk has room to work, and set a previous store aside. Give the draft the store's name, atomically.
 //  5. Set the phase to Owned. The server accepts clients only after this step.
 //  6. Seal the table, so that kine can neither start nor read.
-//  7. In SQLite, the Keeper replaces kine's rows with the store's live keys. The file is now a kept one, and has no phase.
+//  7. In SQLite, the Keeper frees the space of kine's rows, and then writes the store's live keys. The file is now a kept one, and has no phase.
 //
 // # Invariants
 //
-// T1. Writes to the table are blocked before it is read. So every write by kine either is in the copy or has failed.
+// T1. The table is blocked at the revision of the copy. So every write by kine either is in the copy or has failed.
 //
 // T2. A store that has its final name is complete.
 //
 // T3. Keelson never silently rebuilds a store from kine's old rows. If the phase is Owned and the store is missing, the store was lost.
 //
-// T4. No store is ever deleted, and a failed takeover leaves the table to kine.
+// T4. No store is ever deleted, and a failed takeover leaves the table to kine. In SQLite, so does a crash before step 5.
 //
 // T5. A copy of kine's old rows that is put back restores nothing. Keelson says so, until an operator calls Accept.
 //

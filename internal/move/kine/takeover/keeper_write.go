@@ -34,7 +34,7 @@ func (k *Keeper) keepOff(ctx context.Context, step step, why kinetable.Off) erro
 	}
 	k.stamped = time.Now()
 	k.written = nil
-	if isOff {
+	if isOff && step != first { // a crash may have left the pages of the rows
 		return s.update(ctx, func(u *kinetable.Update) error { return mirror.Describe(u, ix) })
 	}
 	return s.turnOff(ctx, why, ix.Rev)
@@ -54,6 +54,12 @@ func (k *Keeper) keep(ctx context.Context, step step) error {
 	}
 	if step == later && since != nil && s.record.Stamp == s.facts.Stamp && mirror.IsCurrent(s.marks.Header, source.Index(), since) {
 		return nil
+	}
+	// kine's old rows go first, because the disk may have no room beside them. A crash may have left their pages in a dropped file.
+	if !isKept && (s.status.Revision > 0 || s.facts.File == statefile.Dropped) {
+		if err := s.turnOff(ctx, kinetable.OffByVariable, source.Index().Rev); err != nil && !errors.Is(err, kinetable.ErrRead) {
+			return err
+		}
 	}
 	if err := k.checkRoom(source.Index(), since); err != nil {
 		k.written = nil // it may take long, and an old index holds memory
@@ -83,11 +89,8 @@ func (k *Keeper) keep(ctx context.Context, step step) error {
 		return err
 	}
 	k.written, k.header = written, s.marks.Header
-	switch {
-	case step == last:
+	if step == last {
 		return k.finish()
-	case !isKept && hasRoom(s.dataDir(), 2*mirror.Lacking(written, nil, 0)):
-		s.shrink(ctx)
 	}
 	return nil
 }
@@ -106,16 +109,6 @@ func (k *Keeper) sealOnly(ctx context.Context) error {
 		return k.file.update(ctx, (*kinetable.Update).Seal)
 	}
 	return nil
-}
-
-// shrink frees the space of kine's history. It needs a temporary file, and the file works without it.
-func (s *tableAndStore) shrink(ctx context.Context) {
-	err := s.table.Shrink(ctx)
-	settled, unsettled := s.table.Settle(ctx)
-	s.noteSettled(settled)
-	if err = errors.Join(err, unsettled, s.record.write(s.dataDir())); err != nil {
-		s.Logger.Warn("kine's file may keep the space of its old rows", "file", s.File, "error", err)
-	}
 }
 
 // finish records a clean stop.

@@ -3,13 +3,13 @@ package takeover
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
-	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
@@ -49,20 +49,28 @@ func (s *tableAndStore) roomToWork(live int64) int64 {
 	if s.FileOff {
 		return workingBytes
 	}
-	return workingBytes + updateBytes(live, sizeOf(s.File))
+	return workingBytes + max(updateBytes(live, 0)-sizeOf(s.File), 0) // kine's rows give their space back first
 }
 
-// explainFull says how much space a takeover needs whose copy has filled the disk. It takes all of kine's rows for live keys.
+// roomForRows returns how many bytes of rows the copy may take. In the worst case, half of each page of the store stays empty.
+func (s *tableAndStore) roomForRows() int64 {
+	if s.File == "" {
+		return math.MaxInt64
+	}
+	return (mounts.SpaceOf(filepath.Dir(s.File)).Free - s.roomToWork(s.liveBytes)) * 3 / 8 // a quarter is for the reserve
+}
+
+// explainFull says how much space a takeover needs whose copy has filled the disk.
 func (s *tableAndStore) explainFull(err error) error {
 	if !errors.Is(err, drivers.ErrNoSpace) && !kinetable.IsFull(err) {
 		return err
 	}
-	return s.errNoRoom(sizeOf(s.File), mirror.Bytes(0, sizeOf(s.File)))
+	return s.errNoRoom(s.liveBytes, s.liveBytes)
 }
 
 func (s *tableAndStore) errNoRoom(store, live int64) error {
 	const mib = 1 << 20
-	return fmt.Errorf("the disk of %s has too little room for a copy and for work. The data stays with kine. Keelson needs about %d MiB of free space",
+	return fmt.Errorf("the disk of %s has too little room for a copy of the live keys and for work. The data stays with kine. Keelson needs about %d MiB of free space",
 		s.File, (store+store/3+s.roomToWork(live))/mib+1)
 }
 

@@ -125,22 +125,34 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	case highest > max(s.status.Revision, 1): // a store was set aside here, by Release or by an interrupted start
 		s.above = highest
 	}
-	if s.facts.File == statefile.Missing {
+	// A file with rows stays as it is during the copy, so that kine can start on it after a crash (T4).
+	switch {
+	case s.facts.File == statefile.Missing:
 		err = s.putNewFile(ctx, "-removed", func(table *kinetable.DB) error { return table.Block(ctx) })
-	} else {
+	case s.status.Revision == 0:
 		err = s.table.Block(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("block kine's table: %w", err)
 	}
-	if err := s.makeStore(ctx); err != nil {
-		return errors.Join(s.explainFull(err), s.leaveToKine(ctx))
+	if err = s.makeStore(ctx); err == nil {
+		err = s.ownCopied(ctx)
 	}
-	if err := s.table.Own(ctx); err != nil {
-		return err
+	if err != nil {
+		return errors.Join(s.explainFull(err), s.leaveToKine(ctx))
 	}
 	s.warnUnnoted(s.table.Seal(ctx))
 	return nil
+}
+
+// ownCopied blocks the table for good, unless kine has started since the copy began (T1).
+func (s *tableAndStore) ownCopied(ctx context.Context) error {
+	if s.copied > 0 {
+		if err := s.table.Unused(ctx); err != nil {
+			return err
+		}
+	}
+	return s.table.OwnAt(ctx, s.copied)
 }
 
 // leaveToKine unblocks a file with rows after a failed takeover. A store that was made all the same has served nobody, and gives way again.

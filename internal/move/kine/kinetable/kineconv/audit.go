@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"hash/maphash"
 	"math"
 	"strconv"
 
@@ -63,12 +64,14 @@ type Audit struct {
 	// Audit.Add checks this condition when it reaches the key's next older row.
 	deletes map[string]Event
 	// kept holds the keys for which a row at or below the compact revision has been seen. Older rows of these keys count as compacted.
-	kept map[string]struct{}
+	// It has only their hashes, because a swollen table has millions of deleted keys. A collision can only make the audit fail, once.
+	kept map[uint64]struct{}
+	seed maphash.Seed
 }
 
 // NewAudit returns an audit for a table with this compact revision.
 func NewAudit(compact int64) *Audit {
-	return &Audit{compact: compact, deletes: map[string]Event{}, kept: map[string]struct{}{}}
+	return &Audit{compact: compact, deletes: map[string]Event{}, kept: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
 }
 
 // Add processes a row. The caller must add the rows from newest to oldest.
@@ -77,7 +80,8 @@ func (w *Audit) Add(c *kinetable.Change) {
 		return
 	}
 	e := EventOf(c)
-	if _, freed := w.kept[e.Key]; freed {
+	hash := maphash.String(w.seed, e.Key)
+	if _, freed := w.kept[hash]; freed {
 		return
 	}
 	if later, ok := w.deletes[e.Key]; ok {
@@ -87,10 +91,10 @@ func (w *Audit) Add(c *kinetable.Change) {
 		}
 	}
 	if c.ID <= w.compact {
-		w.kept[e.Key] = struct{}{}
+		w.kept[hash] = struct{}{}
 	}
 	switch {
-	case !c.Deleted:
+	case !c.Deleted, c.ID == w.compact:
 		w.sum.Add(e)
 	case c.ID > w.compact:
 		e.Value = nil // do not retain the row's buffer

@@ -39,7 +39,7 @@ type Converter struct {
 }
 
 // kineKey is the state of a live key after its last change.
-type kineKey struct{ create, version, last, bytes int64 }
+type kineKey struct{ create, version, last int64 }
 
 // Notes describes the data that kine lacks and the converter had to derive.
 func (k *Converter) Notes(meta *etcdfile.Meta) []string {
@@ -83,7 +83,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	broken := k.broken
 	k.checkPredecessor(c, before, lives)
 	if c.Deleted {
-		if !lives {
+		if !lives && c.ID != k.compact { // at the compact revision, the key's earlier rows are gone
 			return nil // skip the delete of a missing key: kine writes a row for such a delete, but etcd does not
 		}
 		delete(k.keys, name)
@@ -98,7 +98,6 @@ func (k *Converter) Add(c *kinetable.Change) error {
 		k.whole = c.ID
 	}
 	now.last = c.ID
-	now.bytes = int64(len(name) + len(value))
 	k.keys[name] = now
 	v := mvcc.Version{Main: c.ID, Create: now.create, Count: now.version, Lease: max(c.Lease, 0)}
 	if v.Lease > 0 {
@@ -123,14 +122,6 @@ func (k *Converter) checkPredecessor(c *kinetable.Change, before kineKey, lives 
 	if k.broken++; k.broken == 1 {
 		k.first = fmt.Sprintf("%q before revision %d", c.Name, c.ID)
 	}
-}
-
-// Live returns the number of live keys, and the bytes of their names and values.
-func (k *Converter) Live() (keys, bytes int64) {
-	for _, key := range k.keys {
-		bytes += key.bytes
-	}
-	return int64(len(k.keys)), bytes
 }
 
 // Lost describes the changes that are missing from the table.
