@@ -13,10 +13,10 @@
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
-// There are sixteen tables: kube-apiserver on one server and on three, single servers, servers on Postgres, clusters,
+// There are seventeen tables: kube-apiserver on one server and on three, single servers, servers on Postgres, clusters,
 // a store of 4 GB, a Kubernetes control plane, the cost of durable writes, startup with an empty store, objects of real size, continuous
-// backup, a host, the wear of flash, clusters and Postgres across a network, and the move of a running store.
-// Each has its own servers, loads and floors. The two tables of flash need root. Two more tables run only on request: "millions" and "growth".
+// backup, a host, the wear of flash, clusters and Postgres across a network, the move of a running store, and the rescue of a swollen kine.
+// Each has its own servers, loads and floors. The tables of flash and of the rescue need root. Two more tables run only on request: "millions" and "growth".
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.

@@ -26,6 +26,7 @@ const (
 	Growth   = "growth"
 
 	FlashKine = "flash-kine"
+	Rescue    = "rescue"
 
 	FarRaft     = "far-raft"
 	FarPostgres = "far-postgres"
@@ -265,6 +266,15 @@ func Tables(bin, self string) []Table {
 			Excerpt: Excerpt{
 				Servers:  []string{server.Kine, server.KeelsonKine, server.KeelsonKineRelaxed, server.KeelsonRelaxed},
 				Measures: []string{"flash.bytes", "flash.flushes", "flash.kube-controller-manager", "flash.kube-scheduler"},
+			},
+		},
+		{
+			Name: Rescue, Marker: "bench-rescue", Servers: server.RescueSpecs(bin), Loads: load.Rescue(), Slow: true,
+			Floors: []Floor{{Measure: "rescue.serving", Of: server.KeelsonKine, Factor: 60}},
+			Ours:   server.KeelsonKine, Reference: server.Kine, Check: load.CheckLoopDevices,
+			Excerpt: Excerpt{
+				Servers:  []string{server.Kine, server.KeelsonKine},
+				Measures: []string{"rescue.before", "rescue.serving", "rescue.peak", "rescue.after"},
 			},
 		},
 		farRaftTable(bin),

@@ -185,6 +185,15 @@ func FlashKineSpecs(bin string) []Spec {
 	}
 }
 
+// RescueSpecs lists kine, and Keelson with kine's command line.
+func RescueSpecs(bin string) []Spec {
+	asKine := func(p ports, o Options) []string { return append([]string{"kine"}, kineArgs(p, o)...) }
+	return []Spec{
+		{Name: Kine, Title: "kine 0.18.0", Binary: filepath.Join(bin, "kine"), args: kineArgs},
+		{Name: KeelsonKine, Title: "keelson kine", Binary: filepath.Join(bin, "keelson"), args: asKine},
+	}
+}
+
 // StartSpecs lists the servers whose startup is measured. Some keep their data on disk, and others in memory.
 func StartSpecs(bin string) []Spec {
 	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
