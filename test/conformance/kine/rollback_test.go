@@ -137,7 +137,7 @@ func TestKineRefusesFileThatMayLag(t *testing.T) {
 	assert.Equal(t, names(t, kine.client()), "/r/first /r/kine /r/second")
 
 	// Keelson must not seal the file under a running kine, even if that has written nothing.
-	m.keelson().exits(1, "still in use")
+	m.keelson().await("still in use")
 	etcdtest.Create(t, kine.client(), "/r/later", "v")
 }
 

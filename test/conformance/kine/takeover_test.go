@@ -82,7 +82,9 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	// On Postgres the takeover knows an idle kine only by a recent query. With one a second, a busy machine leaves gaps.
 	kine := spawn(t, launch.Binary(t, "kine"), append([]string{"--datastore-poll-interval=100ms"}, args...)...)
 	kine.await(ready)
-	spawn(t, link(t), args...).exits(1, "still in use")
+	early := spawn(t, link(t), args...)
+	early.await("still in use")
+	early.Kill() // on Postgres it exits by itself
 	compacted, current := write(t, kine.client())
 	want, wantValues := observe(t, kine.client(), compacted, current), values(t, kine.client())
 	kine.signal(syscall.SIGKILL) // the takeover must handle the WAL that kine leaves

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -65,6 +64,8 @@ type Marks struct {
 	Written bool
 	// KineRan is set if kine has started on the file. It may still be running.
 	KineRan bool
+	// Shared is set if another program, such as Litestream, keeps a table of its own in the file.
+	Shared bool
 	// Seen is a revision that the store must reach before it serves, or 0. kine may have shown it to clients, or a host has put it into
 	// sqlite_sequence.
 	Seen int64
@@ -142,9 +143,11 @@ func readMarks(ctx context.Context, q querier) (m Marks, err error) {
 	var kept, hasTable, indexed bool
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_file'),
 		EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'),
-		EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'index' AND tbl_name = 'kine')`).Scan(&kept, &hasTable, &indexed)
+		EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'index' AND tbl_name = 'kine'),
+		EXISTS (SELECT 1 FROM sqlite_master WHERE tbl_name NOT IN ('kine', 'sqlite_sequence') AND tbl_name NOT GLOB 'keelson_*')`).
+		Scan(&kept, &hasTable, &indexed, &m.Shared)
 	if err != nil || !kept {
-		return m, err
+		return Marks{}, err
 	}
 	if m.Header, err = readHeader(ctx, q); err != nil || m.Off != NotOff {
 		return m, err
@@ -199,14 +202,12 @@ const (
 	Unsettled Settled = iota
 	// InMainFile means that the main file has all updates.
 	InMainFile
-	// Spent also means that the next writer begins the WAL anew, with another salt.
-	Spent
+	// Emptied also means that the WAL is empty. SQLite then writes the main file only after a new transaction.
+	Emptied
 )
 
-// largeWAL is the size from which Settle gives the space of the WAL back. Doing so after each update would write two thirds more.
-const largeWAL = 1 << 20
-
 // Settle moves the updates from the WAL into the main file, so that a plain copy has them. It waits for no reader.
+// It empties the WAL, because after a crash SQLite would apply the old pages again, also to a copy that was put in the file's place.
 func (d *DB) Settle(ctx context.Context) (Settled, error) {
 	conn, err := d.db.Conn(ctx)
 	if err != nil {
@@ -216,18 +217,14 @@ func (d *DB) Settle(ctx context.Context) (Settled, error) {
 	if err := exec(ctx, conn, `PRAGMA busy_timeout = 0`); err != nil {
 		return Unsettled, err
 	}
-	checkpoint := `PRAGMA wal_checkpoint(RESTART)`
-	if info, err := os.Stat(d.path + "-wal"); err == nil && info.Size() > largeWAL {
-		checkpoint = `PRAGMA wal_checkpoint(TRUNCATE)`
-	}
 	var busy bool
 	var frames, moved int64
-	err = conn.QueryRowContext(ctx, checkpoint).Scan(&busy, &frames, &moved)
+	err = conn.QueryRowContext(ctx, `PRAGMA wal_checkpoint(TRUNCATE)`).Scan(&busy, &frames, &moved)
 	switch err = errors.Join(err, exec(context.WithoutCancel(ctx), conn, fmt.Sprint(`PRAGMA busy_timeout = `, keptBusyMillis))); {
 	case err != nil:
 		return Unsettled, wrapDamage(err, d.path)
 	case !busy:
-		return Spent, nil
+		return Emptied, nil
 	case frames > 0 && moved == frames:
 		return InMainFile, nil
 	}

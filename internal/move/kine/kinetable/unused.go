@@ -1,11 +1,15 @@
 package kinetable
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -62,22 +66,41 @@ func (d *DB) probeFile(ctx context.Context, _ time.Duration) (certain bool, err 
 		err = errors.Join(err, probe.Close())
 	}
 	if e, ok := errors.AsType[sqlite3.Error](err); ok && e.Code == sqlite3.ErrBusy {
-		return true, fmt.Errorf("%w (another program has %s open. A reader such as Litestream must stop for this one start too)", ErrInUse, d.path)
+		return true, fmt.Errorf("%w (%s has %s open. A reader such as Litestream must stop for this one start too)", ErrInUse, Holder(d.path), d.path)
 	}
 	if err != nil || mode == "wal" {
 		return true, err
 	}
+	if len(holders(d.path)) > 0 {
+		return true, fmt.Errorf("%w (%s has %s open)", ErrInUse, Holder(d.path), d.path)
+	}
+	return false, nil
+}
+
+// holders returns the IDs of the processes that have a file open, as far as /proc shows them.
+func holders(path string) (pids []string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
-	own, err := os.Stat(d.path)
+	own, _ := os.Stat(path)
 	for _, link := range links {
 		// Call Stat only if the file name matches, because Stat may hang on an unrelated file system.
-		if target, _ := os.Readlink(link); filepath.Base(target) == filepath.Base(d.path) {
+		if target, _ := os.Readlink(link); filepath.Base(target) == filepath.Base(path) {
 			if other, err := os.Stat(link); err == nil && os.SameFile(own, other) {
-				return true, fmt.Errorf("%w (process %s has %s open)", ErrInUse, strings.Split(link, "/")[2], d.path)
+				pids = append(pids, strings.Split(link, "/")[2])
 			}
 		}
 	}
-	return false, err
+	return slices.Compact(pids)
+}
+
+// Holder names the other processes that have a file open, for a message. A process in another container has no name here.
+func Holder(path string) string {
+	var names []string
+	for _, pid := range holders(path) {
+		if name, err := os.ReadFile("/proc/" + pid + "/comm"); err == nil && pid != strconv.Itoa(os.Getpid()) {
+			names = append(names, fmt.Sprintf("%s (process %s)", bytes.TrimSpace(name), pid))
+		}
+	}
+	return cmp.Or(strings.Join(names, " or "), "another program")
 }
 
 // probeSessions looks in pg_stat_activity for recent queries on the table. Without extra privileges, a Postgres role sees only its own

@@ -53,8 +53,8 @@ func Decide(f Facts) Decision {
 	switch {
 	case !f.HasStore:
 		return withoutStore(f)
-	case f.File == Damaged && f.UsedSince:
-		return Decision{Refuse, "is damaged, and it is a copy, or kine has used it since Keelson"}
+	case f.File == Damaged && f.Overwritten:
+		return Decision{Refuse, "is damaged, and was written after Keelson's last update, so it may be a torn copy or have kine's writes"}
 	case f.File == Damaged:
 		return Decision{Replace, damaged}
 	case f.File == Edited:
@@ -98,9 +98,18 @@ func (f Facts) isOwn() bool {
 // Continues reports whether the file is the one that the store has last written, whatever kine has added to it since.
 func (f Facts) Continues() bool { return f.Record.Phase == Keeping && f.Stamp.Reaches(f.Record.Stamp) }
 
+// besideOwnFile decides for a file with the store's last stamp. A copy has that stamp too, until the next update.
 func besideOwnFile(f Facts) Decision {
-	if f.File == Kept && f.FileAhead {
+	lastUpdatesInWAL := f.Record.Settled < f.Record.Stamp.Serial // SQLite has then added them to an older copy
+	switch {
+	case f.File != Kept:
+	case f.FileAhead:
 		return Decision{Refuse, "has writes that the store lacks, so the store is an older copy or has lost its end"}
+	case f.Overwritten && (f.StoreAhead || lastUpdatesInWAL):
+		return Decision{Refuse, "was replaced or written after Keelson's last update, so it may be a copy that lacks the store's last writes"}
+	case f.Overwritten && f.Record.Stopped && f.Continues():
+		// kine may have run on the file that the copy has replaced, and nothing shows which revisions it has used.
+		return Decision{Restore, "was replaced or written after Keelson stopped"}
 	}
 	return Decision{Action: CatchUp}
 }

@@ -31,7 +31,7 @@ func parseStamp(text string) (s Stamp, settled int64) {
 func parseFacts(t *testing.T, words []string) (f Facts) {
 	flags := map[string]*bool{
 		"note": &f.HasNote, "old-copy": &f.OldCopy, "moved": &f.Moved, "stopped": &f.Record.Stopped,
-		"used-since": &f.UsedSince, "file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead,
+		"overwritten": &f.Overwritten, "file-ahead": &f.FileAhead, "store-ahead": &f.StoreAhead,
 	}
 	for _, word := range words {
 		switch name, stamp, _ := strings.Cut(word, ":"); {
@@ -71,10 +71,10 @@ func allFacts(t *testing.T) iter.Seq[Facts] {
 		for store := range strings.FieldsSeq("unrecorded made made:a7 claimed:a0 keeping:a7/5 off:a7 unreadable") {
 			for _, kind := range kinds {
 				for stamp := range strings.FieldsSeq(": :a4 :a5 :a7 :a8 :b7") {
-					for bits := range 64 {
+					for bits := range 128 {
 						f := parseFacts(t, []string{store, kind + stamp})
 						f.HasNote, f.OldCopy, f.FileAhead, f.StoreAhead = bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&8 != 0
-						f.Moved, f.Record.Stopped = bits&16 != 0, bits&32 != 0
+						f.Moved, f.Record.Stopped, f.Overwritten = bits&16 != 0, bits&32 != 0, bits&64 != 0
 						if !yield(f) {
 							return
 						}
@@ -95,9 +95,10 @@ func TestRules(t *testing.T) {
 			"SF1: a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind && f.File != Empty,
 			"SF2: a store gives way in another place":   givesWay && f.Record.Phase == Keeping && f.Moved && isBehind,
 			"SF2: the wrong store gives way":            givesWay && f.Record.Phase != Keeping && f.Record.Phase != Made,
-			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind,
+			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind && !f.Overwritten,
 			"SF3: the file's writes are overwritten":    overwrites && (f.File == Kines || f.File == Edited || f.File == Kept && f.FileAhead),
 			"SF5: a store gives way to no data":         givesWay && slices.Contains([]Kind{Retired, Dropped, Damaged, Empty}, f.File),
+			"SF6: a restore is ignored":                 d.Action.Serves() && f.Record.Phase == Keeping && f.Overwritten && (f.File == Damaged || f.File == Kept && f.StoreAhead),
 			"the operator gets no reason":               !overwrites && d.Why == "",
 		} {
 			if broken {

@@ -13,6 +13,7 @@
 //	SF3  A file with writes that the store lacks is never overwritten. It wins, or it is set aside, or the start is refused.
 //	SF4  Where two histories lead to the same facts, and each needs the other side's data, the start is refused.
 //	SF5  A file without the keys, such as one that 0.5 has sealed, restores nothing. A copy of one is refused.
+//	SF6  A stamp does not show that the file is the store's own, because a copy has it too. An overwritten file never hides a restore.
 //
 // A directory that was copied while its server ran has a file and a store from different moments. If the file is older, the copy restores
 // the file's moment, as any copy of the file does. If the store is older, the start is refused.

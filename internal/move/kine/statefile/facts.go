@@ -7,8 +7,9 @@ type Facts struct {
 	Stamp Stamp
 	// OldCopy is set if the note of an earlier release proves that a Retired or Dropped file was put back or written.
 	OldCopy bool
-	// UsedSince is set if the header of a Damaged file shows that it is not as the store has left it at a clean stop.
-	UsedSince bool
+	// Overwritten is set if the file was replaced or written since the store's last update, and no other user of SQLite explains that.
+	// Only a start and the commands find it out.
+	Overwritten bool
 
 	HasStore bool
 	Record   Record

@@ -14,11 +14,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
-// withLockRetrying is like Options.withLock, but starts again while Postgres or its pooler answers that it is unavailable. That is safe,
-// because a takeover may be interrupted at any step.
+// withLockRetrying is like Options.withLock, but starts again while Postgres or its pooler answers that it is unavailable, and while another
+// program holds kine's file. That is safe, because a takeover may be interrupted at any step.
 func (o Options) withLockRetrying(ctx context.Context, fn func(*tableAndStore) error) error {
 	if o.File != "" {
-		return o.withLock(ctx, fn)
+		return o.awaitFile(ctx, func() error { return o.withLock(ctx, fn) })
 	}
 	var unreachable error
 	err := postgres.Await(ctx, o.Logger, func() error {

@@ -4,9 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -27,13 +31,18 @@ type fileFacts struct {
 	record record
 	// damage says why the file counts as damaged.
 	damage error
+	// directoryUsed is set if a file in the directory was created or removed after the record was written. kine's WAL is such a file.
+	directoryUsed bool
+	// walHeld is set if another program's transaction has kept the last checkpoint from emptying the WAL.
+	walHeld bool
 	// hasLooked is set once look has succeeded.
 	hasLooked bool
 	// open is kinetable.OpenFile or kinetable.OpenKept.
 	open func(ctx context.Context, path string) (*kinetable.DB, error)
 }
 
-func (s *tableAndStore) dataDir() string { return s.File + Suffix }
+func (s *tableAndStore) dataDir() string    { return s.File + Suffix }
+func (s *tableAndStore) recordPath() string { return datadir.KineRecord.In(s.dataDir()) }
 
 // look reads the file's marks and the store's record. It opens the file unless that is open, missing or damaged. It reads no rows.
 func (s *tableAndStore) look(ctx context.Context) (err error) {
@@ -73,7 +82,8 @@ func (s *tableAndStore) readMarks(ctx context.Context) (err error) {
 		return err
 	}
 	if s.table == nil {
-		if err := s.removeStaleWAL(ctx); err != nil {
+		s.directoryUsed = statFile(filepath.Dir(s.File)).Modified > statFile(s.recordPath()).Modified
+		if err := s.setForeignWALAside(ctx); err != nil {
 			return err
 		}
 		if s.table, err = s.open(ctx, s.File); err != nil {
@@ -117,20 +127,51 @@ func classify(status kinetable.Status, marks kinetable.Marks) (statefile.Kind, s
 // decide adds the facts that take longer to find, as far as they matter, and decides. No connection to the file may be open.
 func (s *tableAndStore) decide(ctx context.Context) (statefile.Decision, error) {
 	f := &s.facts
+	f.Overwritten = s.isOverwritten()
 	var err error
 	switch {
 	case f.HasNote && f.Stamp.ID == 0 && (f.File == statefile.Retired || f.File == statefile.Dropped):
 		var old bool
 		old, err = s.isOldCopy(ctx)
 		f.OldCopy = f.OldCopy || old
-	case f.File == statefile.Kept && f.Continues() && s.mayBeTouched():
+	case f.File == statefile.Kept && f.Continues() && (f.Overwritten || s.mayBeTouched()):
 		err = mirror.Verify(ctx, s.File)
-	case f.Continues() && (f.File == statefile.Kines || f.File == statefile.Blocked):
+	}
+	mayWin := f.File == statefile.Kines || f.File == statefile.Blocked || f.File == statefile.Kept && f.Overwritten
+	if err == nil && mayWin && f.Continues() {
 		var l *lineage.Lineage
 		l, err = s.storeLineage(ctx)
 		s.compare(l, 0)
 	}
 	return s.decideAfter(err)
+}
+
+// identity stays the same while a file is written, renamed or given away. It has the birth time, because inode numbers are used again.
+func identity(path string) uint32 {
+	return crc32.ChecksumIEEE(fmt.Append(nil, statFile(path).Inode, birthTime(path)))
+}
+
+// isOverwritten asks the file system, because a copy from after the last update can have the very bytes of the file.
+func (s *tableAndStore) isOverwritten() bool {
+	r, now := s.record, statFile(s.File)
+	storeIsCopy := identity(s.recordPath()) != r.StoreID
+	switch {
+	case r.Phase != statefile.Keeping:
+		return false
+	case !storeIsCopy && identity(s.File) != r.FileID:
+		return true
+	case s.facts.File == statefile.Damaged:
+		return now.Modified != r.File.Modified // a failing disk leaves the time as it is
+	case storeIsCopy:
+		return false // the whole directory was copied, so the file's time means nothing
+	case !r.Emptied, s.marks.Shared, s.marks.Seen > 0, s.facts.Stamp != r.Stamp:
+		return false // a checkpoint may have written the file
+	case now.Modified > r.File.Modified: // a power cut may set the time back
+		return true
+	}
+	// "cp -p" changes only the time of the inode, as chown does. That is too little, unless kine may have run since a clean stop.
+	var st unix.Stat_t
+	return r.Stopped && s.directoryUsed && unix.Stat(s.File, &st) == nil && st.Ctim.Nano() > r.File.Modified
 }
 
 // mayBeTouched reports whether another program may have written or copied the store's file. Any program can write an open one.
@@ -161,12 +202,9 @@ func (s *tableAndStore) decideAfter(err error) (statefile.Decision, error) {
 		s.facts.File = statefile.Edited
 	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
 		s.facts.File, s.damage = statefile.Damaged, err
+		s.facts.Overwritten = s.isOverwritten()
 	case err != nil:
 		return statefile.Decision{}, err
-	}
-	if s.facts.File == statefile.Damaged && s.record.Stopped {
-		header, err := readNoted(s.File)
-		s.facts.UsedSince = err == nil && header.Schema != s.record.Schema
 	}
 	return statefile.Decide(s.facts), nil
 }

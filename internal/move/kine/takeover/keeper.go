@@ -81,7 +81,7 @@ func (k *Keeper) Begin(ctx context.Context) (err error) {
 	if s.File, err = resolve(s.File); err != nil { // the program may change its working directory
 		return err
 	}
-	err = k.round(ctx, first)
+	err = s.awaitFile(ctx, func() error { return k.round(ctx, first) })
 	if k.damage.Load() != nil {
 		err = k.round(ctx, first)
 	}
@@ -149,7 +149,8 @@ func (k *Keeper) Close() {
 	if !k.begun {
 		return
 	}
-	switch err := k.round(context.Background(), last); {
+	ctx := context.Background()
+	switch err := s.awaitFile(ctx, func() error { return k.round(ctx, last) }); {
 	case errors.Is(err, errNotOurs):
 		s.Logger.Warn(s.putBack(statefile.Decide(s.facts)).Text)
 	case err != nil:

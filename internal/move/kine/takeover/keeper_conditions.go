@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -25,16 +27,19 @@ func (k *Keeper) Check(context.Context) []condition.Condition {
 }
 
 func (k *Keeper) notCurrent(err error) condition.Condition {
-	return condition.Condition{
-		Name: condition.KineUnnoted, Text: fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err),
-		Plan: remedy.Do(k.file.repairFor(err).Noting("The server tries again by itself")),
+	text := fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err)
+	step := k.file.repairFor(err)
+	if wal := sizeOf(k.file.File + "-wal"); step.Action == remedy.ActionFreeSpace && k.file.walHeld && wal >= smallUpdate {
+		text += fmt.Sprintf(". Its WAL has grown to %d MiB, because %s keeps a transaction open", wal>>20, kinetable.Holder(k.file.File))
+		step = remedy.StopOther("the other program that reads " + k.file.File)
 	}
+	return condition.Condition{Name: condition.KineUnnoted, Text: text, Plan: remedy.Do(step.Noting("The server tries again by itself"))}
 }
 
 // repairFor returns the step that lets an update of the file succeed.
 func (s *tableAndStore) repairFor(err error) remedy.Step {
 	switch {
-	case kinetable.IsFull(err):
+	case kinetable.IsFull(err), errors.Is(err, mounts.ErrReserve):
 		return remedy.FreeSpace(s.File)
 	case kinetable.IsLocked(err), errors.Is(err, kinetable.ErrChanged):
 		return remedy.StopOther("the other program that writes to " + s.File)
@@ -68,10 +73,16 @@ func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
 		next = "will restore that file"
 		plan = plan.OrIf("you want the file's data", remedy.Restart()).Losing("the writes that the file lacks")
 	}
-	return condition.Condition{
-		Name: condition.KinePutBack, Plan: plan,
-		Text: fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, dir, next),
+	text := fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, dir, next)
+	entries, _ := os.ReadDir(filepath.Dir(s.File)) // the condition is true without this advice
+	for _, e := range entries {
+		// k3s's --cluster-init renames the file, and may never start Keelson again.
+		if path := filepath.Join(filepath.Dir(s.File), e.Name()); path != s.File && identity(path) == s.record.FileID {
+			text += fmt.Sprintf(". The file was renamed to %s, and stays sealed. To open it for kine, run: %s", path,
+				condition.Command("keelson", "kine", "release", "--endpoint", Endpoint(path)))
+		}
 	}
+	return condition.Condition{Name: condition.KinePutBack, Plan: plan, Text: text}
 }
 
 func (s *tableAndStore) acceptStep() remedy.Step {

@@ -118,10 +118,6 @@ func (k *Keeper) finish() error {
 		return errors.New("the store's last writes are not on its disk")
 	}
 	s.closeFile()
-	header, err := readNoted(s.File)
-	if err != nil {
-		return err
-	}
-	s.record.Stopped, s.record.File, s.record.Schema = true, statFile(s.File), header.Schema
+	s.record.Stopped, s.record.File = true, statFile(s.File)
 	return s.record.write(s.dataDir())
 }

@@ -9,9 +9,12 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
 // Two small files lie beside kine's file and the store, so that a copy of only one of those lacks them:
@@ -54,6 +57,25 @@ func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error)
 	}
 	return func() { disk.Locked{File: lock}.Close() }, nil
 }
+
+// awaitFile repeats try while another program holds kine's file. It waits for 30 seconds, as kine does.
+func (o Options) awaitFile(ctx context.Context, try func() error) error {
+	return datastore.AwaitUnused(ctx, o.Logger, o.File, func() error {
+		switch err := try(); {
+		case kinetable.IsLocked(err):
+			return heldError{fmt.Errorf("%w (%s has the file open)", err, kinetable.Holder(o.File))}
+		case errors.Is(err, kinetable.ErrInUse):
+			return heldError{err}
+		default:
+			return err
+		}
+	})
+}
+
+// heldError is an error after which datastore.AwaitUnused tries again.
+type heldError struct{ error }
+
+func (e heldError) Unwrap() []error { return []error{e.error, drivers.ErrLocked} }
 
 func (s *tableAndStore) placePath() string {
 	return filepath.Join(filepath.Dir(s.File), "."+filepath.Base(s.dataDir())+".place-v1")

@@ -39,6 +39,8 @@ type notedFile struct {
 	// Changes and Schema are counters in SQLite's header. They only grow, and SQLite begins them anew in a copy that it makes.
 	Changes uint32 `json:"changes"`
 	Schema  uint32 `json:"schema"`
+	// InWALMode is from the header too. A file that is not in that mode has no WAL of its own.
+	InWALMode bool `json:"-"`
 }
 
 // readNoted must not run while this process has the database open: closing a file drops SQLite's locks.
@@ -48,12 +50,12 @@ func readNoted(path string) (notedFile, error) {
 		return notedFile{}, err
 	}
 	defer f.Close()
-	const changesAt, schemaAt = 24, 40
+	const modeAt, changesAt, schemaAt, walMode = 19, 24, 40, 2
 	var header [100]byte
 	if _, err = f.ReadAt(header[:], 0); err == nil && !bytes.HasPrefix(header[:], []byte("SQLite format 3\x00")) {
 		err = kinetable.ErrDamaged
 	}
-	return notedFile{statFile(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:])}, err
+	return notedFile{statFile(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:]), header[modeAt] == walMode}, err
 }
 
 // dirFingerprint returns a text that changes when the store's directory is copied or put back.

@@ -24,12 +24,13 @@ type record struct {
 	Off kinetable.Off
 	// Revision is one that the store has reached.
 	Revision int64
-	// File is kine's file as the last update has left it. It only saves work, and tells this file from a copy with the same stamp.
+	// File is kine's file as the last update has left it. It saves work, and tells this file from a copy with the same stamp.
 	File fileState
-	// Spent is the salt of a WAL that has nothing which the main file lacks, or 0.
-	Spent uint64
-	// Schema is the number of changes of the file's schema, after a clean stop.
-	Schema uint32
+	// StoreID and FileID are the identities of this record and of kine's file at that time, and Emptied is set if the WAL was empty.
+	// Release 0.6 has a salt and a counter in these 12 bytes. To each release, the other's values look like those of another file.
+	StoreID, FileID uint32
+	Emptied         bool
+	_               [3]byte
 }
 
 const slotBytes, slots = 4096, 2

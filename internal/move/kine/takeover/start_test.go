@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
+	"github.com/keelson-io/keelson/test/kit/statedb"
 )
 
 func shell(t *testing.T, dir, script string) {
@@ -71,8 +72,8 @@ func TestStartAfterChange(t *testing.T) {
 		{script: "rm state.db* || :; cp old state.db", keys: "/a", raised: true},
 		{script: "rm -r state.db.keelson", keys: "/a /b", raised: true},
 		{script: "rm state.db", keys: "", raised: true, aside: ".keelson-replaced-*"},
-		{script: "echo damage >state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
-		{script: "truncate -s 8192 state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
+		{script: "touch -r state.db time; echo damage >state.db; touch -r time state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
+		{script: "touch -r state.db time; truncate -s 8192 state.db; touch -r time state.db", keys: "/a /b", aside: "-damaged-*[0-9]"},
 		{script: oldStore + unrecorded, keys: "/a", raised: true, aside: "-replaced-*[0-9]"},
 		{script: "rm state.db" + unrecorded, keys: "/a /b"},
 		{script: "cp old state.db" + unrecorded, keys: "/a /b"},
@@ -306,19 +307,21 @@ func TestCommandsKeepANewerFile(t *testing.T) {
 	assert.Fails(t, Drop(t.Context(), options(d)), "has writes that the store lacks")
 }
 
-// A killed server leaves a WAL. Its pages fit no copy, not even one of the same moment.
-func TestSpentWALIsNotApplied(t *testing.T) {
+// A reader has kept the WAL from being emptied. Its pages fit no copy that VACUUM INTO has made, not even one of the same moment.
+func TestWALIsNotAppliedToACopy(t *testing.T) {
 	t.Parallel()
 	d := takenOver(t, kinetest.File(t))
 	s := serve(t, d).put("/a")
 	d.Query(t, "VACUUM INTO '"+filepath.Dir(d.File)+"/old'")
+	s.put("/a")
+	statedb.File(d.File).Follow(t)
 	s.put("/b")
 	d.Query(t, "VACUUM INTO '"+filepath.Dir(d.File)+"/new'")
 	for file, want := range map[string]string{"old": "/1 /2 /3 /a", "new": "/1 /2 /3 /a /b", "state.db": "/1 /2 /3 /a /b"} {
 		killed := kinetest.File(t)
 		inDir(t, d, fmt.Sprintf("test -s state.db-wal; cp -r . %s; cp %s %s", filepath.Dir(killed.File), file, killed.File))
 		assert.Equal(t, serve(t, killed).keys(), want)
-		assert.Equal(t, setAside(t, killed, "-*[0-9]"), 0)
+		assert.Equal(t, setAside(t, killed, "-wal-replaced-*") == 1, file != "state.db")
 	}
 }
 
@@ -342,7 +345,7 @@ func TestDamagedAfterKine(t *testing.T) {
 	asKine(t, d, "/kine")
 	inDir(t, d, "truncate -s 8192 state.db")
 	_, err := tryServe(t, options(d))
-	assert.Fails(t, err, "kine has used it since")
+	assert.Fails(t, err, "have kine's writes")
 	assert.OK(t, Accept(t.Context(), options(d)))
 	assert.Equal(t, serve(t, d).keys(), "/a /b")
 }

@@ -29,10 +29,11 @@ func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) e
 		return err
 	})
 	settled, unsettled := s.table.Settle(ctx) // after a failure too, to give the space of the WAL back
+	s.walHeld = unsettled == nil && settled != kinetable.Emptied
 	if err != nil {
 		return err
 	}
-	s.marks = kinetable.Marks{Header: header}
+	s.marks = kinetable.Marks{Header: header, Shared: s.marks.Shared}
 	r.Phase, r.Stamp.Serial, r.Off = statefile.Keeping, header.Serial, header.Off
 	r.Stopped = false
 	r.Revision = max(r.Revision, header.Revision)
@@ -56,26 +57,27 @@ func (s *tableAndStore) claim() error {
 	return s.record.write(s.dataDir())
 }
 
-// settle finishes a checkpoint that a reader has held up.
+// settle finishes a checkpoint that a reader has held up. It also records another program's writes, so that a start after a crash does not
+// take them for a restore.
 func (s *tableAndStore) settle(ctx context.Context) error {
-	r := &s.record
-	if r.Settled >= r.Stamp.Serial || s.facts.Stamp != r.Stamp {
+	before := s.record
+	if s.facts.Stamp != before.Stamp || before.Emptied && statFile(s.File) == before.File {
 		return nil
 	}
 	settled, err := s.table.Settle(ctx)
-	if settled == kinetable.Unsettled {
+	s.walHeld = err == nil && settled != kinetable.Emptied
+	if s.noteSettled(settled); s.record == before {
 		return err
 	}
-	s.noteSettled(settled)
-	return r.write(s.dataDir())
+	return errors.Join(err, s.record.write(s.dataDir()))
 }
 
 // disownFile records that the store's last writes do not belong to any file: see completeFile.
 func (s *tableAndStore) disownFile() error {
-	if !s.hasStore || s.record.File == (fileState{}) {
+	if !s.hasStore || s.record.File.Inode == 0 {
 		return nil
 	}
-	s.record.File = fileState{}
+	s.record.File.Inode = 0
 	return s.record.write(s.dataDir())
 }
 
@@ -84,7 +86,7 @@ func (s *tableAndStore) forget() error {
 	if err := s.removeNote(); err != nil {
 		return err
 	}
-	return datadir.Remove(datadir.KineRecord.In(s.dataDir()))
+	return datadir.Remove(s.recordPath())
 }
 
 // writeAgain is replaceFile for a start or a running server, with a warning.

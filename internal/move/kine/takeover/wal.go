@@ -2,7 +2,6 @@ package takeover
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -12,30 +11,14 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// SQLite applies the WAL that it finds to whatever file is beside it. A crash leaves a WAL, and so does a reader at a clean stop.
-// This file keeps such a WAL away from a copy that was put in the place of the file.
+// SQLite applies the WAL that it finds to whatever file is beside it. Each update empties the WAL through SQLite, but a reader or a
+// crash can prevent that, and kine leaves a WAL too. Keelson never discards a WAL, because it may have kine's acknowledged writes.
+// It sets one aside only if the main file alone shows that the WAL is another file's.
 
-// saltOf returns the random number with which the file's WAL began, or 0. SQLite has no locks on that file, so closing it is safe.
-func saltOf(file string) uint64 {
-	f, err := os.Open(file + "-wal")
-	if err != nil {
-		return 0
-	}
-	defer f.Close()
-	const saltAt = 16
-	var salt [8]byte
-	_, _ = f.ReadAt(salt[:], saltAt) // an empty WAL has none
-	return binary.BigEndian.Uint64(salt[:])
-}
-
-// removeStaleWAL must be called before this process opens the file.
-func (s *tableAndStore) removeStaleWAL(ctx context.Context) error {
-	switch salt := saltOf(s.File); {
-	case salt == 0, s.record.Settled == 0, statFile(s.File) == s.record.File:
-		return nil
-	case salt == s.record.Spent:
-		return os.Truncate(s.File+"-wal", 0) // no file needs it, and an open connection no longer reads it
-	case !s.hasForeignWAL(ctx):
+// setForeignWALAside must be called before this process opens the file.
+func (s *tableAndStore) setForeignWALAside(ctx context.Context) error {
+	switch {
+	case sizeOf(s.File+"-wal") == 0, s.record.Settled == 0, statFile(s.File) == s.record.File, !s.hasForeignWAL(ctx):
 		return nil
 	case s.DryRun:
 		return fmt.Errorf("the file was replaced, and %s-wal does not belong to it. Without --dry-run, that WAL would be set aside", s.File)
@@ -50,6 +33,9 @@ func (s *tableAndStore) removeStaleWAL(ctx context.Context) error {
 
 // hasForeignWAL reports whether the main file is a copy, and the WAL is not that copy's own.
 func (s *tableAndStore) hasForeignWAL(ctx context.Context) bool {
+	if header, err := readNoted(s.File); err == nil && !header.InWALMode { // VACUUM INTO makes such a copy, and moves its pages
+		return true
+	}
 	r := s.record
 	reaches := func(h *kinetable.Header, serial int64) bool {
 		return statefile.Stamp{ID: h.ID, Serial: h.Serial}.Reaches(statefile.Stamp{ID: r.Stamp.ID, Serial: serial})
@@ -62,11 +48,18 @@ func (s *tableAndStore) hasForeignWAL(ctx context.Context) bool {
 // noteSettled records the result of a checkpoint, in memory.
 func (s *tableAndStore) noteSettled(settled kinetable.Settled) {
 	r := &s.record
-	r.File, r.Spent = statFile(s.File), 0
+	r.File, r.FileID, r.StoreID = statFile(s.File), identity(s.File), identity(s.recordPath())
 	if settled >= kinetable.InMainFile {
 		r.Settled = r.Stamp.Serial
 	}
-	if settled == kinetable.Spent {
-		r.Spent = saltOf(s.File)
+	r.Emptied = settled == kinetable.Emptied && syncWAL(s.File) == nil
+}
+
+// syncWAL keeps a power cut from bringing back an emptied WAL. SQLite has no locks on that file, so closing it is safe.
+func syncWAL(file string) error {
+	f, err := os.Open(file + "-wal")
+	if err != nil {
+		return err
 	}
+	return errors.Join(f.Sync(), f.Close())
 }
