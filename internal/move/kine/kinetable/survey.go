@@ -16,6 +16,9 @@ const (
 	// No row has a time, so only its size shows that compaction has fallen behind. A history is swollen if it is larger than the live keys,
 	// and larger than swollenBytes.
 	swollenBytes = 32 << 20
+	// An SQLite file is swollen beyond doubt if it has swollenFile bytes more than fileFactor times the rows that a compaction would leave.
+	// A healthy file has each value twice, each name in five indexes, and some history.
+	swollenFile, fileFactor = 256 << 20, 8
 	// rowOverhead is about what a row takes in a copy, beside its name and its value.
 	rowOverhead = 64
 )
@@ -28,9 +31,45 @@ type cut struct {
 	bytes int64
 }
 
-// Survey reads the names of all rows, and completes State. It fails if the table has a row that kine would never write.
+// Selections of the rows of an SQLite file. They read only indexes, which are a small part of the file.
+const (
+	// indexesAgree compares two indexes, because a damaged one may lack rows.
+	indexesAgree = `SELECT (SELECT count(*), sum(id % 1000003) FROM kine INDEXED BY kine_name_id_index)
+		= (SELECT count(*), sum(id % 1000003) FROM kine INDEXED BY kine_id_deleted_index)`
+	// survivors lists the ids that a compaction at ?1 would leave. Those from ?1 on come from the table itself.
+	survivors = `SELECT json_group_array(id) FROM (SELECT id FROM kine NOT INDEXED WHERE id >= ?1 UNION ALL
+		SELECT id FROM kine INDEXED BY kine_id_deleted_index WHERE COALESCE(deleted, 0) = 0
+		AND id IN (SELECT MAX(id) FROM kine INDEXED BY kine_name_id_index WHERE id < ?1 GROUP BY name))`
+)
+
+// narrow limits the view of a swollen SQLite file to the rows that kine's own compaction would leave. Reading all of its gigabytes takes
+// minutes. The view stays whole if the indexes are missing or damaged, so a scan of the table has the last word.
+func (v *View) narrow(ctx context.Context) {
+	ask := func(query string, result any, args ...any) bool {
+		return v.tx.QueryRowContext(ctx, query, args...).Scan(result) == nil
+	}
+	var file, kept int64
+	var ids string
+	var agree bool
+	from := v.state.Current - minRetain
+	if !ask(`SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`, &file) ||
+		file < swollenFile || !ask(survivors, &ids, from) {
+		return
+	}
+	table := `(SELECT * FROM kine NOT INDEXED WHERE id IN (SELECT j.value FROM json_each('` + ids + `') j))`
+	size := fmt.Sprintf(`SELECT sum(length(name) + COALESCE(length(value), 0) + %d) FROM %s`, rowOverhead, table)
+	if ask(size, &kept) && file > swollenFile+fileFactor*kept && ask(indexesAgree, &agree) && agree {
+		v.table = table
+		v.CompactTo(from)
+	}
+}
+
+// Survey reads the names of the rows, and completes State. It fails if the table has a row that kine would never write.
 // progress gets the id of each row. Optional.
 func (v *View) Survey(ctx context.Context, progress func(id int64)) error {
+	if v.dialect == SQLite && v.cuts == nil && !v.sealed {
+		v.narrow(ctx)
+	}
 	type row struct{ id, bytes int64 }
 	live, state := map[string]row{}, &v.state
 	var id, before, total, liveBytes int64
@@ -53,7 +92,7 @@ func (v *View) Survey(ctx context.Context, progress func(id int64)) error {
 	var size, compact integer
 	s := dialects[v.dialect]
 	query := fmt.Sprintf(`SELECT id, name, CASE WHEN %s THEN %d WHEN deleted <> 0 THEN %d ELSE length(value) END,
-		CASE WHEN name = '%s' THEN prev_revision END FROM %s ORDER BY id`, s.invalid, invalid, deleted, CompactName, s.table)
+		CASE WHEN name = '%s' THEN prev_revision END FROM %s ORDER BY id`, s.invalid, invalid, deleted, CompactName, v.table)
 	err := forRows(ctx, v.tx, v.adapt(query), []any{(*integer)(&id), &name, &size, &compact}, func() error {
 		switch {
 		case size == invalid:
@@ -105,12 +144,11 @@ func (v *View) Shorten(ctx context.Context, limit int64) (string, error) {
 		v.CompactTo(s.Current)
 		why = "there is no room for it"
 	}
-	left := whole.bytes - v.cuts[v.state.Compact].bytes
-	if left == 0 {
+	if whole.bytes == v.cuts[v.state.Compact].bytes && v.table == dialects[v.dialect].table {
 		v.state = s
 		return "", nil
 	}
-	return fmt.Sprintf("kine's history before revision %d is left behind (%d MiB), because %s. All current keys are copied", v.state.Compact, left>>20+1, why), nil
+	return fmt.Sprintf("kine's history before revision %d is left behind, because %s. All current keys are copied", v.state.Compact, why), nil
 }
 
 // cut returns the cut at the compact revision. Survey notes the likely ones, and any other takes a second survey.

@@ -119,5 +119,5 @@ func (d *DB) Close() error { return d.db.Close() }
 
 // All calls fn with every row of a consistent snapshot, in id order. A row is valid only during the call.
 func (d *DB) All(ctx context.Context, fn func(*Change) error) error {
-	return d.View(ctx, func(v *View) error { return v.where(ctx, "true", fn) })
+	return d.View(ctx, func(v *View) error { return v.all(ctx, fn) })
 }

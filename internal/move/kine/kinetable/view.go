@@ -21,6 +21,8 @@ type View struct {
 	state   State
 	sealed  bool
 	cuts    map[int64]cut // by revision
+	// table is the FROM clause. narrow may limit it to some rows.
+	table string
 }
 
 // adapt makes a query fit a sealed table. In the query, the letters "name" must stand only for the column.
@@ -39,13 +41,11 @@ type statements struct {
 	forward, backward []string
 	// invalid is a condition that matches rows which kine would never write.
 	invalid string
-	// byID is set if the table itself is ordered by id, so that a row can be found without an index.
-	byID bool
 }
 
 var dialects = map[Dialect]statements{
 	SQLite: {
-		table: "kine NOT INDEXED", byID: true,
+		table: "kine NOT INDEXED",
 		// Check the types, because SQLite allows any type in any column. Accept an integer in the column "name": older tables declare that
 		// column as INTEGER, so a key that consists of digits is stored as a number.
 		invalid: `typeof(name) NOT IN ('text', 'integer') OR name = '' OR typeof(created) NOT IN ('integer', 'null') OR typeof(deleted) NOT IN ('integer', 'null')
@@ -58,7 +58,7 @@ var dialects = map[Dialect]statements{
 		backward: []string{"SET LOCAL enable_indexscan = on", "SET LOCAL enable_seqscan = off"},
 	},
 	// Use the primary key index. It cannot lack rows, because InnoDB stores the rows in that index.
-	MySQL: {table: "kine FORCE INDEX (PRIMARY)", byID: true, invalid: `COALESCE(name, '') = ''`},
+	MySQL: {table: "kine FORCE INDEX (PRIMARY)", invalid: `COALESCE(name, '') = ''`},
 }
 
 const columns = "id, name, created, deleted, create_revision, prev_revision, lease, value"
@@ -74,7 +74,7 @@ func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 		return fmt.Errorf("kine: %w", wrapDamage(err, d.path))
 	}
 	defer func() { _ = tx.Rollback() }() // the transaction only reads
-	v := &View{tx: tx, dialect: d.dialect, path: d.path}
+	v := &View{tx: tx, dialect: d.dialect, path: d.path, table: dialects[d.dialect].table}
 	if err = v.begin(ctx); err == nil {
 		err = fn(v)
 	}
@@ -104,9 +104,6 @@ func (v *View) begin(ctx context.Context) (err error) {
 // State returns the table's revisions and its size. Before Survey it has only the current revision.
 func (v *View) State() State { return v.state }
 
-// idsAtOnce limits the length of a query.
-const idsAtOnce = 4096
-
 // Kept calls fn with the rows that survive compaction, in id order. A row is valid only during the call. The table may still hold
 // compacted rows: kine deletes them in small steps, and older kine versions left some behind. As in etcd, a delete at the compact
 // revision survives, because a watch may begin there. Survey must come first.
@@ -115,36 +112,26 @@ func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {
 	if err != nil {
 		return err
 	}
-	kept := func(c *Change) error {
+	return v.all(ctx, func(c *Change) error {
 		if _, live := slices.BinarySearch(cut.ids, c.ID); !live && c.ID < v.state.Compact {
 			return nil
 		}
 		return fn(c)
-	}
-	if !dialects[v.dialect].byID {
-		return v.where(ctx, "true", kept)
-	}
-	for ids := range slices.Chunk(cut.ids, idsAtOnce) {
-		list := strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ",")
-		if err := v.where(ctx, fmt.Sprintf("id IN (%s) AND id <> %d", list, v.state.Compact), kept); err != nil {
-			return err
-		}
-	}
-	return v.where(ctx, fmt.Sprint("id >= ", v.state.Compact), kept)
+	})
 }
 
-func (v *View) where(ctx context.Context, condition string, fn func(*Change) error) error {
-	return v.each(ctx, `SELECT `+columns+` FROM `+dialects[v.dialect].table+` WHERE `+condition+` ORDER BY id`, fn)
+func (v *View) all(ctx context.Context, fn func(*Change) error) error {
+	return v.each(ctx, `SELECT `+columns+` FROM `+v.table+` ORDER BY id`, fn)
 }
 
-// Backward calls fn with every row, newest first, including compacted rows. A row is valid only during the call. Backward uses an index
+// Backward calls fn with the rows, newest first, including compacted ones. A row is valid only during the call. Backward uses an index
 // in Postgres, and a reverse table scan elsewhere. View.Kept must not be called afterwards.
 func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.backward...); err != nil {
 		return err
 	}
-	return v.each(ctx, `SELECT `+columns+` FROM `+s.table+` ORDER BY id DESC`, fn)
+	return v.each(ctx, `SELECT `+columns+` FROM `+v.table+` ORDER BY id DESC`, fn)
 }
 
 func (v *View) each(ctx context.Context, query string, fn func(*Change) error, args ...any) (err error) {

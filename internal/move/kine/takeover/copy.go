@@ -3,6 +3,7 @@ package takeover
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
@@ -27,8 +29,9 @@ type copier struct {
 	state    kinetable.State
 	settings mirror.Settings
 	written  uint64 // the result of writeDraft
-	logged   time.Time
-	rows     int64 // counts the calls of progress
+	// step and reached say how far the copy has got.
+	step    atomic.Pointer[string]
+	reached atomic.Int64
 }
 
 // newStore describes the store that is being made.
@@ -61,7 +64,7 @@ func (s *tableAndStore) makeStore(ctx context.Context) error {
 	return err
 }
 
-// copy chooses the rows of kine's table, and copies them into a draft store. It then compares the draft with the whole table.
+// copy chooses the rows of kine's table, and copies them into a draft store. It then compares the draft with the table.
 func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	start := time.Now()
 	settings, err := s.inherited(ctx)
@@ -69,7 +72,8 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 		return err
 	}
 	s.keepUsers(settings.Metadata)
-	c := &copier{tableAndStore: s, settings: settings, logged: start}
+	c := &copier{tableAndStore: s, settings: settings}
+	defer c.logProgress()()
 	if s.status.Revision > 0 {
 		s.Logger.Info("taking over kine's data", "revision", s.status.Revision, "store", s.store.name())
 	} else {
@@ -95,9 +99,9 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 }
 
 func (c *copier) choose(ctx context.Context, v *kinetable.View) error {
-	c.state = v.State()
+	c.step.Store(new("choosing the rows of kine's table"))
 	v.CompactTo(c.compact)
-	if err := v.Survey(ctx, func(id int64) { c.progress("reading kine's table", id) }); err != nil {
+	if err := v.Survey(ctx, c.reached.Store); err != nil {
 		return err
 	}
 	c.copied, c.liveBytes = v.State().Current, mirror.Bytes(0, v.State().LiveBytes)
@@ -179,17 +183,25 @@ func (c *copier) readBack(ctx context.Context, open opener, events *kineconv.Sum
 	return readDraft(ctx, open, c.written, func(e *drivers.Entry) error { return dump.Add(e, add) })
 }
 
-// withProgress returns a wrapper for fn that periodically logs how far it has got.
-func (c *copier) withProgress(text string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
+// withProgress returns a wrapper for fn that notes the step and the row.
+func (c *copier) withProgress(step string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
+	c.step.Store(&step)
 	return func(row *kinetable.Change) error {
-		c.progress(text, row.ID)
+		c.reached.Store(row.ID)
 		return fn(row)
 	}
 }
 
-func (c *copier) progress(text string, id int64) {
-	if c.rows++; c.rows%256 == 0 && time.Since(c.logged) >= progressEvery {
-		c.logged = time.Now()
-		c.Logger.Info(text, "revision", id, "of", c.state.Current)
-	}
+// logProgress has a clock of its own, because one query of a swollen table can take long.
+func (c *copier) logProgress() (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	logger, current, start := c.Logger, c.status.Revision, time.Now()
+	go func() {
+		for wait.Sleep(ctx, progressEvery) {
+			if step := c.step.Load(); step != nil {
+				logger.Info(*step, "revision", c.reached.Load(), "of", current, "elapsed", time.Since(start).Round(time.Second))
+			}
+		}
+	}()
+	return stop
 }
