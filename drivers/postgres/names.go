@@ -10,15 +10,18 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
-// Rename renames a log. It returns drivers.ErrLocked while a live server has the log open. Rename might not notice a server that is
-// disconnected. That is safe: after reconnecting, that server finds its tables gone and cannot write.
-func Rename(ctx context.Context, opts Options, to string) error {
-	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
-		if err := l.checkUnused(ctx, c); err != nil {
-			return err
-		}
-		return run(ctx, c, l.q("ALTER SCHEMA {schema} RENAME TO ")+pgclient.Quote(to))
-	})
+// CheckUnused returns drivers.ErrLocked while a live server has the log open. It might not notice a server that is disconnected.
+func CheckUnused(ctx context.Context, opts Options) error {
+	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error { return l.checkUnused(ctx, c) })
+}
+
+// FreezeSQL returns a statement that keeps all writers out of a log until the caller's transaction ends. Reads go on.
+// The statement fails if the log has grown beyond the given position.
+func FreezeSQL(name string, position int64) string {
+	return fmt.Sprintf(`DO $$ BEGIN
+	LOCK TABLE %[1]s.log IN SHARE MODE;
+	IF EXISTS (SELECT FROM %[1]s.log WHERE position > %[2]d) THEN RAISE 'a server has just written to the store: stop all of its servers'; END IF;
+END $$`, pgclient.Quote(name), position)
 }
 
 // checkUnused returns drivers.ErrLocked while a live server has the log open.

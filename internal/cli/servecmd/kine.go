@@ -43,7 +43,7 @@ var KineRelease = &command.Command{
 	Details: `Stop Keelson first. Keelson's data is kept under a new name.
 
 With SQLite, a clean stop opens the file without this command. Use it for a copy of the file, or if a start asks you to choose
-between the file and the store. With Postgres, kine will not have the writes that were made since Keelson took over.`,
+between the file and the store. With Postgres, the command writes the current keys into kine's table.`,
 	Foreign: kineLine("release"),
 }
 
@@ -56,8 +56,8 @@ var KineDrop = &command.Command{
 		"keelson kine drop --endpoint postgres://kine@db/kine --yes",
 	},
 	Usage: []string{"--yes [flags]", "--dry-run [flags]"},
-	Details: `The command refuses if Keelson's store is damaged. Afterwards 'keelson kine release' no longer works. With SQLite,
-stop Keelson first. Keelson then no longer keeps the file current, so a copy of it is no backup.`,
+	Details: `The command refuses if Keelson's store is damaged. With SQLite, stop Keelson first. Keelson then no longer keeps the
+file current, so a copy of it is no backup, and kine cannot start on it.`,
 	Foreign: kineLine("drop"),
 }
 
@@ -73,8 +73,8 @@ var KineAccept = &command.Command{
 	Details: `With SQLite, the command moves the file aside, unless it is the store's own. Keelson then writes the file again from its
 store. The server may keep running.
 
-With Postgres, a restored copy of kine's table does not change the keys. Keelson refuses to start, so that you do not assume
-that the keys were restored. Run this command to continue with Keelson's current data.`,
+With Postgres, restoring or dropping kine's table does not change the keys. Keelson refuses to start, so that you do not assume
+that the keys were restored or removed. Run this command to continue with Keelson's current data.`,
 	Foreign: kineLine("accept"),
 }
 

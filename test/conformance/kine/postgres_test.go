@@ -1,12 +1,8 @@
 package kine
 
 import (
-	"strings"
 	"syscall"
 	"testing"
-
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -74,43 +70,5 @@ func TestToolsOnPostgres(t *testing.T) {
 	_, err = tenant.Copy(t)
 	assert.OK(t, err)
 	c = spawn(t, launch.Binary(t, "kine"), endpoint).client()
-	assert.Equal(t, etcdtest.Get(t, c, "/kine"), "old")
-	etcdtest.Create(t, c, "/dumped", "kine never had this key")
-}
-
-// The released table lacks Keelson's writes. So kine must not use their revisions again, and a client that has seen them must list again.
-func TestReleaseRaisesTheRevision(t *testing.T) {
-	const asOldKine = `ALTER TABLE kine ALTER id TYPE integer, ALTER create_revision TYPE integer, ALTER prev_revision TYPE integer;
-		ALTER SEQUENCE kine_id_seq AS integer`
-	for name, prepare := range map[string]string{"64 bits": "SELECT 1", "32 bits": asOldKine} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}
-			endpoint := "--endpoint=" + d.Endpoint()
-			kine := spawn(t, launch.Binary(t, "kine"), endpoint)
-			etcdtest.Create(t, kine.client(), "/r/old", "v")
-			kine.signal(syscall.SIGKILL)
-			for statement := range strings.SplitSeq(prepare, ";") {
-				d.Query(t, statement)
-			}
-			keelson := spawn(t, link(t), endpoint)
-			seen := etcdtest.Create(t, keelson.client(), "/r/lost", "v")
-			keelson.signal(syscall.SIGTERM).exits(0, "")
-			spawn(t, launch.Binary(t, "keelson"), "kine", "release", endpoint).exits(0, "continues at revision")
-
-			ctx, c := await.Context(t), spawn(t, launch.Binary(t, "kine"), endpoint).client()
-			list, err := c.Get(ctx, "/r/", clientv3.WithPrefix())
-			assert.OK(t, err)
-			assert.Equal(t, len(list.Kvs), 1)
-			written := etcdtest.Create(t, c, "/r/new", "v")
-			wantAbove(t, written, seen)
-			etcdtest.Create(t, c, "/r/newer", "v")
-			watchAfter := func(revision int64) clientv3.WatchResponse {
-				return <-c.Watch(ctx, "/r/", clientv3.WithPrefix(), clientv3.WithRev(revision+1))
-			}
-			stale := watchAfter(seen)
-			assert.Fails(t, stale.Err(), rpctypes.ErrCompacted.Error())
-			assert.Equal(t, watchAfter(list.Header.Revision).Events[0].Kv.ModRevision, written)
-		})
-	}
+	assert.Equal(t, etcdtest.Get(t, c, "/kine")+" "+etcdtest.Get(t, c, "/dumped"), "old new")
 }

@@ -126,16 +126,8 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 	release := spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0])
-	if d.File == "" {
-		release.exits(0, "continues at revision ")
-		backToOldRows(t, d, args, func(c *clientv3.Client) {
-			assert.Equal(t, values(t, c), wantValues)
-			wantAbove(t, etcdtest.Create(t, c, "/kine", "v"), current+1)
-		})
-		return
-	}
 
-	// The file has Keelson's writes, and no history.
+	// The table has Keelson's writes, and no history.
 	release.exits(0, "Keelson's data is kept in")
 	kine = spawn(t, launch.Binary(t, "kine"), args...)
 	assert.Equal(t, values(t, kine.client()), wantValues)
@@ -144,19 +136,6 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	kine.signal(syscall.SIGKILL)
 	c = spawn(t, link(t), args...).client()
 	assert.Equal(t, etcdtest.Get(t, c, "/kine")+etcdtest.Get(t, c, "/keelson"), "vv")
-}
-
-// backToOldRows starts kine on a released table in Postgres. The function use must create /kine. Keelson then takes over again.
-func backToOldRows(t *testing.T, d kinetest.Database, args []string, use func(*clientv3.Client)) {
-	kine := spawn(t, launch.Binary(t, "kine"), args...)
-	use(kine.client())
-	kine.signal(syscall.SIGKILL)
-
-	rows := d.Rows(t)
-	c := spawn(t, link(t), args...).client()
-	assert.Equal(t, etcdtest.Get(t, c, "/kine"), "v")
-	etcdtest.Create(t, c, "/keelson", "the way back has lost this key")
-	assert.Equal(t, d.Rows(t), rows)
 }
 
 // TestKilledDuringTakeover checks that a takeover of kine's data survives a crash. The test kills Keelson twice:

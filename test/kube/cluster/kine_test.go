@@ -66,7 +66,8 @@ func TestInPlaceOfKine(t *testing.T) {
 		assert.OK(t, err)
 		database.Path = "/" + place.Name // kine creates the database
 		k := newKineHost(t, emptyHarness(t), database.String())
-		onKine := k.replaceKine(t)
+		k.replaceKine(t)
+		onKeelson := k.objects(t, kineNamespace)
 		k.stop(t)
 
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -77,9 +78,8 @@ func TestInPlaceOfKine(t *testing.T) {
 		}
 		t.Logf("keelson kine release:\n%s", out)
 
-		// kine must serve the data that it had when it stopped. The writes made through Keelson are not in kine's table.
 		k.start(t, k.kine)
-		k.wantObjects(t, onKine)
+		k.wantObjects(t, onKeelson)
 		k.changeMaps(t, "on-kine-again")
 	})
 }
@@ -150,8 +150,8 @@ func (k *kineHost) wantObjects(t *testing.T, want string) {
 	}
 }
 
-// replaceKine writes through kine, and then through Keelson, which keeps running. It returns kine's last objects.
-func (k *kineHost) replaceKine(t *testing.T) string {
+// replaceKine writes through kine, and then through Keelson, which keeps running.
+func (k *kineHost) replaceKine(t *testing.T) {
 	t.Helper()
 	k.start(t, k.kine)
 	k.fill(t)
@@ -162,7 +162,6 @@ func (k *kineHost) replaceKine(t *testing.T) string {
 	k.start(t, k.keelson)
 	k.wantObjects(t, objects)
 	k.watchAcross(t, changes, "on-keelson")
-	return objects
 }
 
 // mapChange is a write to a config map, as a watch must report it.

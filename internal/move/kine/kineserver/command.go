@@ -155,7 +155,7 @@ func (p Program) existingTable(c *commandLine, verb string) (takeover.Options, e
 			table.Postgres.PasswordFile = file
 		}
 	}
-	table.DryRun = c.dryRun
+	table.DryRun, table.AcceptLoss = c.dryRun, c.yes
 	return table, nil
 }
 
@@ -177,14 +177,14 @@ func (p Program) drop(ctx context.Context, c *commandLine) error {
 		return err
 	}
 	if !c.yes && !c.dryRun {
-		return UsageError{errors.New("this removes kine's rows permanently. A copy of the table is then no backup, and keelson kine release no longer works. Add --yes to do that")}
+		return UsageError{errors.New("this removes kine's rows permanently. With SQLite, a copy of the file is then no backup, and kine cannot start on it. Add --yes to do that")}
 	}
 	if err := takeover.Drop(ctx, table); err != nil {
 		return fmt.Errorf("drop kine's rows: %w", err)
 	}
 	text := "kine's rows are removed, and their space is free. The table stays blocked."
 	if c.dryRun {
-		text = "Keelson's store is intact. This would remove all of kine's rows permanently, and keelson kine release would no longer work."
+		text = "Keelson's store is intact. This would remove all of kine's rows permanently."
 	}
 	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
 }

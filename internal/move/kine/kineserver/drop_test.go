@@ -58,10 +58,20 @@ func TestDrop(t *testing.T) {
 		// A start creates a missing table again. It must not forget that the rows were dropped.
 		for _, statement := range []string{"SELECT 1", d.DropSealed()} {
 			d.Query(t, statement)
+			if d.File == "" {
+				assert.OK(t, command(t, d, "accept"))
+			}
 			c, _, stop = serve(t, "--endpoint", d.Endpoint())
 			assert.Equal(t, etcdtest.Get(t, c, "/1")+etcdtest.Get(t, c, "/new"), "OLD SECRETv")
 			stop()
-			assert.Fails(t, command(t, d, "release"), "keelson migrate")
+			if d.File != "" {
+				assert.Fails(t, command(t, d, "release"), "keelson migrate")
+			}
+		}
+		if d.File == "" {
+			assert.Equal(t, d.Query(t, "SELECT count(dropped) FROM keelson_takeover"), "0") // the query needs the column
+			assert.OK(t, command(t, d, "release"))
+			assert.Equal(t, d.Query(t, "SELECT value FROM kine WHERE name IN ('/1', '/new') ORDER BY id"), "OLD SECRET|v")
 		}
 	})
 }

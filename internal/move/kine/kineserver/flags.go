@@ -22,7 +22,7 @@ type commandLine struct {
 	metricsAddress          string
 	profiling, plainMetrics bool
 	debug, version          bool
-	yes                     bool // only drop has this flag
+	yes                     bool // only drop and release have this flag
 	dryRun, json            bool // the server lacks these flags
 }
 
@@ -164,8 +164,11 @@ const usage = "Usage: kine [release | drop --yes | accept] [flags]\n\n"
 // commandLineOf returns the flags of the word after "kine", or those of the server for "".
 func commandLineOf(word string) *commandLine {
 	c := newCommandLine()
-	if word == "drop" {
+	switch word {
+	case "drop":
 		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are deleted permanently")
+	case "release":
+		c.set.BoolVar(&c.yes, "yes", false, "with Postgres, go on although kine does not get the store's keys or its users")
 	}
 	if word != "" {
 		c.set.BoolVar(&c.dryRun, "dry-run", false, "make the checks, say what would be lost, and change nothing")

@@ -39,6 +39,8 @@ type Status struct {
 	PartlySealed bool
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
+	// NoSchema reports that no schema of the search path exists. Schema is then the last one.
+	NoSchema bool
 	// Searched lists the schemas in the Postgres search path, even those that do not exist.
 	Searched []string
 	// PublicBlocked reports whether kine's table in the schema "public" is blocked.
@@ -121,6 +123,9 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 		s.PartlySealed = s.Sealed != hasView
 		s.Sealed = s.Sealed || hasView
 		s.Searched = strings.FieldsFunc(path, func(r rune) bool { return r == ',' || r == '"' || r == ' ' })
+		if s.NoSchema = s.Schema == "" && len(s.Searched) > 0; s.NoSchema {
+			s.Schema = s.Searched[len(s.Searched)-1]
+		}
 	}
 	if err == nil && blocked {
 		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)
@@ -174,23 +179,6 @@ func (d *DB) Unblock(ctx context.Context) error {
 	return d.transact(ctx, append(unblockSQL(d.dialect), dropNote)...)
 }
 
-// UnblockAt is like Unblock for Postgres, but kine continues at a higher revision, and refuses watches from before that revision.
-// It takes one transaction, because a kine that started in between would fill the gap with a row for each revision.
-func (d *DB) UnblockAt(ctx context.Context, s Status, revision int64) error {
-	statements := []string{createIfMissing(Postgres)}
-	if s.Sealed {
-		statements = unsealSQL(Postgres)
-	}
-	return d.transact(ctx, slices.Concat(statements, unblockSQL(Postgres), []string{dropNote}, []string{
-		// The tables of old versions of kine have 32-bit revisions. kine's own schema migration widens them in the same way.
-		`ALTER TABLE kine ALTER id TYPE BIGINT, ALTER create_revision TYPE BIGINT, ALTER prev_revision TYPE BIGINT`,
-		`ALTER SEQUENCE IF EXISTS kine_id_seq AS BIGINT`,
-		`DELETE FROM kine WHERE name = '` + CompactName + `'`,
-		fmt.Sprintf(`INSERT INTO kine (%s) VALUES (%d, '%s', 1, 0, 0, %[2]d, 0, '')`, columns, revision, CompactName),
-		nextPostgres,
-	})...)
-}
-
 // transactAndCheckpoint also moves the change into SQLite's main file. Another program may keep the WAL open, and a copy may leave that out.
 func (d *DB) transactAndCheckpoint(ctx context.Context, statements ...string) error {
 	if err := d.transact(ctx, statements...); err != nil || d.dialect != SQLite {
@@ -200,6 +188,10 @@ func (d *DB) transactAndCheckpoint(ctx context.Context, statements ...string) er
 }
 
 func (d *DB) transact(ctx context.Context, statements ...string) error {
+	return d.inTransaction(ctx, func(tx *sql.Tx) error { return exec(ctx, tx, statements...) })
+}
+
+func (d *DB) inTransaction(ctx context.Context, fn func(*sql.Tx) error) error {
 	tx, err := d.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
@@ -207,10 +199,13 @@ func (d *DB) transact(ctx context.Context, statements ...string) error {
 	defer func() { _ = tx.Rollback() }() // does nothing after Commit
 	if d.dialect == Postgres {
 		// Limit the search path to its first schema, so that no other schema is changed.
-		statements = slices.Insert(statements, 0, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `SET LOCAL lock_timeout = '30s'`, `SET LOCAL synchronous_commit = on`,
+		err = exec(ctx, tx, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `SET LOCAL lock_timeout = '30s'`, `SET LOCAL synchronous_commit = on`,
 			`SELECT set_config('search_path', COALESCE(quote_ident(current_schema()), ''), true)`)
 	}
-	if err := exec(ctx, tx, statements...); err != nil {
+	if err == nil {
+		err = fn(tx)
+	}
+	if err != nil {
 		return wrapDamage(err, d.path)
 	}
 	return tx.Commit()

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -30,6 +31,21 @@ type KeptKey struct {
 	Create, Version int64
 	// Lease is the zero value for a key without a lease.
 	Lease Lease
+}
+
+// row returns the row of the key in a table without history.
+func (k *KeptKey) row(id int64) *Change {
+	c := &Change{ID: id, Name: k.Name, Created: id == k.Create, CreateRevision: k.Create, Lease: min(k.Lease.TTL, math.MaxInt32), Value: k.Value}
+	switch k.Name {
+	case CompactName:
+		c.Name, c.Value = APIRow, fmt.Appendf(nil, "%d|%s", k.Version, k.Value)
+	case APIRow:
+		c.PrevRevision = -1 // kine's unique index would refuse two rows with this name and one predecessor
+	}
+	if c.Value == nil {
+		c.Value = []byte{} // not NULL
+	}
+	return c
 }
 
 // Lease is a lease in a kept file. Its TTL is in seconds.

@@ -5,11 +5,19 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+
+	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // The table keelson_note_v1 shows whether kine's table is a copy that was put back. Earlier releases ignore it.
 // In SQLite, release 0.5 has put a serial number into it.
 // In Postgres it has the OIDs of kine's table and of the store, and the ID of the transaction that noted them.
+//
+// The note is lost if an operator drops kine's schema. So the store has a mark too: a comment on its table head. The mark names the
+// store's OID, and so is void in a store that was restored from a dump.
+
+// storeMark is the text of the mark, before the OID. It has the version of this format.
+const storeMark = "Keelson: has replaced the table kine (v1). OID "
 
 const dropNote = `DROP TABLE IF EXISTS keelson_note_v1`
 
@@ -27,32 +35,39 @@ func (d *DB) Serial(ctx context.Context) (serial int64, err error) {
 type Origin int
 
 const (
-	// Unnoted means that there is no note, or that the note or the store was itself restored.
+	// Unnoted means that the note or the mark is missing, or that the note or the store was itself restored.
 	Unnoted Origin = iota
 	// Noted means that the table is the same.
 	Noted
 	// Replaced means that the table was made anew, and the note and the store were not.
 	Replaced
+	// Removed means that the table or its whole schema was dropped, and the store was not.
+	Removed
 )
 
-// Origin compares kine's table in Postgres with its note. The table must exist. store is the schema of Keelson's data.
-func (d *DB) Origin(ctx context.Context, store string) (Origin, error) {
-	var noted, same bool
-	err := d.db.QueryRowContext(ctx, `SELECT to_regclass(quote_ident(current_schema()) || '.keelson_note_v1') IS NOT NULL`).Scan(&noted)
-	if err != nil || !noted {
-		return Unnoted, err
+// Origin compares kine's table in Postgres with its note. store is the schema of Keelson's data.
+func (d *DB) Origin(ctx context.Context, s Status, store string) (Origin, error) {
+	var noted, marked, same bool
+	err := d.db.QueryRowContext(ctx, `SELECT to_regclass(quote_ident(current_schema()) || '.keelson_note_v1') IS NOT NULL,
+		EXISTS (SELECT FROM pg_description WHERE description = $2::text || (`+storeOID+`))`, store, storeMark).Scan(&noted, &marked)
+	if err == nil && noted {
+		err = d.db.QueryRowContext(ctx, `SELECT kine_oid IS NOT DISTINCT FROM to_regclass('kine') FROM keelson_note_v1
+			WHERE xmin::text::bigint = noted_by AND store_oid = (`+storeOID+`)`, store).Scan(&same)
 	}
-	err = d.db.QueryRowContext(ctx, `SELECT kine_oid = 'kine'::regclass::oid FROM keelson_note_v1
-		WHERE xmin::text::bigint = noted_by AND store_oid = (`+storeOID+`)`, store).Scan(&same)
+	if errors.Is(err, sql.ErrNoRows) {
+		noted, err = false, nil
+	}
 	switch {
-	case errors.Is(err, sql.ErrNoRows):
-		return Unnoted, nil
 	case err != nil:
 		return Unnoted, err
-	case same:
+	case (noted || marked) && (!s.Exists || s.Phase == Free):
+		return Removed, nil
+	case noted && !same:
+		return Replaced, nil
+	case noted && marked:
 		return Noted, nil
 	}
-	return Replaced, nil
+	return Unnoted, nil
 }
 
 // storeOID selects the OID of the first table in the schema $1. A restore makes all tables anew, but may keep the schema.
@@ -67,5 +82,6 @@ func (d *DB) NoteTable(ctx context.Context, store string) error {
 	}
 	return d.transact(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (kine_oid oid PRIMARY KEY, store_oid bigint NOT NULL, noted_by bigint NOT NULL)`,
 		`DELETE FROM keelson_note_v1`,
-		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES ('kine'::regclass::oid, %d, txid_current() %% 4294967296)`, oid))
+		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES ('kine'::regclass::oid, %d, txid_current() %% 4294967296)`, oid),
+		fmt.Sprintf(`COMMENT ON TABLE %s.head IS '%s%d'`, pgclient.Quote(store), storeMark, oid))
 }

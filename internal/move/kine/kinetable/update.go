@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 )
@@ -200,24 +199,15 @@ func (u *Update) Put(k *KeptKey) (err error) {
 			return err
 		}
 	}
-	name, value, previous := k.Name, k.Value, 0
-	switch {
-	case name == CompactName:
-		name, value = APIRow, fmt.Appendf(nil, "%d|%s", k.Version, k.Value)
-	case name == APIRow:
-		previous = -1 // kine's unique index would refuse two rows with this name and one predecessor
-	}
-	if value == nil {
-		value = []byte{} // not NULL
-	}
+	c := k.row(id)
 	err = u.run(`INSERT INTO kine (id, `+sealedName+`, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, 0, ?, ?, ?, ?)`,
-		id, name, number(id == k.Create), k.Create, previous, min(k.Lease.TTL, math.MaxInt32), value)
+		id, c.Name, number(c.Created), c.CreateRevision, c.PrevRevision, c.Lease, c.Value)
 	if err != nil {
 		return err
 	}
 	hash := k.hash()
 	u.sums.keys += hash
-	return u.run(`INSERT INTO keelson_keys VALUES (?, ?, ?, ?, ?, ?, ?)`, k.Main, k.Sub, id, k.Version, k.Lease.ID, number(name != k.Name), int64(hash))
+	return u.run(`INSERT INTO keelson_keys VALUES (?, ?, ?, ?, ?, ?, ?)`, k.Main, k.Sub, id, k.Version, k.Lease.ID, number(c.Name != k.Name), int64(hash))
 }
 
 func (u *Update) nextNegative() (int64, error) {

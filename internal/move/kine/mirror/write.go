@@ -31,7 +31,7 @@ const valuesAtOnce, bytesAtOnce = 1024, 1 << 20
 // history. since is the index of that state, or nil if the caller does not have it. Write then compares all keys.
 func Write(ctx context.Context, u *kinetable.Update, from Source, since *mvcc.Index) (*mvcc.Index, error) {
 	for {
-		w := &writer{update: u, source: from, index: from.Index()}
+		w := &writer{update: u, add: u.Put, source: from, index: from.Index()}
 		if err := w.write(ctx, since); err != nil {
 			return nil, err
 		}
@@ -39,6 +39,17 @@ func Write(ctx context.Context, u *kinetable.Update, from Source, since *mvcc.In
 			return w.index, Describe(u, w.index)
 		}
 	}
+}
+
+// Keys calls add with each live key of a source that does not change.
+func Keys(ctx context.Context, from Source, add func(*kinetable.KeptKey) error) error {
+	w := &writer{add: add, source: from, index: from.Index()}
+	for key, v := range w.index.InLogOrder() {
+		if err := w.apply(ctx, mvcc.Difference{Key: key, After: v}); err != nil {
+			return err
+		}
+	}
+	return w.flush(ctx)
 }
 
 // Describe sets the revision and the point of the file, and its settings unless the file is turned off.
@@ -91,6 +102,7 @@ func Lacking(ix, since *mvcc.Index, revision int64) int64 {
 // writer makes one pass of Write.
 type writer struct {
 	update *kinetable.Update
+	add    func(*kinetable.KeptKey) error
 	source Source
 	index  *mvcc.Index
 	// waiting has the keys whose values are not read yet.
@@ -201,7 +213,7 @@ func (w *writer) put(ctx context.Context, keys []mvcc.Difference) error {
 			k.Lease.TTL = l.TTL
 		}
 		// Each row takes the place of its predecessor at once. The last page then stays about as full, and SQLite moves few rows.
-		if err := errors.Join(w.deleteBefore(d), w.update.Put(k)); err != nil {
+		if err := errors.Join(w.deleteBefore(d), w.add(k)); err != nil {
 			return err
 		}
 	}

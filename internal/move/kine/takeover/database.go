@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
@@ -138,14 +139,14 @@ func (s schema) create(ctx context.Context, fill func(opener) error) (err error)
 	return d.Publish(ctx)
 }
 
-func (s schema) setAside(ctx context.Context) (string, error) {
-	aside, err := datedName(s.opts.Name, releasedSuffix, func(name string) (bool, error) {
-		other := s
-		other.opts.Name = name
-		return other.exists(ctx)
-	})
-	if err != nil {
+// asideName returns an unused name for the store after Release. It fails if a server is running on the store.
+func (s schema) asideName(ctx context.Context) (string, error) {
+	// Other errors are ignored, because a damaged store must not bar the way back to kine.
+	if err := postgres.CheckUnused(ctx, s.opts); errors.Is(err, drivers.ErrLocked) {
 		return "", err
 	}
-	return aside, postgres.Rename(ctx, s.opts, aside)
+	return datedName(s.opts.Name, releasedSuffix, func(name string) (bool, error) {
+		s.opts.Name = name
+		return s.exists(ctx)
+	})
 }

@@ -25,7 +25,8 @@
 //
 // T4. No store is ever deleted, and a failed takeover leaves the table to kine. In SQLite, so does a crash before step 5.
 //
-// T5. A copy of kine's old rows that is put back restores nothing. Keelson says so, until an operator calls Accept.
+// T5. A copy of kine's old rows that is put back restores nothing, and a table that is dropped in Postgres resets nothing. Keelson says so,
+// until an operator calls Accept or Release.
 //
 // T6. While Keelson serves, the table is sealed, or it is blocked and a condition says so. Every start seals, so this covers tables that
 // an earlier release took over.
@@ -40,7 +41,8 @@
 //
 // T11. The Keeper changes only a file beside which a start would serve the store. It leaves any other file for the next start.
 //
-// T12. After Release in Postgres, kine uses no revision of the store again. If the store has taken writes, the table is raised and compacted.
+// T12. Release in Postgres is one transaction. The table gets every acknowledged write, unless the operator accepts the loss. If the store
+// may have taken writes, the table is raised and compacted. So kine uses no revision again, and refuses every watch from before.
 //
 // # States at startup
 //
@@ -50,9 +52,9 @@
 //	Free     no       first start                          step 1
 //	Copying  no       crash during step 3                  step 2
 //	Copying  yes      crash after step 4                   step 5
-//	Owned    yes      any later start                      serve, unless the table has grown or is a copy
-//	Owned    no       store lost, or crash during Release  refuse
-//	Free     yes      table replaced                       refuse, unless the table is empty
+//	Owned    yes      any later start                      serve, unless the table has grown, is a copy or was dropped
+//	Owned    no       store lost                           refuse
+//	Free     yes      table replaced, or store restored    refuse, unless the table is empty and the store was never beside it
 //
 // Options.Restore comes first, if the store is missing and the table is empty or Owned. If it makes a store, the start goes on with that.
 //

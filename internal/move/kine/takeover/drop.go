@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// Drop removes kine's rows for good, if the store is sound. The table stays blocked, and Release refuses from then on.
+// Drop removes kine's rows for good, if the store is sound. The table stays blocked. In SQLite, Release refuses from then on.
 func Drop(ctx context.Context, o Options) error {
 	o.IfThere = true
 	return o.withLock(ctx, func(s *tableAndStore) error {
@@ -27,10 +27,8 @@ func Drop(ctx context.Context, o Options) error {
 			return errNotTakenOver
 		case !s.hasStore:
 			return s.errNoStore()
-		case s.status.Revision > s.status.BlockedAt:
-			return errors.New("the table was written or replaced since the takeover, so the store may lack its rows")
 		}
-		if err := s.refuseCopy(ctx); err != nil {
+		if err := s.checkTable(ctx); err != nil {
 			return err
 		}
 		if _, err := s.checkDroppable(ctx, s.status.BlockedAt); err != nil || s.DryRun {
@@ -84,18 +82,14 @@ func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) (int6
 	case err != nil:
 		return 0, fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
 	case sum.Findings > 0:
-		return 0, fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
+		return sum.Revision, fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
 	case log.LostRaftLog():
 		return 0, fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
 	}
 	return sum.Revision, nil
 }
 
-// errDropped refuses Release after Drop.
+// errDropped refuses Release after Drop in SQLite.
 func (s *tableAndStore) errDropped() error {
-	from, to := condition.Command("dir:"+s.store.name()), "kine+sqlite:NEW.db"
-	if s.File == "" {
-		from, to = "'postgres://…?datastore-name="+s.store.name()+"'", "kine+postgres://…/NEW"
-	}
-	return fmt.Errorf("its rows were dropped, so kine would begin with an empty store. To go back to kine, make a new table: keelson migrate --from %s --to %s --yes --renumber", from, to)
+	return fmt.Errorf("its rows were dropped, so kine would begin with an empty store. To go back to kine, make a new table: keelson migrate --from %s --to kine+sqlite:NEW.db --yes --renumber", condition.Command("dir:"+s.store.name()))
 }

@@ -198,10 +198,6 @@ func (d directory) lock(ctx context.Context) (unlock func(), _ error) {
 	return func() {}, nil
 }
 
-func (d directory) setAside(ctx context.Context) (string, error) {
-	return d.rename(ctx, releasedSuffix)
-}
-
 // rename appends the date in a layout to the store's name.
 func (d directory) rename(ctx context.Context, layout string) (string, error) {
 	unlock, err := d.lock(ctx)

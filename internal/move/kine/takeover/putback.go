@@ -3,6 +3,8 @@ package takeover
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file tells an operator that a copy of kine's table in Postgres has restored nothing (T5).
+// This file tells an operator that a copy of kine's table in Postgres has restored nothing, and that dropping the table has reset nothing (T5).
 
 const (
 	// lockTime is how long a seal waits for the takeover lock.
@@ -22,24 +24,44 @@ const (
 	sealRetry = 10 * time.Second
 )
 
-// refuseCopy returns an error if kine's table is a copy that was put back beside the store.
-func (s *tableAndStore) refuseCopy(ctx context.Context) error {
-	origin, err := s.table.Origin(ctx, s.store.name())
+// checkTable returns an error unless kine's table and the store belong together. It notes a table that has no valid note.
+func (s *tableAndStore) checkTable(ctx context.Context) error {
+	store, owned := "the schema "+s.store.name(), s.status.Phase == kinetable.Owned
+	switch {
+	case !s.hasStore && s.status.Dropped:
+		return fmt.Errorf("%w, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, run: %s", s.errNoStore(), s.onTable("release", "--yes"))
+	case !s.hasStore && owned:
+		return fmt.Errorf("%w, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run: %s", s.errNoStore(), s.status.Revision, s.onTable("release", "--yes"))
+	case !s.hasStore:
+		return nil
+	case s.status.Revision > s.status.BlockedAt:
+		return s.errReplaced()
+	}
+	origin, err := s.table.Origin(ctx, s.status, s.store.name())
 	switch {
 	case err != nil:
 		s.warnUnnoted(err)
-	case origin == kinetable.Replaced:
-		store := "the schema " + s.store.name()
-		return condition.Condition{
-			Name: condition.KinePutBack,
-			Text: "an older copy of kine's table was put back, but that restores nothing: the data is in " + store,
-			Plan: remedy.Do(remedy.Run("keep its current data", "keelson", "kine", "accept", "--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")).
-				Noting("Only a backup of " + store + " can take the data back in time")),
+	case origin == kinetable.Removed:
+		first := ""
+		if s.status.NoSchema {
+			first = "First create the schema " + s.status.Schema + " again. "
 		}
-	case origin == kinetable.Unnoted && !s.DryRun:
+		return fmt.Errorf("kine's table was dropped, but that resets nothing: the data is in %s. %sTo keep that data, run: %s. To begin with an empty store, run: %s", store, first, s.onTable("accept"), s.onTable("release", "--yes"))
+	case origin == kinetable.Replaced && owned:
+		return fmt.Errorf("an older copy of kine's table was put back, but that restores nothing: the data is in %s. To keep that data, run: %s. To use the copy's data, run: %s", store, s.onTable("accept"), s.onTable("release", "--yes"))
+	case origin == kinetable.Unnoted && owned && s.status.Exists && !s.DryRun:
 		s.warnUnnoted(s.table.NoteTable(ctx, s.store.name()))
 	}
 	return nil
+}
+
+func (s *tableAndStore) errReplaced() error {
+	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in the schema %s. To keep that data, drop the table or view kine, and run: %s. To use kine's data, run: %s", s.store.name(), s.onTable("accept"), s.onTable("release", "--yes"))
+}
+
+// onTable returns a command of keelson kine for this database.
+func (s *tableAndStore) onTable(words ...string) string {
+	return condition.Command(slices.Concat([]string{"keelson", "kine"}, words, []string{"--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")})...)
 }
 
 const unnotedText = "Keelson cannot mark kine's table as taken over, so a restored copy of the table may go unnoticed, and kine may be able to serve its old rows"
@@ -63,6 +85,9 @@ func Accept(ctx context.Context, o Options) error {
 			return s.errReplaced()
 		case s.DryRun:
 			return nil
+		}
+		if err := s.ownTable(ctx); err != nil {
+			return err
 		}
 		if err := s.table.NoteTable(ctx, s.store.name()); err != nil {
 			return err

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -50,4 +52,39 @@ func TestTablePutBack(t *testing.T) {
 	reload("kine")
 	_, err := Run(await.Context(t), options(d))
 	assert.Fails(t, err, "keelson kine accept")
+}
+
+// A write that reaches the store after Release has read it must not be lost.
+func TestReleaseNoticesALateWrite(t *testing.T) {
+	t.Parallel()
+	d := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
+	at(t, d, func(s *tableAndStore) error {
+		h := kinetable.Handover{Store: "keelson", Aside: "aside", Freeze: postgres.FreezeSQL("keelson", 1)}
+		assert.Fails(t, s.table.HandOver(t.Context(), s.status, h), "has just written")
+		return nil
+	})
+	assert.Equal(t, stateOf(t, d), state{kinetable.Owned, true})
+}
+
+// Release 0.6 leaves no mark on the store. Its note still shows a dropped view, and the next start adds the mark.
+func TestStoreWithoutMark(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	d := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
+	const unmark = "COMMENT ON TABLE keelson.head IS NULL"
+	d.Query(t, unmark)
+	d.Query(t, "DROP VIEW kine")
+	_, err := Run(await.Context(t), options(d))
+	assert.Fails(t, err, "resets nothing")
+	assert.OK(t, Accept(await.Context(t), options(d)))
+
+	d.Query(t, unmark)
+	run(t, d)
+	d.Query(t, "DROP SCHEMA public CASCADE")
+	for _, embedded := range []bool{false, true} {
+		o := options(d)
+		o.IfThere = embedded
+		_, err = Run(await.Context(t), o)
+		assert.Fails(t, err, "resets nothing")
+	}
 }

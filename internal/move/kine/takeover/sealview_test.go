@@ -27,7 +27,7 @@ func filledInPostgres(t *testing.T) kinetest.Database {
 func wantOrigin(t *testing.T, d kinetest.Database, want kinetable.Origin) {
 	t.Helper()
 	at(t, d, func(s *tableAndStore) error {
-		got, err := s.table.Origin(t.Context(), s.store.name())
+		got, err := s.table.Origin(t.Context(), s.status, s.store.name())
 		assert.Equal(t, got, want)
 		return err
 	})
@@ -131,6 +131,7 @@ func TestViewDropped(t *testing.T) {
 	orphan := "keelson_old_" + d.Query(t, "SELECT 'keelson_v2_kine'::regclass::oid") + "_kine"
 	for range 2 {
 		d.Query(t, "DROP VIEW kine")
+		assert.OK(t, Accept(t.Context(), options(d)))
 		run(t, d)
 		d.WantNoCopy(t)
 	}
@@ -138,8 +139,9 @@ func TestViewDropped(t *testing.T) {
 	assert.Equal(t, d.Query(t, `SELECT count(*) FROM pg_class WHERE relname LIKE 'kine\_%'`), "0")
 
 	d.Query(t, "DROP VIEW kine")
+	assert.OK(t, Accept(t.Context(), options(d)))
 	assert.OK(t, Drop(t.Context(), options(d)))
-	d.Query(t, "DROP TABLE kine")
+	d.Query(t, "DROP TABLE keelson_v2_kine CASCADE")
 	d.Fill(t, 1)
 	assert.Equal(t, d.Query(t, relationsOfKine), relations)
 }

@@ -28,6 +28,8 @@ type Options struct {
 	FileOff bool
 	// DryRun makes Release, Drop and Accept stop after their checks. It must not be set for anything else.
 	DryRun bool
+	// AcceptLoss lets Release in Postgres go on although kine gets less than the store has. See Released.Lacks.
+	AcceptLoss bool
 	// Restore may make the store with this name from a backup. It is called if there is no store, and kine's table has no data of
 	// its own: it is empty, or its rows were taken over before. Optional.
 	Restore func(ctx context.Context, name string) error
@@ -45,8 +47,6 @@ type store interface {
 	exists(ctx context.Context) (bool, error)
 	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
 	create(ctx context.Context, fill func(opener) error) error
-	// setAside renames the store and returns the new name. It fails if a server is running on the store.
-	setAside(ctx context.Context) (string, error)
 }
 
 // opener opens a draft: a new store that still has a temporary name.
@@ -85,7 +85,7 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 		case o.File != "":
 			return s.startOnFile(ctx)
 		case o.IfThere && noTable:
-			return nil // the database has a store but no kine table, so there is nothing to take over
+			return s.checkTable(ctx) // the database has a store but no kine table, so there is nothing to take over
 		}
 		if err := s.takeOver(ctx); err != nil {
 			return err
@@ -104,15 +104,17 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 	if err := s.restore(ctx); err != nil {
 		return err
 	}
-	switch phase := s.status.Phase; {
-	case s.status.Dropped && !s.hasStore:
-		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the table or view kine, and the table keelson_takeover", s.store.name())
-	case phase == kinetable.Owned && !s.hasStore:
-		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
-	case s.hasStore && s.status.Revision > s.status.BlockedAt:
-		return s.errReplaced()
-	case phase == kinetable.Owned && s.status.Exists:
-		return s.refuseCopy(ctx)
+	if err := s.checkTable(ctx); err != nil {
+		return err
+	}
+	return s.ownTable(ctx)
+}
+
+// ownTable takes the steps up to the phase Owned that are still missing.
+func (s *tableAndStore) ownTable(ctx context.Context) error {
+	switch {
+	case s.status.Phase == kinetable.Owned && s.status.Exists:
+		return nil
 	case s.status.Dropped:
 		return s.dropRows(ctx) // the table is missing; Block would create it too, but would forget the drop
 	}
@@ -131,10 +133,6 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 	}
 	s.warnUnnoted(s.table.NoteTable(ctx, s.store.name()))
 	return s.table.Own(ctx)
-}
-
-func (s *tableAndStore) errReplaced() error {
-	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's data, drop the table or view kine", s.store.name())
 }
 
 // inDataDir reports whether kine's file lies in the data directory of another store.
@@ -185,7 +183,7 @@ type Released struct {
 	Revision int64
 	// Store is the new name of Keelson's store, or "" if there was none. After a dry run it is the present name.
 	Store string
-	// Lacks is a sentence about the writes that the table lacks, or "".
+	// Lacks is a sentence about the writes or the users that the table lacks, or "".
 	Lacks string
 }
 
@@ -203,75 +201,29 @@ func Release(ctx context.Context, o Options) (r Released, err error) {
 	err = o.withLock(ctx, func(s *tableAndStore) error {
 		if s.File != "" {
 			r, err = s.releaseFile(ctx)
-			return err
+		} else {
+			r, err = s.releaseTable(ctx)
 		}
-		r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
-		switch {
-		case !s.status.Exists && !r.WasBlocked:
-			return errNoTable
-		case s.status.Dropped:
-			return s.errDropped()
-		case s.hasStore:
-			r.Lacks = lacksAll
-		}
-		served := s.hasStore || s.status.Phase == kinetable.Owned
-		if served && s.status.Exists && !s.status.Sealed { // a running kine cannot follow a raise
-			if err := s.table.Unused(ctx); err != nil {
-				return err
-			}
-		}
-		if r.Store, err = s.setStoreAside(ctx); err == nil && served {
-			r.Revision, err = s.revisionAfter(ctx, r.Store)
-		}
-		switch {
-		case err != nil || s.DryRun:
-			return err
-		case r.Revision > s.status.Revision:
-			return s.table.UnblockAt(ctx, s.status, r.Revision)
-		}
-		return s.table.Unblock(ctx)
+		return err
 	})
 	return r, err
 }
 
-// revisionAfter returns the revision at which kine continues after the store in the named schema, or after a lost store for "" (T12).
-// A store that cannot be read must not bar the way back to kine, so the clock then stands in for its revision.
-func (s *tableAndStore) revisionAfter(ctx context.Context, name string) (int64, error) {
-	var reached int64
-	if name != "" {
-		aside := s.store.(schema).opts
-		aside.Name, aside.ReadOnly = name, true
-		log, err := postgres.Open(ctx, aside)
-		if err == nil {
-			reached, err = s.checkSound(ctx, log)
-			err = errors.Join(err, log.Close())
-		}
-		if err != nil {
-			s.Logger.Warn("the store's revision is unknown, so kine's new revision comes from the clock", "error", err)
-		} else if reached == s.status.Revision {
-			return reached, nil
-		}
-	}
-	return s.raisedAbove(max(reached, s.status.Revision))
-}
-
-// setStoreAside renames the store, and returns its new name, or "" if there is none.
-// A dry run returns the present name, and notices a running server only on a directory.
+// setStoreAside renames the store's directory, and returns its new name, or "" if there is none. A dry run returns the present name.
 func (s *tableAndStore) setStoreAside(ctx context.Context) (string, error) {
+	d := s.store.(directory)
 	switch {
 	case !s.hasStore:
 		return "", nil
 	case !s.DryRun:
-		return s.store.setAside(ctx)
+		return d.rename(ctx, releasedSuffix)
 	}
-	if d, ok := s.store.(directory); ok {
-		unlock, err := d.lock(ctx)
-		if err != nil {
-			return "", err
-		}
-		unlock()
+	unlock, err := d.lock(ctx)
+	if err != nil {
+		return "", err
 	}
-	return s.store.name(), nil
+	unlock()
+	return d.name(), nil
 }
 
 // withLock calls fn with the takeover lock held. The lock excludes Run and Release in other processes.

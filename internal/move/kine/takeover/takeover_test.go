@@ -79,10 +79,10 @@ func TestStartupStatesInPostgres(t *testing.T) {
 		{"crash after the copy", state{copying, true}, "", ""},
 		{"later start", state{owned, true}, "", ""},
 		{"table grown", state{owned, true}, "UPDATE keelson_takeover SET revision = 3", "written or replaced"},
-		{"table dropped", state{owned, true}, "DROP TABLE kine", ""},
+		{"table dropped", state{owned, true}, "DROP TABLE kine", "was dropped"},
 		{"store lost", state{owned, false}, "", "is missing"},
 		{"table replaced", state{free, true}, "", "written or replaced"},
-		{"table emptied", state{free, true}, "DELETE FROM kine", ""},
+		{"table emptied", state{free, true}, "DELETE FROM kine", "was dropped"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -106,6 +106,10 @@ func TestStartupStatesInPostgres(t *testing.T) {
 			if c.refusal != "" {
 				assert.Fails(t, err, c.refusal)
 				assert.Equal(t, stateOf(t, d), c.state)
+				_, err = Release(await.Context(t), o)
+				assert.Fails(t, err, "--yes")
+				assert.Equal(t, stateOf(t, d), c.state)
+				o.AcceptLoss = true
 				_, err = Release(await.Context(t), o) // Release must work, because each of these errors recommends it
 				assert.OK(t, err)
 				assert.Equal(t, stateOf(t, d), state{})
@@ -167,7 +171,11 @@ func TestEveryReleaseKeepsItsStore(t *testing.T) {
 			run(t, d)
 			r, err := Release(await.Context(t), options(d))
 			assert.OK(t, err)
-			assert.Equal(t, r, Released{true, 4, r.Store, lacksAll})
+			want := Released{WasBlocked: true, Revision: 4, Store: r.Store}
+			if d.File != "" {
+				want.Lacks = lacksAll
+			}
+			assert.Equal(t, r, want)
 			stores[r.Store] = true
 		}
 		assert.Equal(t, len(stores), 3)
