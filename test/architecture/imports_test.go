@@ -145,11 +145,12 @@ var allowed = map[string]string{
 	"internal/move/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/move/kine/kinetable
 		internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":         "internal/node/datastore embed/kine/tls internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config",
-	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/move/kine/kineserver internal/node/instance internal/node/process",
-	"embed/s3":      "internal/backup/destination/s3",
-	"embed/tracing": "internal/node/process internal/node/tracing server/config",
-	"migrate/kine":  "internal/move/kine/kinetable",
+	"embed":                     "internal/node/datastore embed/kine/tls internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed/kine":                "embed/kine/endpoint embed/kine/tls internal/move/kine/kineserver internal/node/instance internal/node/process",
+	"embed/kine/drivers/sqlite": "embed/kine/drivers embed/kine/drivers/generic internal/move/kine/kinetable",
+	"embed/s3":                  "internal/backup/destination/s3",
+	"embed/tracing":             "internal/node/process internal/node/tracing server/config",
+	"migrate/kine":              "internal/move/kine/kinetable",
 	"migrate": `internal/cluster/equals/loss internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
 		internal/backup/source internal/backup/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
@@ -269,7 +270,7 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/move/kine/kinetable", "internal/node/datastore/pgclient", "internal/host/catalog"}, pkg) {
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "embed/kine/drivers/generic", "internal/move/kine/kinetable", "internal/node/datastore/pgclient", "internal/host/catalog"}, pkg) {
 			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/move/kine/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.

@@ -43,7 +43,7 @@ var layers = [][]string{
 		"internal/backup/backups", "internal/backup/timemachine", "internal/damage/healing", "internal/lineage/raise",
 	},
 	frontLayer:   {"server", "internal/move/kine"},
-	toolLayer:    {"migrate", "embed"},
+	toolLayer:    {"migrate", "embed", "embed/kine/drivers/sqlite"},
 	commandLayer: {"internal/cli"},
 	programLayer: {"cmd"},
 }

@@ -5,7 +5,7 @@
 //   - The log goes to Config.Logger or slog.Default(), not to logrus.
 //   - Config.GRPCServer must be nil.
 //   - Keelson never creates the key /registry/health, so Config.DisableHealthKey has no effect.
-//   - The program must wait for Config.WaitGroup before it exits, or kine cannot start on its SQLite file.
+//   - A program that exits without waiting for Config.WaitGroup loses no write. But its SQLite file may stay sealed for kine.
 //   - The package requires Linux and cgo.
 //
 // To configure a backup, put the flags into Config.Flags. A program that runs kine's command line with package app sets environment

@@ -2,7 +2,9 @@ package certcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"strings"
 	"time"
@@ -47,7 +49,11 @@ func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if c.holds < time.Second || c.holds > trust.MaxInvitationTime {
 		return command.UsageError("--valid-for must be from 1s to 1h")
 	}
-	if err := c.open(p); err != nil {
+	switch err := c.open(p); {
+	case err != nil && !errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("%w. To add machines to a server that runs in kine's place, first copy its data with keelson init --from: "+
+			"see docs/advanced/kine.md#grow-to-three-machines", err)
+	case err != nil:
 		return err
 	}
 	if err := c.prepareWitness(ctx); err != nil {

@@ -333,3 +333,9 @@ func allMove(t *testing.T) {
 		assert.OK(t, m.try(client))
 	}
 }
+
+// A server in kine's place has no settings, and so cannot invite.
+func TestInviteNamesTheWayFromKine(t *testing.T) {
+	p := &command.Program{Stdout: new(strings.Builder), Stderr: new(strings.Builder)}
+	assert.Fails(t, MemberInvite.Run(t.Context(), p, []string{"--dir", t.TempDir()}), "keelson init --from: see docs/advanced/kine.md#grow")
+}

@@ -15,9 +15,11 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/shortdir"
+	"github.com/keelson-io/keelson/test/kit/statedb"
 )
 
 const root = "../../.."
@@ -67,6 +69,8 @@ func TestOnlyGoModChanges(t *testing.T) {
 	assert.Equal(t, linksKeelson(t, kine), false)
 	assert.Equal(t, linksKeelson(t, keelson), true)
 
+	t.Run("as kubesolo", func(t *testing.T) { upgradeAndRollBack(t, kine, keelson) })
+
 	cert, key := kinetest.Certificate(t)
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		dir := shortdir.New(t)
@@ -81,4 +85,32 @@ func TestOnlyGoModChanges(t *testing.T) {
 			p.await("parameters: " + sqlite.DefaultParams + "\n")
 		}
 	})
+}
+
+// upgradeAndRollBack takes the steps of kubesolo's upgrade, from kine to Keelson and then from Keelson to Keelson. Each is rolled back.
+func upgradeAndRollBack(t *testing.T, kine, keelson string) {
+	file := statedb.File(kinetest.File(t).File)
+	for i, old := range []string{kine, keelson} {
+		p := spawn(t, old, "serve", string(file))
+		revision := etcdtest.Create(t, p.client(), fmt.Sprint("/r/", i), "v")
+		want := values(t, p.client())
+		copied := file.AwaitCopy(t, statedb.VacuumInto, revision)
+		spawn(t, keelson, "try", string(copied)).exits(0, fmt.Sprintf("the copy is at revision %d\n", revision))
+		if old == keelson {
+			edited := kinetest.Database{File: string(file.AwaitCopy(t, statedb.VacuumInto, revision))}
+			edited.Query(t, "UPDATE keelson_keys SET version = 9")
+			spawn(t, keelson, "try", edited.File).exits(2, "checksum")
+		}
+		p.stop()
+
+		p = spawn(t, keelson, "serve", string(file))
+		file.AwaitCopy(t, statedb.VacuumInto, etcdtest.Create(t, p.client(), "/r/undone", "v"))
+		p.stop()
+
+		file.Remove(t)
+		assert.OK(t, os.Rename(string(copied), string(file)))
+		p = spawn(t, old, "serve", string(file))
+		assert.Equal(t, values(t, p.client()), want)
+		p.stop()
+	}
 }

@@ -1,7 +1,13 @@
-// Package generic replaces kine's package of the same name. It has only the type that endpoint.Config needs.
+// Package generic replaces kine's package of the same name. It has only the types that endpoint.Config and sqlite.NewVariant need.
 package generic
 
-import "time"
+import (
+	"database/sql"
+	"time"
+)
+
+// Generic is a database that has the table kine.
+type Generic struct{ DB *sql.DB }
 
 // ConnectionPoolConfig limits the connections to Postgres. Zero or less selects Keelson's default.
 type ConnectionPoolConfig struct {

@@ -79,6 +79,26 @@ func Open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 	return d, nil
 }
 
+// Try opens an SQLite file with kine's DSN, and verifies it if it is a kept one. Like kine, it creates the table if that is missing.
+func Try(ctx context.Context, dsn string) (*sql.DB, error) {
+	d, err := open(ctx, SQLite, dsn)
+	if err != nil {
+		return nil, err
+	}
+	m, err := d.Marks(ctx)
+	switch {
+	case err != nil:
+	case m.ID == 0:
+		err = exec(ctx, d.db, createIfMissing(SQLite))
+	case m.Off == NotOff && !m.Written:
+		_, err = d.ReadKept(ctx, func(*KeptKey) error { return nil })
+	}
+	if err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d.db, nil
+}
+
 // sqliteURI builds a file: URI, and escapes the special characters in path.
 func sqliteURI(path, params string) string {
 	return "file:" + strings.NewReplacer("%", "%25", "?", "%3f", "#", "%23").Replace(path) + "?" + params

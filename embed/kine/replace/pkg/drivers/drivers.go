@@ -4,6 +4,7 @@ package drivers
 import "github.com/keelson-io/keelson/embed/kine/drivers"
 
 type (
+	Config     = drivers.Config
 	PeerConfig = drivers.PeerConfig
 	S3Config   = drivers.S3Config
 )

@@ -5,6 +5,11 @@
 //
 // An empty ENDPOINT selects SQLite, with the parameters that kubesolo uses.
 // With "wait", the second server starts only after the first has stopped. k3s does not wait.
+//
+// Two more forms use kine as kubesolo does. One serves until SIGTERM without a WaitGroup, and the other tries a copy of the file.
+//
+//	distro serve FILE
+//	distro try FILE
 package main
 
 import (
@@ -13,9 +18,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/k3s-io/kine/pkg/app"
 	"github.com/k3s-io/kine/pkg/client"
@@ -38,7 +45,34 @@ func must[T any](v T, err error) T {
 	return v
 }
 
+func serve(file string) {
+	ctx, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer cancel()
+	config := app.Config(nil)
+	config.Endpoint = "sqlite://" + file + "?" + sqlite.DefaultParams
+	fmt.Println("Kine available at", must(endpoint.Listen(ctx, config)).Endpoints)
+	<-ctx.Done()
+}
+
+func try(file string) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	_, opened, err := sqlite.NewVariant(ctx, &wg, "sqlite3", &drivers.Config{DataSourceName: file + "?" + sqlite.DefaultParams})
+	check(err)
+	var rows, revision int64
+	check(opened.DB.QueryRowContext(ctx, "SELECT COUNT(*), MAX(id) FROM kine").Scan(&rows, &revision))
+	must(opened.DB.ExecContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)"))
+	cancel()
+	wg.Wait()
+	check(opened.DB.Close())
+	fmt.Printf("the copy is at revision %d\n", revision)
+}
+
 func main() {
+	if run := map[string]func(string){"serve": serve, "try": try}[os.Args[1]]; run != nil {
+		run(os.Args[2])
+		return
+	}
 	check(os.Chdir(os.Args[1]))
 	config := app.Config([]string{"--listen-address=" + endpoint.KineSocket, "--emulated-etcd-version=3.6.7", "--compact-interval=0s"})
 	config.Endpoint = cmp.Or(os.Args[2], "sqlite://state.db?"+sqlite.DefaultParams)

@@ -3,4 +3,7 @@ package generic
 
 import "github.com/keelson-io/keelson/embed/kine/drivers/generic"
 
-type ConnectionPoolConfig = generic.ConnectionPoolConfig
+type (
+	ConnectionPoolConfig = generic.ConnectionPoolConfig
+	Generic              = generic.Generic
+)

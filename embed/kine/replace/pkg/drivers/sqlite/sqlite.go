@@ -3,4 +3,7 @@ package sqlite
 
 import "github.com/keelson-io/keelson/embed/kine/drivers/sqlite"
 
-var DefaultParams = sqlite.DefaultParams
+var (
+	DefaultParams = sqlite.DefaultParams
+	NewVariant    = sqlite.NewVariant
+)
