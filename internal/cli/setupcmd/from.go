@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -174,10 +175,10 @@ func (c *initCommand) previewMigration(ctx context.Context, _ display.Printer, o
 	if len(plan.Lost) > 0 && !o.Accept {
 		return fmt.Errorf("%w (--yes accepts this): %s", migrate.ErrLoss, strings.Join(plan.Lost, "; "))
 	}
-	switch o.From.Kind {
-	case migrate.Kine:
+	switch {
+	case o.From.Kind == migrate.Kine, o.From.Kind == migrate.KeelsonDir && strings.HasSuffix(filepath.Clean(o.From.Where), takeover.Suffix):
 		c.limits = limits{requestBytes: takeover.MaxRequestBytes, quota: -1}
-	case migrate.Endpoint:
+	case o.From.Kind == migrate.Endpoint:
 		client := o.Client.Options()
 		client.Endpoints, client.Machine = o.From.Where, c.p.Machine
 		c.askForLimits(ctx, client)

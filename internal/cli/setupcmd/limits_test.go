@@ -1,11 +1,13 @@
 package setupcmd_test
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/move/kine/takeover"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -42,6 +44,15 @@ func TestInitKeepsTheLimitsOfKine(t *testing.T) {
 	m.init(flags...).want(t, 0)
 	m.serve()
 	m.putLarge()
+}
+
+func TestInitKeepsTheLimitsOfAStoreInKinesPlace(t *testing.T) {
+	t.Parallel()
+	store, err := takeover.Run(t.Context(), takeover.Options{File: kinetest.File(t).File, Logger: slog.New(slog.DiscardHandler)})
+	assert.OK(t, err)
+	m := inDir(t, "new")
+	m.init("--from=dir:"+store+"/", "--quiet-time=0s").want(t, 0)
+	m.wantSettings("max-request-bytes: 2097152", "quota-backend-bytes: -1")
 }
 
 func TestInitKeepsTheLimitsOfItsSource(t *testing.T) {
