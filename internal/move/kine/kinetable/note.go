@@ -13,11 +13,11 @@ import (
 // In SQLite, release 0.5 has put a serial number into it.
 // In Postgres it has the OIDs of kine's table and of the store, and the ID of the transaction that noted them.
 //
-// The note is lost if an operator drops kine's schema. So the store has a mark too: a comment on its table head. The mark names the
-// store's OID, and so is void in a store that was restored from a dump.
+// The note is lost if an operator drops kine's schema. So the store has a mark too: a comment on its table head. The mark names kine's
+// schema and the store's OID. So it is void in a store that was restored from a dump.
 
-// storeMark is the text of the mark, before the OID. It has the version of this format.
-const storeMark = "Keelson: has replaced the table kine (v1). OID "
+// storeMark is the pattern of the mark, for Postgres's function format. It has the version of this format.
+const storeMark = `'Keelson v1: the store with OID %s has replaced the table %s.kine'`
 
 const dropNote = `DROP TABLE IF EXISTS keelson_note_v1`
 
@@ -49,7 +49,7 @@ const (
 func (d *DB) Origin(ctx context.Context, s Status, store string) (Origin, error) {
 	var noted, marked, same bool
 	err := d.db.QueryRowContext(ctx, `SELECT to_regclass(quote_ident(current_schema()) || '.keelson_note_v1') IS NOT NULL,
-		EXISTS (SELECT FROM pg_description WHERE description = $2::text || (`+storeOID+`))`, store, storeMark).Scan(&noted, &marked)
+		EXISTS (SELECT FROM pg_description WHERE description = format(`+storeMark+`, (`+storeOID+`), $2::text))`, store, s.Schema).Scan(&noted, &marked)
 	if err == nil && noted {
 		err = d.db.QueryRowContext(ctx, `SELECT kine_oid IS NOT DISTINCT FROM to_regclass('kine') FROM keelson_note_v1
 			WHERE xmin::text::bigint = noted_by AND store_oid = (`+storeOID+`)`, store).Scan(&same)
@@ -83,5 +83,5 @@ func (d *DB) NoteTable(ctx context.Context, store string) error {
 	return d.transact(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (kine_oid oid PRIMARY KEY, store_oid bigint NOT NULL, noted_by bigint NOT NULL)`,
 		`DELETE FROM keelson_note_v1`,
 		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES ('kine'::regclass::oid, %d, txid_current() %% 4294967296)`, oid),
-		fmt.Sprintf(`COMMENT ON TABLE %s.head IS '%s%d'`, pgclient.Quote(store), storeMark, oid))
+		fmt.Sprintf(`DO $$ BEGIN EXECUTE 'COMMENT ON TABLE %s.head IS ' || quote_literal(format(%s, %d, current_schema())); END $$`, pgclient.Quote(store), storeMark, oid))
 }
