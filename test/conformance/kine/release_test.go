@@ -2,7 +2,7 @@ package kine
 
 import (
 	"fmt"
-	"os/exec"
+	"net/url"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -12,9 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
-	"github.com/keelson-io/keelson/test/kit/child"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 	"github.com/keelson-io/keelson/test/kit/launch"
@@ -83,7 +83,7 @@ func TestReleaseKeepsTheWrites(t *testing.T) {
 			change(t, c, clientv3.OpPut("/r/1", "changed"))
 			last := change(t, c, clientv3.OpDelete("/r/old"))
 			before, want := list(t, c).Kvs, values(t, c)
-			d.release("--yes").exits(1, "stop all of its servers")
+			d.release().exits(1, "stop all of its servers")
 			keelson.stop()
 			d.release().exits(0, "continues at revision")
 
@@ -171,14 +171,18 @@ func TestKilledReleaseChangesNothing(t *testing.T) {
 }
 
 // follow types the command that a refusal gives for a purpose into a shell.
-func (p *process) follow(purpose string) {
+func (d database) follow(p *process, purpose string) {
 	p.t.Helper()
 	match := regexp.MustCompile(purpose + `, run: (.*?)(\. To |\n)`).FindStringSubmatch(p.Output())
 	if match == nil {
 		p.t.Fatalf("the output has no command for %q: %s", purpose, p.Output())
 	}
-	cmd := exec.CommandContext(await.Context(p.t), "sh", "-c", `PATH=$0:$PATH; `+match[1], filepath.Dir(launch.Binary(p.t, "keelson")))
-	assert.Equal(p.t, child.Run(p.t, cmd).ExitCode(), 0)
+	u, err := url.Parse(d.URL)
+	assert.OK(p.t, err)
+	password, _ := u.User.Password()
+	assert.Equal(p.t, strings.Contains(p.Output(), ":"+password+"@"), false)
+	line := strings.Replace(match[1], "=PASSWORD", "="+condition.Command(password), 1)
+	spawn(p.t, "sh", "-c", `PATH=$0:$PATH; `+line, filepath.Dir(launch.Binary(p.t, "keelson"))).exits(0, "")
 }
 
 func TestDroppedTableIsNoReset(t *testing.T) {
@@ -199,7 +203,7 @@ func TestDroppedTableIsNoReset(t *testing.T) {
 				refused.exits(1, "resets nothing: the data is in the schema keelson.")
 				assert.Equal(t, strings.Contains(refused.Output(), "First create the schema public again"), name == "schema")
 				d.sql(createSchema)
-				refused.follow(way.purpose)
+				d.follow(refused, way.purpose)
 				keelson := d.keelson()
 				assert.Equal(t, names(t, keelson.client()), way.keys)
 				wantAbove(t, revision(t, keelson.client()), seen-1)
@@ -219,6 +223,6 @@ func TestRestoredStoreNeedsNoTable(t *testing.T) {
 	keelsonCommand(t, "snapshot", "save", snapshot, "--endpoints="+keelson.socket).exits(0, "")
 	keelson.stop()
 	d.sql("DROP SCHEMA public, keelson CASCADE; CREATE SCHEMA public")
-	keelsonCommand(t, "restore", snapshot, "--datastore="+d.URL).exits(0, "")
+	keelsonCommand(t, "restore", "--from="+snapshot, "--datastore="+d.URL).exits(0, "")
 	assert.Equal(t, names(t, d.keelson().client()), "/r/new /r/old")
 }

@@ -59,9 +59,13 @@ func (s *tableAndStore) errReplaced() error {
 	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in the schema %s. To keep that data, drop the table or view kine, and run: %s. To use kine's data, run: %s", s.store.name(), s.onTable("accept"), s.onTable("release", "--yes"))
 }
 
-// onTable returns a command of keelson kine for this database.
+// onTable returns a command of keelson kine for this database. It has a placeholder for a password, which must stay out of the log.
 func (s *tableAndStore) onTable(words ...string) string {
-	return condition.Command(slices.Concat([]string{"keelson", "kine"}, words, []string{"--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")})...)
+	line := slices.Concat([]string{"keelson", "kine"}, words, []string{"--endpoint", cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")})
+	if config, err := s.Postgres.ConnConfig(); err == nil && config.Password != "" {
+		return "PGPASSWORD=PASSWORD " + condition.Command(line...)
+	}
+	return condition.Command(line...)
 }
 
 const unnotedText = "Keelson cannot mark kine's table as taken over, so a restored copy of the table may go unnoticed, and kine may be able to serve its old rows"
