@@ -70,8 +70,9 @@ func (s *tableAndStore) explainFull(err error) error {
 
 func (s *tableAndStore) errNoRoom(store, live int64) error {
 	const mib = 1 << 20
+	wal := sizeOf(s.File + "-wal") // it is still there only if SQLite had no room to move it into the file
 	return fmt.Errorf("the disk of %s has too little room for a copy of the live keys and for work. The data stays with kine. Keelson needs about %d MiB of free space",
-		s.File, (store+store/3+s.roomToWork(live))/mib+1)
+		s.File, (wal+store+store/3+s.roomToWork(live))/mib+1)
 }
 
 // updateBytes returns the space that an update needs. Its bytes pass through the WAL, and so many of them fit into the file as it is.
