@@ -54,6 +54,32 @@ func TestRollback(t *testing.T) {
 	}
 }
 
+// The file has no deleted keys. So kine must refuse each watch that begins at a revision of the store, and serve those that begin later.
+func TestWatchResumesAfterRollback(t *testing.T) {
+	t.Parallel()
+	remove, put := clientv3.OpDelete("/r/gone"), clientv3.OpPut("/r/other", "v")
+	for name, lastWrite := range map[string][]clientv3.Op{"a delete": {remove}, "a put and a delete": {put, remove}} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t)
+			keelson := m.keelson()
+			c := keelson.client()
+			etcdtest.Create(t, c, "/r/gone", "v")
+			_, err := c.Txn(await.Context(t)).Then(lastWrite...).Commit()
+			assert.OK(t, err)
+			last := revision(t, c)
+			keelson.stop()
+
+			c = m.kine().client()
+			next := etcdtest.Create(t, c, "/r/next", "v")
+			r := <-c.Watch(await.Context(t), "/r/", clientv3.WithPrefix(), clientv3.WithRev(last))
+			if r.CompactRevision <= last {
+				t.Errorf("a watch from the delete at revision %d gets %v, and the compact revision %d", last, r.Events, r.CompactRevision)
+			}
+			assert.Equal(t, events(t, c, last, next), fmt.Sprintf("PUT /r/next %d \"\"\n", next))
+		})
+	}
+}
+
 // checkRenumbered checks that each key has kept its revision, except those that shared one. They must have new ones above the store's.
 func checkRenumbered(t *testing.T, before, after []*mvccpb.KeyValue, store int64) {
 	t.Helper()

@@ -22,7 +22,7 @@ import (
 // A row's id is the key's revision. Of the keys that share a revision, all but the first get a negative id.
 //
 // A kept file is either sealed or open. A sealed one has no index, so an update writes few pages. An open one is ready for kine: the
-// id -n has become Revision+n, and the table has a compact revision, and a row that is at least as high. kine creates its indexes itself.
+// id -n has become Revision+n, and the table is compacted at its last row, which is above Revision. kine creates its indexes itself.
 
 // keptFormat is the version of this format.
 const keptFormat = 1

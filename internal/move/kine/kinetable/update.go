@@ -149,7 +149,8 @@ func (u *Update) Open() error {
 	if err != nil {
 		return err
 	}
-	if err := u.tx.QueryRowContext(u.ctx, `SELECT MAX(COALESCE(MAX(id), 0), ?, ?) FROM kine`, u.Revision, compactID).Scan(&u.Top); err != nil {
+	// kine accepts a watch that begins at its compact revision. The file lacks the deletes of u.Revision, so it is compacted above that.
+	if err := u.tx.QueryRowContext(u.ctx, `SELECT MAX(COALESCE(MAX(id), 0), ?) FROM kine`, u.Revision+1).Scan(&u.Top); err != nil {
 		return err
 	}
 	const insert = `INSERT OR IGNORE INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (?, ?, ?, ?, 0, ?, 0, x'')`

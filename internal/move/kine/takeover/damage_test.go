@@ -48,7 +48,7 @@ func TestFileIsDamaged(t *testing.T) {
 			preview.DryRun = true
 			assert.OK(t, Accept(t.Context(), preview))
 			serve(t, d).put("/new").stop()
-			assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1"), "/1|/2|/3|/new")
+			assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1 AND deleted = 0"), "/1|/2|/3|/new")
 			aside, _ := filepath.Glob(d.File + "-damaged-*[0-9]")
 			if len(aside) != 1 {
 				t.Fatalf("set aside: %q", aside)

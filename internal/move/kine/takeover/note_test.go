@@ -60,7 +60,7 @@ func TestCopyOfEarlierReleasePutBack(t *testing.T) {
 					assert.OK(t, Accept(t.Context(), options(d)))
 				}
 				serve(t, d).put("/new").stop()
-				assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1"), "/1|/2|/3|/new")
+				assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1 AND deleted = 0"), "/1|/2|/3|/new")
 
 				shell(t, dir, "cp by-sqlite db/state.db")
 				_, err := tryServe(t, options(d))

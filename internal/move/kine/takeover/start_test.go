@@ -226,7 +226,7 @@ func TestOpenFileIsChanged(t *testing.T) {
 	d, revision := history(t, false)
 	d.Query(t, "UPDATE sqlite_sequence SET seq = seq + 1000") // vCluster's restore
 	s := serve(t, d)
-	assert.Equal(t, s.store.Index().Rev, revision+1000)
+	assert.Equal(t, s.store.Index().Rev, revision+1+1000) // an open file is one revision above its store
 	s.stop()
 
 	inDir(t, d, "sleep 0.02") // the time of a file has a coarse clock
@@ -366,7 +366,7 @@ func TestDowngradeAndBack(t *testing.T) {
 		d, _ := history(t, killed)
 		unseal(t, d, d.File+Suffix)
 		assert.Equal(t, d.Query(t, "SELECT phase, revision = (SELECT MAX(id) FROM kine) FROM keelson_takeover"), "2|1")
-		assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1"), "/a|/b")
+		assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1 AND deleted = 0"), "/a|/b")
 		s := serve(t, d)
 		assert.Equal(t, s.keys(), "/a /b")
 		assert.Equal(t, s.store.Index().Compact, -1)
