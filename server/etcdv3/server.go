@@ -192,6 +192,7 @@ func (noopObserver) Handled(string, string, error, time.Duration) {}
 // Server implements etcd's services.
 type Server struct {
 	opts      Options
+	began     time.Time
 	quota     sizeEstimate
 	methods   map[string]method // for forwarded requests
 	sending   chan struct{}     // semaphore: one element for each snapshot that is being made or sent
@@ -212,7 +213,7 @@ const grpcOverhead = 512 << 10
 
 // New makes a Server.
 func New(opts Options) *Server {
-	s := &Server{opts: opts, idleCheck: snapshotIdleCheck, passwords: newPasswords()}
+	s := &Server{opts: opts, began: time.Now(), idleCheck: snapshotIdleCheck, passwords: newPasswords()}
 	s.sending = cmp.Or(opts.SnapshotSlots, make(chan struct{}, maxSnapshots))
 	s.passwords.turns = cmp.Or(opts.HashingSlots, s.passwords.turns)
 	s.opts.MaxRequestBytes = min(opts.MaxRequestBytes, math.MaxInt-grpcOverhead)

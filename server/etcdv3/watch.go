@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -46,7 +45,7 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 		}
 	}()
 	defer s.signals.afterClose(s.opts.Stopping, func() { cancel(rpctypes.ErrGRPCStopped) })()
-	defer ws.notifyEvery(ctx, s.progressInterval())()
+	defer ws.notifyPeriodically(ctx)()
 	err := ws.send(ctx)
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		err = cause
@@ -57,10 +56,14 @@ func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	return grpcError(err)
 }
 
-// progressInterval returns the configured interval plus up to 10% of jitter, so that clients are not all notified at once.
-func (s *Server) progressInterval() time.Duration {
-	d := s.opts.ProgressInterval
-	return d + rand.N(d/10+1)
+// progressPause returns the time until a stream's next notifications: the interval, give or take a tenth. That moves each stream to the
+// multiples of the interval in the server's age. So the many streams of an idle kube-apiserver wake the server once, and not once each.
+func progressPause(interval, age time.Duration) time.Duration {
+	toMultiple, tenth := interval-age%interval, interval/10
+	if toMultiple > interval-tenth {
+		return toMultiple
+	}
+	return interval + min(toMultiple, tenth)
 }
 
 type watchStream struct {
@@ -72,19 +75,20 @@ type watchStream struct {
 	nextCatchUp time.Time               // only the receiving goroutine uses it
 }
 
-// notifyEvery asks for progress notifications at an interval, until the result is called. An idle stream needs no goroutine for that.
-func (ws *watchStream) notifyEvery(ctx context.Context, interval time.Duration) (stop func()) {
+// notifyPeriodically asks for progress notifications until the result is called. An idle stream needs no goroutine for that.
+func (ws *watchStream) notifyPeriodically(ctx context.Context) (stop func()) {
+	pause := func() time.Duration { return progressPause(ws.opts.ProgressInterval, time.Since(ws.began)) }
 	var mu sync.Mutex
 	var timer *time.Timer // nil after stop
 	mu.Lock()
 	defer mu.Unlock()
-	timer = time.AfterFunc(interval, func() {
+	timer = time.AfterFunc(pause(), func() {
 		defer contain.Catch(ctx)
 		ws.watches.Notify()
 		mu.Lock()
 		defer mu.Unlock()
 		if timer != nil {
-			timer.Reset(interval)
+			timer.Reset(pause())
 		}
 	})
 	return func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -203,5 +204,23 @@ func TestWatchCanceledIfPrevKVIsScrubbed(t *testing.T) {
 	}
 	for i, m := range w.sent.messages {
 		checkEncoded(t, m, want[i])
+	}
+}
+
+// Streams that begin at any time come to notify together, and no pause differs from the interval by more than a tenth.
+func TestProgressOfAllStreamsComesTogether(t *testing.T) {
+	const interval, lateTimer = 5 * time.Second, time.Millisecond
+	for begin := time.Duration(0); begin < 2*interval; begin += 37 * time.Millisecond {
+		age := begin
+		for range 11 {
+			pause := progressPause(interval, age)
+			if (pause - interval).Abs() > interval/10 {
+				t.Fatalf("at the age %v, the pause is %v", age, pause)
+			}
+			age += pause + lateTimer
+		}
+		if age%interval != lateTimer {
+			t.Fatalf("a stream from %v still notifies at %v", begin, age)
+		}
 	}
 }
