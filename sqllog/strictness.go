@@ -59,6 +59,17 @@ func (s *strictness) classOf(ix *mvcc.Index, key string) keyClass {
 	return class
 }
 
+// IsRoutine reports whether a commit has only heartbeats, events, leases of etcd and compactions, which an idle cluster writes all the time.
+// It goes by the keys whose writes may be relaxed, also without Options.Relaxed. An Observer may call it.
+func (s *Store) IsRoutine(u Update) bool {
+	var rules strictness
+	if s.opts.Relaxed != nil {
+		rules.prefixes = s.opts.Relaxed.Prefixes
+	}
+	hasStrictKey := slices.ContainsFunc(u.Events, func(ev *mvcc.Event) bool { return rules.classOf(u.Index, ev.Key) == strictKey })
+	return !hasStrictKey && u.AuthAt == 0 && (len(u.Events) > 0 || len(u.Leases) > 0 || u.Compacted)
+}
+
 // maxRootBytes limits the search for a cluster's prefix in a key.
 const maxRootBytes = 512
 

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog"
 )
 
 // Start is like instance.Start. table is what the caller has passed to takeover.Run. It is the zero value if there was no takeover.
@@ -33,10 +34,11 @@ func keeping(table takeover.Options) store.Attachment {
 			k = takeover.NewKeeper(table, s.Data)
 			return nil
 		},
-		Begin: func(ctx context.Context) error { return k.Begin(ctx) },
-		Run:   func(ctx context.Context) error { return k.Run(ctx) },
-		Span:  store.AfterLaunch,
-		Offer: func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
-		Close: func() { k.Close() },
+		Begin:   func(ctx context.Context) error { return k.Begin(ctx) },
+		Observe: func(u sqllog.Update) { k.Observe(u) },
+		Run:     func(ctx context.Context) error { return k.Run(ctx) },
+		Span:    store.AfterLaunch,
+		Offer:   func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
+		Close:   func() { k.Close() },
 	}
 }

@@ -13,14 +13,19 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 const (
-	// keepInterval is the time between two rounds. A copy may be ten seconds old, and a round needs time too.
-	keepInterval = 9 * time.Second
+	// roundPause follows each round. It limits the updates of the file, and so it is the longest that a change waits for one.
+	roundPause = time.Second
+	// routineDelay is how long heartbeats and events wait, unless another change takes them along.
+	routineDelay = time.Minute
+	// checkInterval is how often the Keeper asks whether a round is due for another reason than a change.
+	checkInterval = 10 * time.Second
 	// lateAfter is how long a round may take before a condition says so.
 	lateAfter = 30 * time.Second
 	// offInterval is the time between two stamps in a file that is turned off. They show an old copy of it after a crash.
@@ -30,7 +35,7 @@ const (
 )
 
 // Keeper keeps kine's SQLite file current while a server runs on the store beside it (T8 to T11). The caller must call Begin before it
-// serves clients, then Run, and Close when the store has stopped. Only Check is safe for concurrent use.
+// serves clients, then Run, and Close when the store has stopped. Only Check and Observe are safe for concurrent use.
 type Keeper struct {
 	file  tableAndStore
 	store *sqllog.Store
@@ -40,8 +45,15 @@ type Keeper struct {
 	written *mvcc.Index
 	header  kinetable.Header
 	stamped time.Time
-	// seen is the file as the last round has left it.
-	seen fileState
+	// seen is the file as the last round has left it, and seenBeside its WAL and the store's record.
+	seen       fileState
+	seenBeside [2]fileState
+	// lastRound is when the last round began, and reached is the durable position of the store's log at that time.
+	lastRound time.Time
+	reached   int64
+	// wanted is the position of the last change that is not routine. changed signals it, and has capacity 1.
+	wanted  atomic.Int64
+	changed chan struct{}
 	// damage is set if the rows of the file are damaged, which its marks do not show.
 	damage atomic.Pointer[foundDamage]
 
@@ -58,7 +70,7 @@ type foundDamage struct {
 
 // NewKeeper returns a keeper for the file of Run, and for the store that Run has named.
 func NewKeeper(o Options, store *sqllog.Store) *Keeper {
-	k := &Keeper{store: store}
+	k := &Keeper{store: store, changed: make(chan struct{}, 1)}
 	k.file.Options, k.file.open = o, kinetable.OpenKept
 	return k
 }
@@ -116,16 +128,47 @@ func (k *Keeper) Run(ctx context.Context) error {
 			k.verify(ctx, path)
 		}
 	})
-	tick := time.NewTicker(keepInterval)
-	defer tick.Stop()
-	for {
+	for check := time.Tick(checkInterval); ; {
 		select {
-		case <-tick.C:
-			_ = k.round(ctx, later) // Check has the error
+		case <-k.changed:
+			if k.trouble.Load() != nil { // a failed update may have written much, so only the next check tries again
+				continue
+			}
+		case <-check:
+			if !k.isDue() {
+				continue
+			}
 		case <-ctx.Done():
 			return nil
 		}
+		_ = k.round(ctx, later) // Check has the error
+		wait.Sleep(ctx, roundPause)
+		if k.reached < k.wanted.Load() { // with relaxed writes, Observe hears of a change before it is durable
+			wait.Nudge(k.changed)
+		}
 	}
+}
+
+// Observe is an sqllog.Observer. It asks for a round after each change that is not routine.
+func (k *Keeper) Observe(u sqllog.Update) {
+	if u.Kind == sqllog.Reloaded || u.Kind == sqllog.Committed && !k.store.IsRoutine(u) {
+		k.wanted.Store(u.Index.End.Position)
+		wait.Nudge(k.changed)
+	}
+}
+
+// isDue reports whether a round has work that Observe does not ask for. It opens no file.
+func (k *Keeper) isDue() bool {
+	s, ix := &k.file, k.store.Durability().Index
+	unfinished := k.trouble.Load() != nil || k.damage.Load() != nil || s.record.Settled < s.record.Stamp.Serial
+	touched := statFile(s.File) != k.seen || s.statBeside() != k.seenBeside
+	lags := ix.End.Position != k.reached || ix.Rev != s.marks.Revision
+	return unfinished || touched || lags && time.Since(k.lastRound)+checkInterval > routineDelay
+}
+
+// statBeside changes if another program writes the file through SQLite, or if the store is removed.
+func (s *tableAndStore) statBeside() [2]fileState {
+	return [...]fileState{statFile(s.File + "-wal"), statFile(datadir.KineRecord.In(s.dataDir()))}
 }
 
 // verify looks for damage in the rows that no update reads. It runs beside the rounds, so it may use only Keeper.damage.
@@ -165,7 +208,9 @@ func (k *Keeper) round(ctx context.Context, step step) error {
 	k.roundBegan.Store(new(time.Now()))
 	defer k.roundBegan.Store(nil)
 	s := &k.file
+	k.lastRound, k.reached = time.Now(), k.store.Durability().Index.End.Position
 	err := k.lockAndKeep(ctx, step)
+	k.seenBeside = s.statBeside()
 	switch {
 	case err == nil:
 		k.trouble.Store(nil)

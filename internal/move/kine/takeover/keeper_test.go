@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -45,12 +46,13 @@ func tryServe(t *testing.T, o Options) (*served, error) {
 	}
 	log, err := openLog(t.Context(), sqlite.Options{Path: datadir.Database.In(dir), Logger: o.Logger})
 	assert.OK(t, err)
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: o.Logger, Lineage: true})
+	observers := []sqllog.Observer{func(u sqllog.Update) { s.Observe(u) }}
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: o.Logger, Lineage: true, Observers: observers})
 	assert.OK(t, err)
+	s.Keeper = NewKeeper(o, store)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = store.Run(ctx) })
-	s.Keeper = NewKeeper(o, store)
 	s.kill = sync.OnceFunc(func() {
 		s.file.closeFile()
 		cancel()
@@ -219,7 +221,7 @@ func checkOpen(t *testing.T, d kinetest.Database, ix *mvcc.Index) {
 	assert.OK(t, db.QueryRow(`SELECT count(*) FILTER (WHERE deleted = 0) - 1, MIN(id), MAX(id), (SELECT prev_revision FROM kine WHERE name = 'compact_rev_key'),
 		(SELECT seq FROM sqlite_sequence) FROM kine`).Scan(&keys, &lowest, &top, &compact, &sequence))
 	assert.Equal(t, [...]int64{keys, lowest, compact, sequence}, [...]int64{ix.Keys(), 1, top, top})
-	assert.Equal(t, top >= ix.Rev, true)
+	assert.Equal(t, top > ix.Rev, true)
 }
 
 // An idle store writes nothing, whatever else its log gets.
@@ -233,7 +235,8 @@ func TestNoWriteWithoutChange(t *testing.T) {
 	assert.Equal(t, s.put("/b").file.record.Stamp.Serial, before.Stamp.Serial+1)
 }
 
-func TestRunUpdatesWithinTenSeconds(t *testing.T) {
+// whileRunning calls fn in simulated time, with a Keeper that makes its own rounds.
+func whileRunning(t *testing.T, fn func(*served, kinetest.Database)) {
 	t.Parallel()
 	d := kinetest.File(t)
 	simtime.Test(t, func(t *testing.T) {
@@ -243,17 +246,81 @@ func TestRunUpdatesWithinTenSeconds(t *testing.T) {
 		running.Go(func() { assert.OK(t, s.Run(ctx)) })
 		defer running.Wait()
 		defer cancel()
-		for i := 1; i <= 3; i++ {
-			s.do(&pb.PutRequest{Key: fmt.Append(nil, i), Value: []byte("v")})
-			time.Sleep(10 * time.Second)
-			assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine"), fmt.Sprint(i))
+		synctest.Sleep(2 * time.Second)
+		fn(s, d)
+	})
+}
+
+func TestChangesReachTheFileWithinASecond(t *testing.T) {
+	whileRunning(t, func(s *served, d kinetest.Database) {
+		before := s.file.record.Stamp.Serial
+		for i := range 100 {
+			s.do(&pb.PutRequest{Key: fmt.Append(nil, i)})
+			synctest.Sleep(100 * time.Millisecond)
+			assert.Equal(s.t, d.Query(s.t, fmt.Sprint("SELECT count(*) > ", i-10, " FROM kine")), "1")
 		}
+		synctest.Sleep(time.Second)
+		assert.Equal(s.t, d.Query(s.t, "SELECT count(*) FROM kine"), "100")
+		assert.Equal(s.t, s.file.record.Stamp.Serial-before, 11)
+
+		for _, request := range []any{&pb.AuthRoleAddRequest{Name: "r"}, &mvcc.Quota{Prefix: "/", Keys: 9}, &pb.DeleteRangeRequest{Key: []byte("1")}} {
+			before = s.file.record.Stamp.Serial
+			s.do(request)
+			synctest.Sleep(time.Second)
+			assert.Equal(s.t, s.file.record.Stamp.Serial, before+1)
+		}
+	})
+}
+
+func TestHeartbeatsWaitAMinute(t *testing.T) {
+	whileRunning(t, func(s *served, d kinetest.Database) {
+		keys := []string{"/registry/leases/kube-system/a", "/registry/masterleases/a", "/registry/events/default/a", "compact_rev_key"}
+		before := s.file.record.Stamp.Serial
+		for i := range 180 {
+			s.do(&pb.LeaseGrantRequest{ID: int64(i + 1), TTL: 15}, &pb.PutRequest{Key: []byte(keys[i%len(keys)])})
+			s.do(&pb.CompactionRequest{Revision: s.store.Index().Rev})
+			synctest.Sleep(time.Second)
+		}
+		assert.Equal(s.t, s.file.record.Stamp.Serial-before, 3)
+		synctest.Sleep(time.Minute)
+		assert.Equal(s.t, s.file.marks.Revision, s.store.Index().Rev)
+
+		quietSince := s.lastRound
+		synctest.Sleep(time.Hour)
+		assert.Equal(s.t, s.lastRound, quietSince)
+	})
+}
+
+func TestQuietKeeperNoticesOtherPrograms(t *testing.T) {
+	for _, script := range []string{"cp old state.db", "mv state.db state.db.migrated", "rm -r state.db.keelson"} {
+		t.Run(script, func(t *testing.T) {
+			whileRunning(t, func(s *served, d kinetest.Database) {
+				inDir(s.t, d, "cp state.db old")
+				s.do(&pb.PutRequest{Key: []byte("/a")})
+				synctest.Sleep(5 * time.Minute)
+				inDir(s.t, d, "sleep 0.02; "+script) // the time of a file has a coarse clock
+				synctest.Sleep(10 * time.Second)
+				found := s.Check(s.t.Context())
+				assert.Equal(s.t, len(found), 1)
+				assert.Equal(s.t, found[0].Name, condition.KinePutBack)
+			})
+		})
+	}
+}
+
+func TestRunRepairsRows(t *testing.T) {
+	whileRunning(t, func(s *served, d kinetest.Database) {
+		t := s.t
+		for i := range 3 {
+			s.do(&pb.PutRequest{Key: fmt.Append(nil, i), Value: []byte("v")})
+		}
+		synctest.Sleep(2 * time.Second)
 
 		// No update reads this row, so only the verification can find the change.
 		_, err := d.Try(t, "UPDATE kine SET value = 'w' WHERE id = 2")
 		assert.Fails(t, err, "Keelson keeps this table")
 		d.Query(t, "UPDATE keelson_keys SET version = 7 WHERE id = 2")
-		time.Sleep(firstVerify + 2*keepInterval)
+		time.Sleep(firstVerify + 2*checkInterval)
 		assert.Equal(t, d.Query(t, "SELECT version FROM keelson_keys"), "1|1|1")
 		assert.Equal(t, setAside(t, d, "-damaged-*[0-9]"), 1)
 	})
@@ -379,7 +446,7 @@ func TestTurnedOff(t *testing.T) {
 
 	// Without the variable the copy is on again. After the command it stays off.
 	serve(t, d).stop()
-	assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine WHERE id > 1"), "2")
+	assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine WHERE id > 1 AND deleted = 0"), "2")
 	assert.OK(t, Drop(t.Context(), options(d)))
 	serveOff().stop()
 	serve(t, d).put("/c").stop()
@@ -387,7 +454,7 @@ func TestTurnedOff(t *testing.T) {
 
 	inDir(t, d, ": >state.db")
 	serve(t, d).stop()
-	assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine WHERE id > 1"), "3")
+	assert.Equal(t, d.Query(t, "SELECT count(*) FROM kine WHERE id > 1 AND deleted = 0"), "3")
 }
 
 // Even a file without keys shows that its store has gone back.
