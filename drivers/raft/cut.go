@@ -41,7 +41,7 @@ func (n *node) cut() {
 	if err == nil && index > 0 {
 		// The message is the same as etcd's, because operators search for it.
 		n.logger.Info("saved snapshot to disk", "snapshot-index", index)
-		keep := n.lastRemovable(index)
+		keep := n.lastRemovable(index, n.log.opts.CatchUpEntries)
 		if err = n.wal.Compact(keep); err == nil {
 			n.logger.Debug("compacted Raft logs", "compact-index", keep)
 		}
@@ -84,10 +84,9 @@ func (n *node) moveMarker() (uint64, error) {
 	return entry.index, nil
 }
 
-// lastRemovable returns the last Raft index that may be removed. Some entries before the marker are retained, so that slow members can
+// lastRemovable returns the last Raft index that may be removed. It retains keep entries before the marker, so that slow members can
 // catch up. Fewer entries are retained when the Raft log is large, or crowds its disk.
-func (n *node) lastRemovable(markerIndex uint64) uint64 {
-	keep := n.log.opts.CatchUpEntries
+func (n *node) lastRemovable(markerIndex, keep uint64) uint64 {
 	size, err := n.wal.Size()
 	switch {
 	case n.single():

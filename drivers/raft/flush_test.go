@@ -134,7 +134,7 @@ func TestEntriesRetainedForActiveMember(t *testing.T) {
 					}
 					// The slow member's match index may still be 0. Entries up to first-1 are already gone, so allow that index too.
 					first, _ := n.wal.FirstIndex()
-					if from, want := n.lastRemovable(n.applied.Load()), max(match, first-1); from > want {
+					if from, want := n.lastRemovable(n.applied.Load(), n.log.opts.CatchUpEntries), max(match, first-1); from > want {
 						t.Errorf("lastRemovable = %d, want at most %d", from, want)
 					}
 					return

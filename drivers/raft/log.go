@@ -538,11 +538,17 @@ func (l *Log) Integrity() (i drivers.Integrity) {
 // Uncache implements drivers.Uncacher, for the database.
 func (l *Log) Uncache() error { return l.withDBLocked((*sqlite.Log).Uncache) }
 
-// Defragment implements drivers.Defragmenter.
+// Defragment implements drivers.Defragmenter. Once the log has started, it also erases the scrubbed values from the Raft log.
 func (l *Log) Defragment(ctx context.Context) error {
 	defer l.measureRoom(ctx)
 	if err := l.flush(ctx); err != nil {
 		return fmt.Errorf("defragment: %w", err)
 	}
-	return l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Defragment(ctx) })
+	err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Defragment(ctx) })
+	if n := l.node.Load(); err == nil && n != nil {
+		if err := n.erase(ctx); err != nil {
+			return fmt.Errorf("erase deleted values from the Raft log: %w", err)
+		}
+	}
+	return err
 }

@@ -20,21 +20,17 @@ const (
 	packGain = 8
 )
 
-// Defragment implements drivers.Defragmenter. It repacks sparse pages, releases free pages, and truncates the file. It works in short
-// transactions, so appends and reads continue. See "Space" in DESIGN.md.
+// Defragment implements drivers.Defragmenter. It repacks sparse pages, releases free pages, erases deleted bytes, and truncates the file.
+// It works in short transactions, so appends and reads continue. See "Space" in DESIGN.md.
 func (l *Log) Defragment(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("defragment: %w: it was opened for inspection", drivers.ErrReadOnly)
 	}
-	if err := l.pack(ctx); err != nil {
-		return fmt.Errorf("defragment: %w", err)
-	}
-	if err := l.vacuum(ctx); err != nil {
-		return fmt.Errorf("defragment: %w", err)
-	}
-	// The save truncates the file.
-	if err := l.Save(ctx); err != nil {
-		return fmt.Errorf("defragment: %w", err)
+	// The second vacuum takes the pages that were freed meanwhile, which erase skips. A save truncates the file.
+	for _, step := range []func(context.Context) error{l.pack, l.vacuum, l.erase, l.vacuum, l.Save} {
+		if err := step(ctx); err != nil {
+			return fmt.Errorf("defragment: %w", err)
+		}
 	}
 	return nil
 }

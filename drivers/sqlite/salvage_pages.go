@@ -146,10 +146,11 @@ func (p *pageFile) records(root uint32) (all []record, whole bool) {
 
 // record is a decoded cell of a leaf.
 type record struct {
-	rowid   int64
-	columns []any // nil, int64 or []byte
-	size    int   // of the cell on its page
-	torn    bool  // the chain of overflow pages ends too early, so the last column is cut short
+	rowid    int64
+	columns  []any // nil, int64 or []byte
+	size     int   // of the cell on its page
+	overflow int64 // the bytes on overflow pages
+	torn     bool  // the chain of overflow pages ends too early, so the last column is cut short
 }
 
 // maxColumns is the number of columns in the widest table.
@@ -176,7 +177,7 @@ func (p *pageFile) record(cell []byte) (r record, ok bool) {
 	if !ok {
 		return r, false
 	}
-	if local < length {
+	if r.overflow = length - local; r.overflow > 0 {
 		payload = p.withOverflow(payload, binary.BigEndian.Uint32(cell[r.size-4:]), length)
 		r.torn = int64(len(payload)) < length
 	}

@@ -209,9 +209,10 @@ func (s *saver) shrink(size uint32, held func() bool) error {
 
 // change describes what saver.overwrite does to the file.
 type change struct {
-	frames map[uint32]int64 // the WAL frame of each page to write
-	size   uint32           // the database's new page count
-	length uint32           // the new value of saver.length
+	frames map[uint32]int64  // the WAL frame of each page to write
+	pages  map[uint32][]byte // or the content of each
+	size   uint32            // the database's new page count
+	length uint32            // the new value of saver.length
 }
 
 // overwrite changes the file under the protection of the journal. No other function may start a write to the file.
@@ -222,7 +223,8 @@ func (s *saver) overwrite(c change, held func() bool) (err error) {
 			s.takeImprint()
 		}
 	}()
-	numbers := slices.Sorted(maps.Keys(c.frames))
+	numbers := slices.AppendSeq(slices.Collect(maps.Keys(c.frames)), maps.Keys(c.pages))
+	slices.Sort(numbers)
 	if _, changed := c.frames[1]; !changed {
 		numbers = slices.Insert(numbers, 0, 1) // page 1 always changes, because it holds the save's stamp
 	}
@@ -235,7 +237,7 @@ func (s *saver) overwrite(c change, held func() bool) (err error) {
 	if err := s.stampEnd(c.length); err != nil {
 		return err
 	}
-	if err := s.copyPages(numbers[1:], c.frames); err != nil {
+	if err := s.copyPages(numbers[1:], c); err != nil {
 		return err
 	}
 	if err := s.stampHeader(c.frames); err != nil {
@@ -380,13 +382,15 @@ func (s *saver) newestFrames(p progress) (frames map[uint32]int64, size uint32, 
 
 func (s *saver) frameOffset(frame int64) int64 { return walHeader + frame*(frameHeader+s.pageSize) }
 
-// copyPages copies pages from the WAL to the database file. It combines adjacent pages into one write.
-func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
+// copyPages writes the pages of a change to the database file. It combines adjacent pages into one write.
+func (s *saver) copyPages(numbers []uint32, c change) error {
 	buf, writes := make([]byte, 0, ioBytes+s.pageSize), 0
 	for i, number := range numbers {
 		n := len(buf)
 		buf = buf[:n+int(s.pageSize)]
-		if _, err := s.log.wal.ReadAt(buf[n:], s.frameOffset(frames[number])+frameHeader); err != nil {
+		if page, ok := c.pages[number]; ok {
+			copy(buf[n:], page)
+		} else if _, err := s.log.wal.ReadAt(buf[n:], s.frameOffset(c.frames[number])+frameHeader); err != nil {
 			return err
 		}
 		if i+1 < len(numbers) && numbers[i+1] == number+1 && len(buf) < ioBytes {

@@ -102,11 +102,12 @@ var endings = []struct {
 	roles []string // the files that are damaged
 }{
 	{"stopped-young", (*builder).endStopped, []string{roleDatabase, roleNewest, roleOlder, roleOther}},
-	{"stopped-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.endStopped(ctx) }, []string{roleDatabase}},
+	{"stopped-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.defragment(ctx); b.endStopped(ctx) }, []string{roleDatabase}},
 	{"killed-idle", (*builder).endKilled, []string{roleNewest, roleOlder, roleOther}},
 	{"killed-in-save", (*builder).endInSave, []string{roleDatabase, roleJournal}},
 	{"killed-in-copy", (*builder).endInCopy, []string{roleNewest, roleOlder}},
-	{"killed-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.endKilled(ctx) }, []string{roleDatabase, roleNewest}},
+	{"killed-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.defragment(ctx); b.endKilled(ctx) }, []string{roleDatabase}},
+	{"killed-reused", func(b *builder, ctx context.Context) { b.age(ctx); b.endKilled(ctx) }, []string{roleNewest}},
 }
 
 // buildSpecimen runs a server three times. Each start begins a file of the Raft log, and each compaction leaves holes in the database.
@@ -294,7 +295,12 @@ func (b *builder) age(ctx context.Context) {
 	b.txn(ctx, edit{key: "filler"})
 	b.churn(ctx, 50)
 	b.compact(ctx, 45)
+	b.reused = true
+}
+
+// defragment makes the database small, so that damage hits pages in use. The Raft log then begins in a new file.
+func (b *builder) defragment(ctx context.Context) {
 	_, err := b.Defragment(ctx, &pb.DefragmentRequest{})
 	b.must(err)
-	b.reused = true
+	b.reused = false
 }

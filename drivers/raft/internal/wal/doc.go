@@ -51,7 +51,7 @@
 // the final name, the .old directory is the log.
 //
 // W11. The file of a garbage segment may be reused, once it has no readers and is durably renamed. Its old frames have a different
-// salt, so they are ignored.
+// salt, so they are ignored. A file from before WAL.Retire is never reused.
 //
 // W12. While another program copies the log, frames are only appended at the end of a file, never into preallocated space. Otherwise
 // the program could read a range before it is filled, and then read later frames. The copy would have a hole, which is an error (W7).

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"errors"
 	"fmt"
 
 	"go.etcd.io/raft/v3"
@@ -135,7 +136,7 @@ func (w *WAL) Compact(index uint64) error {
 	}
 	s := &w.state
 	switch {
-	case index <= s.cutPoint.index:
+	case index < s.cutPoint.index, index == s.cutPoint.index && s.cutPoint.segment > w.retired:
 		return fmt.Errorf("compact the Raft log to %d: %w", index, raft.ErrCompacted)
 	case index > s.snapIndex():
 		return fmt.Errorf("compact the Raft log to %d, its snapshot is at %d: %w", index, s.snapIndex(), raft.ErrUnavailable)
@@ -158,6 +159,35 @@ func (w *WAL) Compact(index uint64) error {
 	w.mu.Unlock()
 	if frees {
 		w.dropBefore(m.segment)
+	}
+	return nil
+}
+
+// Retire begins a segment in a new file. The older files are not reused, so their bytes are gone once they are dropped.
+func (w *WAL) Retire() error {
+	w.writing.Lock()
+	defer w.writing.Unlock()
+	if err := w.usable(); err != nil {
+		return err
+	}
+	w.dropSpare()
+	w.retired = w.current.number
+	_, err := w.write(&batch{id: &w.state.id}, true, 0) // no frame fits into a segment of 0 bytes
+	return err
+}
+
+// ErrNeeded means that a retired segment is still there.
+var ErrNeeded = errors.New("an old file could not be deleted, or has entries that are not committed or that another member needs")
+
+// DropRetired is like Compact, but returns ErrNeeded unless all segments from before Retire are gone.
+func (w *WAL) DropRetired(index uint64) error {
+	if err := w.Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
+		return err
+	}
+	w.writing.Lock()
+	defer w.writing.Unlock()
+	if w.collect(nil); w.state.cutPoint.segment <= w.retired || len(w.garbage) > 0 {
+		return ErrNeeded
 	}
 	return nil
 }

@@ -116,6 +116,7 @@ type WAL struct {
 	growing bool // the current segment has no preallocated space, so each frame extends its file (W12)
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
+	retired uint64   // the segments up to this one must not be reused: see Retire
 	spare   bool     // an old file is available for reuse
 	sectors sectors  // builds the writes to the current segment
 	metas   []meta   // buffer that each append reuses

@@ -264,7 +264,7 @@ func (w *WAL) dropBefore(number uint64) {
 		if err := s.release(); err != nil {
 			w.o.Logger.Warn("closing a segment of the Raft log", "segment", s.path, "error", err)
 		}
-		if whole && s.refs.Load() == 0 { // a file that still has a reader must not be reused (W11)
+		if whole && s.refs.Load() == 0 && s.number > w.retired { // a file that still has a reader must not be reused (W11)
 			reusable = append(reusable, s.number)
 		}
 	}
