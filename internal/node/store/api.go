@@ -58,6 +58,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 		api.Mistakes = &s.mistakes
 	}
 	if r := s.raft; r != nil {
+		api.Backend = withAttachments{s.log, s.attached}
 		api.Members = r
 		api.LeaderFinder = r
 		api.Timeout = o.Limits.Timeout
@@ -79,6 +80,22 @@ func (s *Store) apiOptions() etcdv3.Options {
 		api.Backend = db
 	}
 	return api
+}
+
+// withAttachments is a backend that also calls Attachment.Defragment.
+type withAttachments struct {
+	etcdv3.Backend
+	attached []Attachment
+}
+
+func (b withAttachments) Defragment(ctx context.Context) error {
+	err := b.Backend.Defragment(ctx)
+	for _, a := range b.attached {
+		if err == nil && a.Defragment != nil {
+			err = a.Defragment(ctx)
+		}
+	}
+	return err
 }
 
 // dataCheck is how often a waiting call checks whether the log lists this member.

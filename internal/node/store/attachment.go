@@ -28,6 +28,8 @@ type Attachment struct {
 	Offer func() Offer
 	// AtLeader has the feature's answers to Store.AtLeader, by method. Any member may become the leader, so all must have them.
 	AtLeader map[string]LeadersPart
+	// Defragment is called after a client has had the log defragmented. It erases deleted values from the feature's files.
+	Defragment Task
 	// Close is called unless Open has failed, or was never reached. Run has returned by then.
 	Close func()
 }

@@ -34,11 +34,12 @@ func keeping(table takeover.Options) store.Attachment {
 			k = takeover.NewKeeper(table, s.Data)
 			return nil
 		},
-		Begin:   func(ctx context.Context) error { return k.Begin(ctx) },
-		Observe: func(u sqllog.Update) { k.Observe(u) },
-		Run:     func(ctx context.Context) error { return k.Run(ctx) },
-		Span:    store.AfterLaunch,
-		Offer:   func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
-		Close:   func() { k.Close() },
+		Begin:      func(ctx context.Context) error { return k.Begin(ctx) },
+		Observe:    func(u sqllog.Update) { k.Observe(u) },
+		Run:        func(ctx context.Context) error { return k.Run(ctx) },
+		Span:       store.AfterLaunch,
+		Offer:      func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
+		Defragment: func(ctx context.Context) error { return k.Erase(ctx) },
+		Close:      func() { k.Close() },
 	}
 }

@@ -231,14 +231,11 @@ func (d *DB) Settle(ctx context.Context) (Settled, error) {
 	return Unsettled, nil
 }
 
-// Shrink returns the file's free pages to the disk, if they are most of it. They also hold old values.
-func (d *DB) Shrink(ctx context.Context) error {
-	var sparse bool
-	err := d.db.QueryRowContext(ctx, `SELECT 2 * freelist_count > page_count FROM pragma_freelist_count(), pragma_page_count()`).Scan(&sparse)
-	if err != nil || !sparse {
-		return err
-	}
-	return exec(ctx, d.db, `VACUUM`)
+// Space returns the bytes of the file's used pages, and of its free ones.
+func (d *DB) Space(ctx context.Context) (used, free int64, err error) {
+	err = d.db.QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size, freelist_count * page_size
+		FROM pragma_page_count(), pragma_freelist_count(), pragma_page_size()`).Scan(&used, &free)
+	return used, free, err
 }
 
 // Disown makes an open file count as one that kine has written. A takeover then reads its rows as they are, whatever their checksum is.

@@ -18,6 +18,7 @@ type Update struct {
 	prepared map[string]*sql.Stmt
 	// lowest is the lowest id that this update has given out, or 0.
 	lowest int64
+	vacuum bool
 }
 
 // ErrChanged means that another program has changed the file since the caller read its marks.
@@ -27,7 +28,8 @@ var ErrChanged = errors.New("another program has just changed the file")
 func (d *DB) Update(ctx context.Context, marks Marks, fn func(*Update) error) (err error) {
 	defer func() { err = wrapDamage(err, d.path) }()
 	// In WAL mode readers and this writer do not wait for each other. A copy that VACUUM INTO has made is in another mode.
-	if err := exec(ctx, d.db, `PRAGMA journal_mode = WAL`); err != nil {
+	// FAST zeroes deleted bytes only in pages that are written anyway.
+	if err := exec(ctx, d.db, `PRAGMA journal_mode = WAL`, `PRAGMA secure_delete = FAST`); err != nil {
 		return err
 	}
 	tx, err := d.db.BeginTx(ctx, nil)
@@ -53,7 +55,19 @@ func (d *DB) Update(ctx context.Context, marks Marks, fn func(*Update) error) (e
 	if err := u.writeHeader(); err != nil {
 		return err
 	}
-	return tx.Commit()
+	if err := tx.Commit(); err != nil || !u.vacuum {
+		return err
+	}
+	return exec(ctx, d.db, `VACUUM`)
+}
+
+// ZeroFreedPages makes the update overwrite each page that it frees. Those pages then need room in the WAL.
+func (u *Update) ZeroFreedPages() error { return exec(u.ctx, u.tx, `PRAGMA secure_delete = ON`) }
+
+// Vacuum has the file rewritten after the commit, without its free pages and without any deleted byte. That needs a temporary file.
+func (u *Update) Vacuum() error {
+	u.vacuum = true
+	return nil
 }
 
 // statement returns a prepared statement. The end of the transaction closes it.

@@ -44,6 +44,8 @@
 // T12. Release in Postgres is one transaction. The table gets every acknowledged write, unless the operator accepts the loss. If the store
 // may have taken writes, the table is raised and compacted. So kine uses no revision again, and refuses every watch from before.
 //
+// T13. After Keeper.Erase has succeeded, a kept file and its WAL have only the values of live keys.
+//
 // # States at startup
 //
 // For SQLite, package statefile has the table. In Postgres the rows stay as they are, and these are the states:

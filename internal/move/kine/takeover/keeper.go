@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -35,7 +34,7 @@ const (
 )
 
 // Keeper keeps kine's SQLite file current while a server runs on the store beside it (T8 to T11). The caller must call Begin before it
-// serves clients, then Run, and Close when the store has stopped. Only Check and Observe are safe for concurrent use.
+// serves clients, then Run, and Close when the store has stopped. Only Check, Observe and Erase are safe for concurrent use.
 type Keeper struct {
 	file  tableAndStore
 	store *sqllog.Store
@@ -54,6 +53,9 @@ type Keeper struct {
 	// wanted is the position of the last change that is not routine. changed signals it, and has capacity 1.
 	wanted  atomic.Int64
 	changed chan struct{}
+	// erasures has the calls of Erase, each with a channel for its result.
+	erasures     chan chan<- error
+	shrinkFailed time.Time
 	// damage is set if the rows of the file are damaged, which its marks do not show.
 	damage atomic.Pointer[foundDamage]
 
@@ -70,7 +72,7 @@ type foundDamage struct {
 
 // NewKeeper returns a keeper for the file of Run, and for the store that Run has named.
 func NewKeeper(o Options, store *sqllog.Store) *Keeper {
-	k := &Keeper{store: store, changed: make(chan struct{}, 1)}
+	k := &Keeper{store: store, changed: make(chan struct{}, 1), erasures: make(chan chan<- error)}
 	k.file.Options, k.file.open = o, kinetable.OpenKept
 	return k
 }
@@ -81,6 +83,7 @@ type step int
 const (
 	first step = iota
 	later
+	erasing
 	last
 )
 
@@ -134,6 +137,9 @@ func (k *Keeper) Run(ctx context.Context) error {
 			if k.trouble.Load() != nil { // a failed update may have written much, so only the next check tries again
 				continue
 			}
+		case result := <-k.erasures:
+			result <- k.erase(ctx)
+			continue
 		case <-check:
 			if !k.isDue() {
 				continue
@@ -160,7 +166,7 @@ func (k *Keeper) Observe(u sqllog.Update) {
 // isDue reports whether a round has work that Observe does not ask for. It opens no file.
 func (k *Keeper) isDue() bool {
 	s, ix := &k.file, k.store.Durability().Index
-	unfinished := k.trouble.Load() != nil || k.damage.Load() != nil || s.record.Settled < s.record.Stamp.Serial
+	unfinished := k.trouble.Load() != nil || k.damage.Load() != nil || !s.record.Emptied
 	touched := statFile(s.File) != k.seen || s.statBeside() != k.seenBeside
 	lags := ix.End.Position != k.reached || ix.Rev != s.marks.Revision
 	return unfinished || touched || lags && time.Since(k.lastRound)+checkInterval > routineDelay
@@ -168,7 +174,7 @@ func (k *Keeper) isDue() bool {
 
 // statBeside changes if another program writes the file through SQLite, or if the store is removed.
 func (s *tableAndStore) statBeside() [2]fileState {
-	return [...]fileState{statFile(s.File + "-wal"), statFile(datadir.KineRecord.In(s.dataDir()))}
+	return [...]fileState{statFile(s.File + "-wal"), statFile(s.recordPath())}
 }
 
 // verify looks for damage in the rows that no update reads. It runs beside the rounds, so it may use only Keeper.damage.
@@ -212,7 +218,7 @@ func (k *Keeper) round(ctx context.Context, step step) error {
 	err := k.lockAndKeep(ctx, step)
 	k.seenBeside = s.statBeside()
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, errNotErased):
 		k.trouble.Store(nil)
 	case errors.Is(err, errNotOurs):
 		k.trouble.Store(new(s.putBack(statefile.Decide(s.facts))))
@@ -268,7 +274,10 @@ func (k *Keeper) lockAndKeep(ctx context.Context, step step) error {
 	if off := k.off(); off != kinetable.NotOff {
 		return k.keepOff(ctx, step, off)
 	}
-	return k.keep(ctx, step)
+	if err := k.keep(ctx, step); err != nil || step == last {
+		return err
+	}
+	return k.shrink(ctx, step)
 }
 
 // noteOwnWrites keeps the round's own update from counting as another program's. stamp is the one from before the round.

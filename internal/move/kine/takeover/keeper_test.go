@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -251,9 +252,16 @@ func whileRunning(t *testing.T, fn func(*served, kinetest.Database)) {
 	})
 }
 
+// updates returns how often the file has been updated.
+func updates(t *testing.T, d kinetest.Database) int {
+	n, err := strconv.Atoi(d.Query(t, "SELECT serial FROM keelson_file"))
+	assert.OK(t, err)
+	return n
+}
+
 func TestChangesReachTheFileWithinASecond(t *testing.T) {
 	whileRunning(t, func(s *served, d kinetest.Database) {
-		before := s.file.record.Stamp.Serial
+		before := updates(s.t, d)
 		for i := range 100 {
 			s.do(&pb.PutRequest{Key: fmt.Append(nil, i)})
 			synctest.Sleep(100 * time.Millisecond)
@@ -261,13 +269,13 @@ func TestChangesReachTheFileWithinASecond(t *testing.T) {
 		}
 		synctest.Sleep(time.Second)
 		assert.Equal(s.t, d.Query(s.t, "SELECT count(*) FROM kine"), "100")
-		assert.Equal(s.t, s.file.record.Stamp.Serial-before, 11)
+		assert.Equal(s.t, updates(s.t, d)-before, 11)
 
 		for _, request := range []any{&pb.AuthRoleAddRequest{Name: "r"}, &mvcc.Quota{Prefix: "/", Keys: 9}, &pb.DeleteRangeRequest{Key: []byte("1")}} {
-			before = s.file.record.Stamp.Serial
+			before = updates(s.t, d)
 			s.do(request)
 			synctest.Sleep(time.Second)
-			assert.Equal(s.t, s.file.record.Stamp.Serial, before+1)
+			assert.Equal(s.t, updates(s.t, d), before+1)
 		}
 	})
 }
@@ -275,15 +283,15 @@ func TestChangesReachTheFileWithinASecond(t *testing.T) {
 func TestHeartbeatsWaitAMinute(t *testing.T) {
 	whileRunning(t, func(s *served, d kinetest.Database) {
 		keys := []string{"/registry/leases/kube-system/a", "/registry/masterleases/a", "/registry/events/default/a", "compact_rev_key"}
-		before := s.file.record.Stamp.Serial
+		before := updates(s.t, d)
 		for i := range 180 {
 			s.do(&pb.LeaseGrantRequest{ID: int64(i + 1), TTL: 15}, &pb.PutRequest{Key: []byte(keys[i%len(keys)])})
 			s.do(&pb.CompactionRequest{Revision: s.store.Index().Rev})
 			synctest.Sleep(time.Second)
 		}
-		assert.Equal(s.t, s.file.record.Stamp.Serial-before, 3)
+		assert.Equal(s.t, updates(s.t, d)-before, 3)
 		synctest.Sleep(time.Minute)
-		assert.Equal(s.t, s.file.marks.Revision, s.store.Index().Rev)
+		assert.Equal(s.t, d.Query(s.t, "SELECT revision FROM keelson_file"), fmt.Sprint(s.store.Index().Rev))
 
 		quietSince := s.lastRound
 		synctest.Sleep(time.Hour)
@@ -306,6 +314,23 @@ func TestQuietKeeperNoticesOtherPrograms(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Erase must not wait for the next round, not even for an event.
+func TestEraseWhileRunning(t *testing.T) {
+	whileRunning(t, func(s *served, d kinetest.Database) {
+		event := []byte("/registry/events/default/a")
+		s.do(&pb.PutRequest{Key: event, Value: []byte("SECRET")})
+		synctest.Sleep(2 * time.Minute)
+		inDir(s.t, d, "grep -q SECRET state.db")
+		s.do(&pb.DeleteRangeRequest{Key: event})
+		assert.OK(s.t, s.Erase(s.t.Context()))
+		inDir(s.t, d, "! grep -q SECRET state.db state.db-wal")
+		assert.Equal(s.t, len(s.Check(s.t.Context())), 0)
+
+		inDir(s.t, d, "mv state.db moved")
+		assert.Fails(s.t, s.Erase(s.t.Context()), "no longer the store's")
+	})
 }
 
 func TestRunRepairsRows(t *testing.T) {

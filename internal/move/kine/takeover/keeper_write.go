@@ -77,6 +77,11 @@ func (k *Keeper) keep(ctx context.Context, step step) error {
 		if err := begin(); err != nil {
 			return err
 		}
+		if isKept && hasRoom(s.dataDir(), sizeOf(s.File)) { // on a full disk, deletes must still reach the file
+			if err := u.ZeroFreedPages(); err != nil {
+				return err
+			}
+		}
 		if written, err = mirror.Write(ctx, u, source, since); err != nil {
 			return err
 		}
