@@ -23,7 +23,7 @@ const (
 	flashStall  = 30 * time.Second
 )
 
-// Flash lists the load that counts the writes of an idle control plane at the device, and then stalls the device.
+// Flash lists the load that measures what a server costs under an idle control plane, with its writes at the device, and then stalls the device.
 // The argument is the path of the flash-bench binary (test/kube/cmd/flash-bench).
 func Flash(program string) []Load {
 	run := func(ctx context.Context, r *Run) (Figures, error) {
@@ -40,6 +40,8 @@ func Flash(program string) []Load {
 	return []Load{{Name: "flash", Timeout: MaxFlashTime + time.Hour, SideBySide: true, run: run, Measures: []Measure{
 		{"flash.bytes", "bytes written per day", Bytes},
 		{"flash.flushes", "flushes per day", Number},
+		{"flash.cpu", "CPU time per second", Seconds},
+		{"flash.wake-ups", "wake-ups per second", Number},
 		{"flash.stop-bytes", "bytes written by a clean shutdown", Bytes},
 		{"flash.stop-flushes", "flushes during a clean shutdown", Number},
 		{"flash.kube-apiserver", "kube-apiserver after a 30 s disk stall", Running},

@@ -260,12 +260,16 @@ func Tables(bin, self string) []Table {
 		},
 		{
 			Name: FlashKine, Marker: "bench-flash-kine", Servers: server.FlashKineSpecs(bin), Loads: load.Flash(filepath.Join(bin, "flash-bench")), Slow: true,
-			Floors: []Floor{{Measure: "flash.bytes", Of: server.KeelsonKine, Against: server.Kine, Factor: 1.0 / 3}},
-			Ours:   server.KeelsonKine, Reference: server.Kine, Check: load.CheckLoopDevices,
+			Floors: []Floor{
+				{Measure: "flash.cpu", Of: server.KeelsonKine, Against: server.Kine, Factor: 0.6},
+				{Measure: "flash.wake-ups", Of: server.KeelsonKine, Against: server.Kine, Factor: 0.6},
+				{Measure: "flash.bytes", Of: server.KeelsonKine, Against: server.Kine, Factor: 0.2},
+			},
+			Ours: server.KeelsonKine, Reference: server.Kine, Check: load.CheckLoopDevices,
 			Note: " Each server has an idle control plane, and ext4 on a loop device.",
 			Excerpt: Excerpt{
 				Servers:  []string{server.Kine, server.KeelsonKine, server.KeelsonKineRelaxed, server.KeelsonRelaxed},
-				Measures: []string{"flash.bytes", "flash.flushes", "flash.kube-controller-manager", "flash.kube-scheduler"},
+				Measures: []string{"flash.cpu", "flash.wake-ups", "flash.bytes", "flash.flushes", "flash.kube-controller-manager", "flash.kube-scheduler"},
 			},
 		},
 		{

@@ -50,3 +50,14 @@ func TestUsed(t *testing.T) {
 		t.Error("Used(-1) succeeded, want an error")
 	}
 }
+
+func TestWakeUps(t *testing.T) {
+	p := child.Run(t, exec.Command("/bin/sh", "-c", "while :; do sleep 0.01; done"))
+	await.Until(t, "ten wake-ups", func() bool {
+		n, err := WakeUps(p.Pid())
+		return err == nil && n >= 10
+	})
+	if _, err := WakeUps(-1); err == nil {
+		t.Error("WakeUps(-1) succeeded, want an error")
+	}
+}

@@ -3,6 +3,7 @@ package process
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -51,4 +52,21 @@ func Used(pid int) (Usage, error) {
 		}
 	}
 	return Usage{}, fmt.Errorf("bytes written by %d: no write_bytes", pid)
+}
+
+// WakeUps returns how often the present threads of a process have gone to sleep, and so how often they were woken.
+func WakeUps(pid int) (sum int64, _ error) {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid)) // the pattern is valid
+	for _, file := range threads {
+		status, _ := os.ReadFile(file) // a thread may have ended
+		_, rest, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")
+		var n int64
+		if _, err := fmt.Sscan(rest, &n); err == nil {
+			sum += n
+		}
+	}
+	if sum == 0 {
+		return 0, fmt.Errorf("wake-ups of %d: /proc has none", pid)
+	}
+	return sum, nil
 }

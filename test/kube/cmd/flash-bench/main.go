@@ -1,7 +1,8 @@
 // Command flash-bench measures how a storage server treats its disk under an idle Kubernetes control plane. It prints the figures as
 // JSON for test/bench, and needs root. Arguments after "--" go to the server.
 //
-// It counts the writes at the device for the time of -idle. Then it stalls the device, and reports which programs still run.
+// It counts the writes at the device, and the server's CPU time and wake-ups, for the time of -idle.
+// Then it stalls the device, and reports which programs still run.
 // Last, it counts the writes of a clean stop. Only the server's data is on the device, and no log.
 package main
 
@@ -24,6 +25,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/device"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kube/cluster"
+	"github.com/keelson-io/keelson/test/kube/process"
 )
 
 const (
@@ -131,10 +133,20 @@ func (b *bench) startControllers(ctx context.Context) error {
 }
 
 func (b *bench) measureIdle(ctx context.Context) error {
+	cpuBefore, wakeUpsBefore, err := b.serverUsage()
+	if err != nil {
+		return err
+	}
 	writes, err := b.disk.Count(func() error { return sleep(ctx, b.options.idle) })
 	if err != nil {
 		return err
 	}
+	cpu, wakeUps, err := b.serverUsage()
+	if err != nil {
+		return err
+	}
+	b.figures["cpu"] = (cpu - cpuBefore).Seconds() / b.options.idle.Seconds()
+	b.figures["wake-ups"] = math.Round(float64(wakeUps-wakeUpsBefore) / b.options.idle.Seconds())
 	if err := b.cluster.Exited(); err != nil {
 		return fmt.Errorf("before the stall: %w", err)
 	}
@@ -142,6 +154,14 @@ func (b *bench) measureIdle(ctx context.Context) error {
 	b.figures["bytes"] = float64(writes.Bytes) / days
 	b.figures["flushes"] = math.Round(float64(writes.Flushes) / days)
 	return nil
+}
+
+func (b *bench) serverUsage() (cpu time.Duration, wakeUps int64, _ error) {
+	used, err := process.Used(b.server.Pid())
+	if err == nil {
+		wakeUps, err = process.WakeUps(b.server.Pid())
+	}
+	return used.CPU, wakeUps, err
 }
 
 func (b *bench) measureStall(ctx context.Context) error {
