@@ -29,6 +29,8 @@ SERVERS := /(internal/(node|cluster|host|move|cli)|embed|migrate)(/|$$)
 test-race: test-race-engine test-race-slow test-race-servers ## Run all tests that use the race detector.
 test-race-cluster: tools ## Test internal/cluster under the race detector, without its slow tests.
 	TEST_QUICK=1 $(RACE) ./internal/cluster
+test-race-keeper: tools ## Test the takeover and the keeper of kine's file under the race detector, without their slow tests.
+	TEST_QUICK=1 $(RACE) ./internal/move/kine/takeover
 test-race-slow: tools ## Test internal/cluster under the race detector, with its slow tests.
 	$(RACE) ./internal/cluster
 test-race-servers: postgres ## Test the other packages that start whole servers under the race detector.
