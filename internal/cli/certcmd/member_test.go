@@ -339,5 +339,5 @@ func allMove(t *testing.T) {
 // A server in kine's place has no settings, and so cannot invite.
 func TestInviteNamesTheWayFromKine(t *testing.T) {
 	p := &command.Program{Stdout: new(strings.Builder), Stderr: new(strings.Builder)}
-	assert.Fails(t, MemberInvite.Run(t.Context(), p, []string{"--dir", t.TempDir()}), "keelson init --from: see docs/advanced/kine.md#grow")
+	assert.Fails(t, MemberInvite.Run(t.Context(), p, []string{"--dir", t.TempDir()}), "keelson init --from: see docs/advanced/kine.md#grow-to-three-machines")
 }
