@@ -141,7 +141,7 @@ var allowed = map[string]string{
 		internal/move/kine/kinetable internal/move/kine/mirror internal/move/kine/statefile server/config sqllog sqllog/mvcc sqllog/verify`,
 	"internal/move/kine/statefile": "",
 	"internal/move/kine/mirror":    "drivers internal/move/kine/kinetable sqllog/mvcc",
-	"internal/move/kine/inplace":   "internal/move/kine/takeover internal/node/instance internal/node/process internal/node/store server/config",
+	"internal/move/kine/inplace":   "internal/move/kine/takeover internal/node/instance internal/node/process internal/node/store server/config sqllog",
 	"internal/move/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/move/kine/kinetable
 		internal/move/kine/inplace internal/move/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
