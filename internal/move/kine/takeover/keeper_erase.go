@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
@@ -29,11 +31,14 @@ func (k *Keeper) Erase(ctx context.Context) error {
 }
 
 func (k *Keeper) erase(ctx context.Context) error {
-	if err := k.round(ctx, erasing); err != nil {
-		// The cause is not wrapped: a client would get etcd's text for it, which does not name the file.
-		return fmt.Errorf("erase deleted values from %s: %v", k.file.File, err)
+	err := k.round(ctx, erasing)
+	switch {
+	case err == nil:
+		return nil
+	case kinetable.IsFull(err), errors.Is(err, mounts.ErrReserve):
+		err = fmt.Errorf("%w: %w", drivers.ErrNoSpace, err) // keelson reclaim then advises to free space
 	}
-	return nil
+	return fmt.Errorf("erase deleted values from %s: %w", k.file.File, err)
 }
 
 // shrink rewrites an up-to-date file for Erase, or if most of it is free.
