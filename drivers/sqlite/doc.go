@@ -47,10 +47,10 @@
 // A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
 // SQ13. A scrub or a defragmentation does not let the list of free pages grow beyond √(128 MiB × the file's size).
-//
-// SQ14. After Defragment, the file has no value that was scrubbed before the call, except on a damaged page. Such a page is logged.
 // The size at their start counts, and Run releases the rest as the file shrinks.
 // The exceptions are a negative Options.FreePages, and the times when saves are delayed or fail.
+//
+// SQ14. After Defragment, the file has no value that was scrubbed before the call, except on a damaged page. Such a page is logged.
 //
 // # Concurrency
 //

@@ -47,6 +47,8 @@ func TestCopyPutBackAfterKine(t *testing.T) {
 			assert.Equal(t, names(t, c), "/r/a")
 			wantAbove(t, revision(t, c), seen)
 			wantCompacted(t, c, seen)
+			// A chown can look the same, so no copy of the store may pile up.
+			m.shell("test ! -e state.db.keelson-replaced-*")
 		})
 	}
 }

@@ -24,6 +24,8 @@ const (
 
 	// CatchUp adds to the file what it lacks.
 	CatchUp
+	// Raise is like CatchUp, but first raises the store's revision.
+	Raise
 	// Rewrite writes the file again.
 	Rewrite
 	// Replace sets the file aside, and writes a new one.
@@ -109,7 +111,7 @@ func besideOwnFile(f Facts) Decision {
 		return Decision{Refuse, "was replaced or written after Keelson's last update, so it may be a copy that lacks the store's last writes"}
 	case f.Overwritten && f.Record.Stopped && f.Continues():
 		// kine may have run on the file that the copy has replaced, and nothing shows which revisions it has used.
-		return Decision{Restore, "was replaced or written after Keelson stopped"}
+		return Decision{Raise, "may have been replaced after Keelson stopped"}
 	}
 	return Decision{Action: CatchUp}
 }

@@ -15,7 +15,7 @@ import (
 var (
 	kinds   = strings.Fields("missing empty damaged kines blocked retired dropped kept edited")
 	phases  = strings.Fields("unrecorded made claimed keeping off unreadable")
-	actions = strings.Fields("Refuse Begin Recover Reset TakeOver Restore CatchUp Rewrite Replace")
+	actions = strings.Fields("Refuse Begin Recover Reset TakeOver Restore CatchUp Raise Rewrite Replace")
 )
 
 // parseStamp reads "a7" or "a7/5".
@@ -88,14 +88,14 @@ func allFacts(t *testing.T) iter.Seq[Facts] {
 func TestRules(t *testing.T) {
 	for f := range allFacts(t) {
 		d := Decide(f)
-		overwrites := d.Action == CatchUp || d.Action == Rewrite
+		overwrites := d.Action == CatchUp || d.Action == Raise || d.Action == Rewrite
 		givesWay := !d.Action.Serves() && d.Action != Refuse
 		isBehind := f.Stamp.ID != f.Record.Stamp.ID || f.Stamp.Serial < f.Record.Stamp.Serial
 		for rule, broken := range map[string]bool{
 			"SF1: a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind && f.File != Empty,
 			"SF2: a store gives way in another place":   givesWay && f.Record.Phase == Keeping && f.Moved && isBehind,
 			"SF2: the wrong store gives way":            givesWay && f.Record.Phase != Keeping && f.Record.Phase != Made,
-			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind && !f.Overwritten,
+			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind,
 			"SF3: the file's writes are overwritten":    overwrites && (f.File == Kines || f.File == Edited || f.File == Kept && f.FileAhead),
 			"SF5: a store gives way to no data":         givesWay && slices.Contains([]Kind{Retired, Dropped, Damaged, Empty}, f.File),
 			"SF6: a restore is ignored":                 d.Action.Serves() && f.Record.Phase == Keeping && f.Overwritten && (f.File == Damaged || f.File == Kept && f.StoreAhead),

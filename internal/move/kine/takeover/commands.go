@@ -22,7 +22,7 @@ func (s *tableAndStore) acceptFile(ctx context.Context) error {
 		if d = statefile.Decide(s.facts); s.facts.Stamp == s.record.Stamp && d.Action.Serves() {
 			return nil
 		}
-	case err != nil, d.Action == statefile.CatchUp, d.Action == statefile.Rewrite:
+	case err != nil, d.Action == statefile.CatchUp, d.Action == statefile.Raise, d.Action == statefile.Rewrite:
 		return err
 	}
 	if err := s.checkKineStopped(ctx); err != nil {

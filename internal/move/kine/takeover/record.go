@@ -22,7 +22,7 @@ type record struct {
 	Writes int64
 	statefile.Record
 	Off kinetable.Off
-	// Revision is one that the store has reached.
+	// Revision is one that the store has reached, or must pass before it serves.
 	Revision int64
 	// File is kine's file as the last update has left it. It saves work, and tells this file from a copy with the same stamp.
 	File fileState
