@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -35,9 +36,15 @@ func stoppedWithKey(t *testing.T) (m *machine, revision int64) {
 // The copy hides kine's writes, but clients have seen their revisions.
 func TestCopyPutBackAfterKine(t *testing.T) {
 	t.Parallel()
-	for _, putBack := range []string{"cp copy state.db", "cp -p copy state.db", "mv copy state.db"} {
+	for _, putBack := range []string{"cp copy state.db", "cp -p copy state.db", "mv copy state.db", "cp copy state.db # beside Litestream"} {
 		t.Run(putBack, func(t *testing.T) {
 			m, _ := stoppedWithKey(t)
+			if strings.Contains(putBack, "Litestream") {
+				db := m.connect()
+				_, err := db.Exec("CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY)")
+				assert.OK(t, err, db.Close())
+				m.keelson().stop()
+			}
 			m.shell("cp -p state.db copy")
 			kine := m.kine()
 			seen := etcdtest.Create(t, kine.client(), "/r/kine", "v")

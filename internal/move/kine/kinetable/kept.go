@@ -144,7 +144,7 @@ func readMarks(ctx context.Context, q querier) (m Marks, err error) {
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'keelson_file'),
 		EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'kine'),
 		EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'index' AND tbl_name = 'kine'),
-		EXISTS (SELECT 1 FROM sqlite_master WHERE tbl_name NOT IN ('kine', 'sqlite_sequence') AND tbl_name NOT GLOB 'keelson_*')`).
+		EXISTS (SELECT 1 FROM sqlite_master WHERE tbl_name <> 'kine' AND tbl_name NOT GLOB 'sqlite_*' AND tbl_name NOT GLOB 'keelson_*')`).
 		Scan(&kept, &hasTable, &indexed, &m.Shared)
 	if err != nil || !kept {
 		return Marks{}, err

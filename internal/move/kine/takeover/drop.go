@@ -91,5 +91,8 @@ func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) (int6
 
 // errDropped refuses Release after Drop in SQLite.
 func (s *tableAndStore) errDropped() error {
+	if s.hasStore && s.marks.Off == kinetable.OffByVariable {
+		return fmt.Errorf("only the store has the keys at present. Start keelson kine without %s=off, and stop it. kine can then start on the file", FileVariable)
+	}
 	return fmt.Errorf("its rows were dropped, so kine would begin with an empty store. To go back to kine, make a new table: keelson migrate --from %s --to kine+sqlite:NEW.db --yes --renumber", condition.Command("dir:"+s.store.name()))
 }

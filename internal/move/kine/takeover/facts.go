@@ -164,8 +164,8 @@ func (s *tableAndStore) isOverwritten() bool {
 		return now.Modified != r.File.Modified // a failing disk leaves the time as it is
 	case storeIsCopy:
 		return false // the whole directory was copied, so the file's time means nothing
-	case !r.Emptied, s.marks.Shared, s.marks.Seen > 0, s.facts.Stamp != r.Stamp:
-		return false // a checkpoint may have written the file
+	case !r.Emptied, s.marks.Shared && !r.Stopped, s.marks.Seen > 0, s.facts.Stamp != r.Stamp:
+		return false // a checkpoint may have written the file. After a clean stop, a wrong guess costs only a raise
 	case now.Modified > r.File.Modified: // a power cut may set the time back
 		return true
 	}

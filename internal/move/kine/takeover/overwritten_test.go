@@ -18,7 +18,9 @@ import (
 // killedAfterDelete leaves a file with the keys /a and /b, its copies "plain" and "vacuumed", and a store that has deleted /b since.
 func killedAfterDelete(t *testing.T) kinetest.Database {
 	d := kinetest.File(t)
-	s := serve(t, d).put("/a", "/b")
+	s := serve(t, d)
+	d.Query(t, "ANALYZE") // SQLite's own tables do not show that another program writes the file
+	s.put("/a", "/b")
 	inDir(t, d, "cp state.db plain")
 	d.Query(t, "VACUUM INTO '"+filepath.Dir(d.File)+"/vacuumed'")
 	s.do(&pb.DeleteRangeRequest{Key: []byte("/b")})

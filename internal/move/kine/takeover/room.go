@@ -65,7 +65,7 @@ func (s *tableAndStore) explainFull(err error) error {
 	if !errors.Is(err, drivers.ErrNoSpace) && !kinetable.IsFull(err) {
 		return err
 	}
-	return s.errNoRoom(s.liveBytes, s.liveBytes)
+	return s.errNoRoom(s.liveBytes*8/5, s.liveBytes) // half of each page may stay empty
 }
 
 func (s *tableAndStore) errNoRoom(store, live int64) error {
