@@ -20,7 +20,7 @@ import (
 const (
 	rescueKeys, rescueValue = 20_000, 2000
 	// rescueRows make a file of 10 GB.
-	rescueRows = 5_600_000
+	rescueRows = 6_120_000
 	rescueFree = 200e6
 )
 
