@@ -298,8 +298,8 @@ func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 		s.Logger.Warn("the store lacks writes that kine's file has had, so the revision is raised, and all clients list again", "file_revision", s.marks.Revision)
 		known := max(ix.Rev, s.marks.Revision)
 		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Shown, known, s.Machine.Now()) - known, Above: s.marks.Revision}, 0)
-	case s.record.Revision > ix.Rev: // see statefile.Raise
-		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Suspected, s.record.Revision, s.Machine.Now()) - ix.Rev}, 0)
+	case s.record.MustRaise:
+		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Suspected, ix.Rev, s.Machine.Now()) - ix.Rev}, 0)
 	case s.marks.Seen > ix.Rev && s.marks.Seen < headroom.MaxKnown:
 		_, err = k.store.Do(ctx, &mvcc.Skip{To: s.marks.Seen}, 0)
 	}

@@ -22,7 +22,7 @@ type record struct {
 	Writes int64
 	statefile.Record
 	Off kinetable.Off
-	// Revision is one that the store has reached, or must pass before it serves.
+	// Revision is one that the store has reached.
 	Revision int64
 	// File is kine's file as the last update has left it. It saves work, and tells this file from a copy with the same stamp.
 	File fileState
@@ -30,7 +30,9 @@ type record struct {
 	// Release 0.6 has a salt and a counter in these 12 bytes. To each release, the other's values look like those of another file.
 	StoreID, FileID uint32
 	Emptied         bool
-	_               [3]byte
+	// MustRaise is set from the decision statefile.Raise until the next update, which comes after the raise.
+	MustRaise bool
+	_         [2]byte
 }
 
 const slotBytes, slots = 4096, 2

@@ -69,9 +69,9 @@ func (s *tableAndStore) serveStore(ctx context.Context, d statefile.Decision, mi
 	switch {
 	case d.Action == statefile.CatchUp:
 		return s.checkKineStopped(ctx)
-	case d.Action == statefile.Raise: // the Keeper passes the record's revision, also after a crash
+	case d.Action == statefile.Raise: // the Keeper raises it, also after a crash
 		s.Logger.Warn(s.File + " " + d.Why + ". It has the store's data, but the revision is raised, so that all clients list again")
-		s.record.Revision = max(s.record.Revision, s.marks.Top) + 1
+		s.record.MustRaise = true
 		return errors.Join(s.record.write(s.dataDir()), s.checkKineStopped(ctx))
 	case d.Action == statefile.Replace, s.facts.File == statefile.Missing:
 		s.warnUnnoted(s.writeAgain(ctx, d))

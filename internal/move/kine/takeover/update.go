@@ -35,7 +35,7 @@ func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) e
 	}
 	s.marks = kinetable.Marks{Header: header, Shared: s.marks.Shared}
 	r.Phase, r.Stamp.Serial, r.Off = statefile.Keeping, header.Serial, header.Off
-	r.Stopped = false
+	r.Stopped, r.MustRaise = false, false
 	r.Revision = max(r.Revision, header.Revision)
 	if header.Off != kinetable.NotOff {
 		r.Phase = statefile.Off
