@@ -43,7 +43,9 @@ func TestCopyPutBackAfterKine(t *testing.T) {
 				db := m.connect()
 				_, err := db.Exec("CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY)")
 				assert.OK(t, err, db.Close())
-				m.keelson().stop()
+				keelson := m.keelson()
+				keelson.await(ready)
+				keelson.stop()
 			}
 			m.shell("cp -p state.db copy")
 			kine := m.kine()
