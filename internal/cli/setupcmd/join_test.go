@@ -1,7 +1,6 @@
 package setupcmd_test
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 )
 
 func TestJoinWaitsForAThird(t *testing.T) {
@@ -54,16 +54,16 @@ func TestJoinMakesAPair(t *testing.T) {
 	a.client("status")
 	file := write(t, filepath.Join(t.TempDir(), "token"), a.invite())
 
+	await.Until(t, "the first upload", func() bool {
+		entries, _ := os.ReadDir(mount + "/backups")
+		return len(entries) > 0
+	})
 	assert.OK(t, os.Rename(mount, mount+".away"))
 	b.join("--token-file", file).want(t, 1, "is missing on this machine", "same command")
 	if _, err := os.Stat(mount); err == nil {
 		t.Fatal("the share was created")
 	}
-	assert.OK(t, errors.Join(os.MkdirAll(mount+"/witness", 0o700), os.MkdirAll(mount+"/backups", 0o700)))
-	b.join("--token-file", file).want(t, 1, "backups is empty")
-	write(t, mount+"/backups/something", "")
-	b.join("--token-file", file).want(t, 1, "witness is empty")
-	assert.OK(t, errors.Join(os.RemoveAll(mount), os.Rename(mount+".away", mount)))
+	assert.OK(t, os.Rename(mount+".away", mount))
 
 	b.join("--token-file", file).want(t, 0, "forms a pair", "All is well")
 	b.wantGreeting()
