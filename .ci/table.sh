@@ -42,6 +42,7 @@ obstacle() {
 	for need; do
 		why=
 		case $need in
+		quiet) ;; # .ci/run starts the suite after the others have ended
 		root) [ "$(id -u)" -eq 0 ] || why="root" ;;
 		loop) [ -e /dev/loop-control ] || why="loop devices" ;;
 		netns) { unshare --map-root-user --net --pid --fork true || unshare --net --pid --fork true; } 2>/dev/null || why="network namespaces" ;;

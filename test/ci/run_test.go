@@ -25,6 +25,19 @@ func TestRunCompilesFirst(t *testing.T) {
 	}
 }
 
+// TestQuietSuiteRunsLast checks that a quiet suite waits for the end of the others, although it comes first and a lane is free.
+func TestQuietSuiteRunsLast(t *testing.T) {
+	r := newRepository(t)
+	r.commit(0, map[string]string{
+		".ci/suites": "test-a | always | 1 | 2 | quiet |\n a\ntest-slow | rotation | 1 | 1 | |\n b\n",
+		"Makefile":   makefile + "test-slow:\n\t@sleep 0.5; echo $@ >>calls\n",
+	})
+	r.must(".ci/run")
+	if got, want := r.must("grep ^test- calls | cut -d' ' -f1"), "test-slow\ntest-a\ntest-a\n"; got != want {
+		t.Errorf("the suites ended in the order %q, want %q", got, want)
+	}
+}
+
 // TestRunReportsFailure checks that any failed step fails the run, and that the summary names it.
 func TestRunReportsFailure(t *testing.T) {
 	r := newRepository(t)
