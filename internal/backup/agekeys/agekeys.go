@@ -15,8 +15,8 @@ import (
 	"unicode"
 
 	"filippo.io/age"
-	encoding "golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+
+	"github.com/keelson-io/keelson/internal/base/text"
 )
 
 const (
@@ -25,16 +25,14 @@ const (
 	// maxFile limits the size of an identity file.
 	maxFile = 1 << 20
 
-	secretPrefix = "AGE-SECRET-KEY-"
-	pluginPrefix = "AGE-PLUGIN-"
-	makeKey      = "make a key with age-keygen"
+	makeKey = "make a key with age-keygen"
 )
 
 // secret matches the start of a secret key, but not a file name such as age-secret-key-1.txt.
 var secret = regexp.MustCompile(`(?i)AGE-(SECRET-KEY|PLUGIN)-[\w-]*?1[a-z0-9]{20}|(?-i:PRIVATE KEY-----)`)
 
-// HasSecret reports whether text contains a secret key of age, of one of its plugins, or of SSH.
-func HasSecret(text string) bool { return secret.MatchString(text) }
+// HasSecret reports whether s contains a secret key of age, of one of its plugins, or of SSH.
+func HasSecret(s string) bool { return secret.MatchString(s) }
 
 // Recipients parses the values of --backup-recipient. A value may have several keys, separated by commas or white space, and lines
 // that begin with #. A value without a key is an error: an unset shell variable must not turn the encryption off.
@@ -74,7 +72,7 @@ func parseRecipients(values []string) (recipients []age.Recipient, err error) {
 
 // words returns the keys in a value.
 func words(value string) (keys []string) {
-	for line := range strings.Lines(strings.TrimPrefix(value, "\ufeff")) {
+	for line := range strings.Lines(text.Decode([]byte(value))) {
 		if !strings.HasPrefix(strings.TrimSpace(line), "#") {
 			keys = append(keys, strings.FieldsFunc(line, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })...)
 		}
@@ -125,8 +123,8 @@ func checkTogether(recipients []age.Recipient) error {
 	return err
 }
 
-// Identities reads the secret keys in the file of --backup-identity-file. The file is as age-keygen writes it, or as an editor saves it:
-// with a byte order mark, in UTF-16, with any line ends, or indented. It may be a pipe. Identities returns nil if file is "".
+// Identities reads the secret keys in the file of --backup-identity-file. The file is as age-keygen writes it, and may have a byte order mark.
+// It may be a pipe. Identities returns nil if file is "".
 func Identities(file string) ([]age.Identity, error) {
 	if file == "" {
 		return nil, nil
@@ -175,52 +173,14 @@ func CheckPath(file string) error {
 }
 
 // ParseIdentities is like Identities, for the content of a file.
-func ParseIdentities(data []byte) (identities []age.Identity, err error) {
+func ParseIdentities(data []byte) ([]age.Identity, error) {
 	if len(data) > maxFile {
 		return nil, errors.New("the file is larger than 1 MiB: give the file that age-keygen wrote")
 	}
-	if data, _, err = transform.Bytes(encoding.BOMOverride(transform.Nop), data); err != nil {
-		return nil, err
-	}
-	// Dropping the zero bytes decodes keys in UTF-16 without a byte order mark. Files that were joined have marks in the middle.
-	text := strings.NewReplacer("\x00", "", "\ufeff", "", "\r\n", "\n", "\r", "\n").Replace(string(data))
-	switch {
-	case strings.HasPrefix(text, "age-encryption.org/"), strings.Contains(text, "-----BEGIN AGE ENCRYPTED FILE-----"):
-		return nil, errors.New("the file is encrypted, as with a passphrase: decrypt it with age -d, for example --backup-identity-file <(age -d FILE)")
-	case strings.Contains(text, "PRIVATE KEY-----"):
-		return nil, errors.New("keys of SSH and TLS are not supported: give the file that age-keygen wrote")
-	}
-	for i, line := range strings.Split(text, "\n") {
-		line, _, _ = strings.Cut(line, "#")
-		for key := range strings.FieldsSeq(line) {
-			identity, err := parseIdentity(key)
-			if err != nil {
-				return nil, fmt.Errorf("line %d %w", i+1, err)
-			}
-			identities = append(identities, identity)
-		}
-	}
-	if len(identities) == 0 {
-		return nil, errors.New("the file has no secret key: give the file that age-keygen wrote")
+	identities, err := age.ParseIdentities(strings.NewReader(text.Decode(data)))
+	if err != nil {
+		return nil, fmt.Errorf("%w: expected a file as age-keygen writes it, with each secret key, AGE-SECRET-KEY-…, on a line without spaces. "+
+			"Keys of SSH and of plugins are not supported. If the file has a passphrase, give <(age -d FILE)", err)
 	}
 	return identities, nil
-}
-
-// parseIdentity parses one secret key. Its error continues a sentence that begins with the line's number.
-func parseIdentity(key string) (age.Identity, error) {
-	if identity, err := age.ParseX25519Identity(key); err == nil {
-		return identity, nil
-	}
-	if identity, err := age.ParseHybridIdentity(key); err == nil {
-		return identity, nil
-	}
-	switch {
-	case strings.HasPrefix(key, secretPrefix):
-		return nil, errors.New("has a secret key that is mistyped or incomplete")
-	case strings.HasPrefix(key, pluginPrefix):
-		return nil, errors.New("has a key for a plugin of age, which is not supported: give the file that age-keygen wrote")
-	case strings.HasPrefix(key, "age1"):
-		return nil, errors.New("has a public key: give the file with the secret key, " + secretPrefix + "…")
-	}
-	return nil, errors.New("is neither a comment nor a secret key, " + secretPrefix + "…: give the file that age-keygen wrote")
 }

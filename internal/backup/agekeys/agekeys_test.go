@@ -92,31 +92,26 @@ func TestIdentities(t *testing.T) {
 		return Identities(file)
 	}
 	text := "# created: 2026-11-26T02:00:00Z\n# public key: " + public + "\n" + secret + "\n" + pqSecret + "\n"
-	utf16 := func(order encoding.Endianness, mark encoding.BOMPolicy) string {
-		return must(encoding.UTF16(order, mark).NewEncoder().String(text))
+	utf16 := func(order encoding.Endianness) string {
+		return must(encoding.UTF16(order, encoding.UseBOM).NewEncoder().String(text))
 	}
 	for name, saved := range map[string]string{
-		"as written": text, "no last line end": strings.TrimSpace(text), "BOM": "\ufeff" + text, "joined": secret + "\n\ufeff" + pqSecret,
-		"CRLF": strings.ReplaceAll(text, "\n", "\r\n"), "CR": strings.ReplaceAll(text, "\n", "\r"),
-		"indented": strings.ReplaceAll(text, "\n", " \n\n\t"), "Latin-1": "# cl\xe9\n" + text,
-		"UTF-16LE": utf16(encoding.LittleEndian, encoding.UseBOM), "UTF-16BE": utf16(encoding.BigEndian, encoding.UseBOM),
-		"UTF-16 without a mark": utf16(encoding.LittleEndian, encoding.IgnoreBOM),
+		"as written": text, "no last line end": strings.TrimSpace(text), "BOM": "\ufeff" + text,
+		"CRLF": strings.ReplaceAll(text, "\n", "\r\n"), "Latin-1": "# cl\xe9\n" + text,
+		"UTF-16LE": utf16(encoding.LittleEndian), "UTF-16BE": utf16(encoding.BigEndian),
 	} {
 		if got, err := read(saved); err != nil || fmt.Sprint(got) != fmt.Sprint([]string{secret, pqSecret}) {
 			t.Errorf("%s: got %d keys and error %v, want both keys", name, len(got), err)
 		}
 	}
 	for saved, says := range map[string]string{
-		"":                                      "no secret key",
-		"# " + secret:                           "no secret key",
-		"\n" + public:                           "line 2 has a public key",
-		secret[:len(secret)-1]:                  "line 1 has a secret key that is mistyped",
-		"key=" + secret:                         "line 1 is neither",
-		"AGE-PLUGIN-YUBIKEY-1QQQQ":              "plugin",
-		"-----BEGIN OPENSSH PRIVATE KEY-----\n": "SSH",
-		"-----BEGIN AGE ENCRYPTED FILE-----\n":  "passphrase",
-		"age-encryption.org/v1\n-> scrypt":      "passphrase",
-		text + strings.Repeat("\n", maxFile):    "larger than 1 MiB",
+		"":                                   "no identities",
+		"\n" + public:                        "line 2: unknown identity type",
+		secret[:len(secret)-1]:               "line 1: malformed secret key",
+		secret + " ":                         "without spaces",
+		"key=" + secret:                      "line 1",
+		"age-encryption.org/v1\n-> scrypt":   "passphrase",
+		text + strings.Repeat("\n", maxFile): "larger than 1 MiB",
 	} {
 		_, err := read(saved)
 		wantRefusal(t, err, says, secret)

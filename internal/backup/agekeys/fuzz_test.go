@@ -9,7 +9,7 @@ import (
 	"filippo.io/age"
 )
 
-// FuzzKeys compares the parsers with age's own, which accept less. An error must not quote a key.
+// FuzzKeys checks that no error quotes a key, and that no secret key passes for a public one.
 func FuzzKeys(f *testing.F) {
 	//lint:ignore SA1019 users keep their X25519 keys
 	identity, err := age.GenerateX25519Identity()
@@ -25,11 +25,6 @@ func FuzzKeys(f *testing.F) {
 		identities, err := ParseIdentities([]byte(text))
 		if (len(identities) == 0) == (err == nil) || err != nil && key.MatchString(err.Error()) {
 			t.Errorf("got %d identities and error %v", len(identities), err)
-		}
-		// A lone carriage return ends a comment here, but not for age.
-		plain := !strings.Contains(strings.ReplaceAll(text, "\r\n", "\n"), "\r")
-		if want, refused := age.ParseIdentities(strings.NewReader(text)); refused == nil && err == nil && plain && fmt.Sprint(identities) != fmt.Sprint(want) {
-			t.Errorf("got the identities %v, want %v", identities, want)
 		}
 		recipients, err := Recipients([]string{text})
 		if err == nil && (len(recipients) == 0 || HasSecret(text)) || err != nil && key.MatchString(err.Error()) {

@@ -9,8 +9,7 @@ import (
 	"os"
 	"strings"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+	"github.com/keelson-io/keelson/internal/base/text"
 )
 
 const maxFile = 1 << 20
@@ -30,6 +29,5 @@ func Read(path string) (string, error) {
 	if len(data) > maxFile {
 		return "", fmt.Errorf("%s is larger than 1 MiB: name a file that has only the password", path)
 	}
-	data, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), data)
-	return strings.TrimRight(string(data), "\r\n"), err
+	return strings.TrimRight(text.Decode(data), "\r\n"), nil
 }

@@ -57,7 +57,7 @@ func FuzzFile(f *testing.F) {
 			return
 		}
 		wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
-		for _, saved := range []string{wide, "\ufeff" + strings.ReplaceAll(text, "\n", " \r\n\t")} {
+		for _, saved := range []string{wide, "\ufeff" + text} {
 			if got := blocksOf(saved); !reflect.DeepEqual(got, want) {
 				t.Errorf("%q has %d blocks, want the %d of %q", saved, len(got), len(want), text)
 			}

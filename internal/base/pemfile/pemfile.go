@@ -5,22 +5,23 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/binary"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/keelson-io/keelson/internal/base/text"
 )
 
 var (
 	// ErrEncrypted means that a key needs a password. The server has no flag for such a password.
 	ErrEncrypted = errors.New("the key is encrypted")
-	// ErrDamaged means that a block is truncated or is not valid base64. The file may be half written.
-	ErrDamaged = errors.New("a PEM block is cut off, damaged, or has lost its line breaks")
+	// ErrDamaged means that a block is truncated or is not valid PEM. The file may be half written.
+	ErrDamaged = errors.New("a PEM block is cut off, damaged, indented, or has lost a line break")
 )
 
 // File is a PEM file as it was when it was read.
@@ -35,6 +36,12 @@ type File struct {
 // derSequence is the first byte of every certificate, key and revocation list in DER.
 const derSequence = 0x30
 
+// The markers around a block. They also match where pem.Decode would overlook them: after spaces or a lone carriage return.
+var (
+	beginMarker = regexp.MustCompile(`(^|[\r\n])[ \t]*-----BEGIN `)
+	endMarker   = regexp.MustCompile(`(^|[\r\n])[ \t]*-----END `)
+)
+
 // Read reads a file. It refuses one that is readable only in part, because the rest may revoke a client or vouch for one.
 // The methods of File check whether the content is of the right kind.
 func Read(path string) (*File, error) { return ReadAs(path, path) }
@@ -46,12 +53,12 @@ func ReadAs(path, name string) (*File, error) {
 		return nil, err
 	}
 	f := &File{path: name, sum: sha256.Sum256(data)}
-	text := normalize(data)
-	f.empty = len(text) == 0
+	content := strings.TrimRight(text.Decode(data), " \t\r\n")
+	f.empty = content == ""
 	if bytes.HasPrefix(data, []byte{derSequence}) && !utf8.Valid(data) {
 		f.raw = data
 	}
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+	for block, rest := pem.Decode([]byte(content)); block != nil; block, rest = pem.Decode(rest) {
 		f.blocks = append(f.blocks, block)
 		if isCertificate(block) {
 			der, _ := splitTrust(block, x509.ExtKeyUsageAny)
@@ -61,36 +68,13 @@ func ReadAs(path, name string) (*File, error) {
 		}
 	}
 	// pem.Decode skips a damaged block. It leaves a marker without a block, or the start of a marker at the end of the file.
-	begin, end := []byte("\n-----BEGIN "), []byte("\n-----END ")
-	cutInMarker := !f.empty && f.raw == nil && bytes.HasPrefix(begin, text[bytes.LastIndexByte(text, '\n'):])
-	if cutInMarker || max(bytes.Count(text, begin), bytes.Count(text, end)) > len(f.blocks) {
+	markers := max(len(beginMarker.FindAllString(content, -1)), len(endMarker.FindAllString(content, -1)))
+	lastLine := content[strings.LastIndexByte(content, '\n')+1:]
+	cutInMarker := !f.empty && f.raw == nil && strings.HasPrefix("-----BEGIN ", lastLine)
+	if cutInMarker || markers > len(f.blocks) {
 		return nil, fmt.Errorf("%s: %w", name, ErrDamaged)
 	}
 	return f, nil
-}
-
-// normalize converts data to UTF-8 without a byte-order mark. In the result, each line is trimmed and starts with a newline.
-func normalize(data []byte) []byte {
-	for mark, order := range map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian} {
-		if rest, ok := bytes.CutPrefix(data, []byte(mark)); ok {
-			var units []uint16
-			for pair := range slices.Chunk(rest[:len(rest)/2*2], 2) {
-				units = append(units, order.Uint16(pair))
-			}
-			data = []byte(string(utf16.Decode(units)))
-			break
-		}
-	}
-	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
-	// Split a line that has both an END marker and a BEGIN marker. Concatenated files may have such lines.
-	data = bytes.ReplaceAll(data, []byte("----------BEGIN "), []byte("-----\n-----BEGIN "))
-	var text []byte
-	for line := range bytes.FieldsFuncSeq(data, func(r rune) bool { return r == '\n' || r == '\r' }) {
-		if line = bytes.TrimSpace(line); len(line) > 0 {
-			text = append(append(text, '\n'), line...)
-		}
-	}
-	return text
 }
 
 // Same reports whether both files had the same content when they were read. Both may be nil.

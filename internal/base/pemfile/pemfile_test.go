@@ -33,11 +33,9 @@ func forms(t *testing.T, data []byte) map[string][]byte {
 	return map[string][]byte{
 		"as it is":              data,
 		"Windows line ends":     lines("\r\n"),
-		"old Mac line ends":     lines("\r"),
 		"blanks at line ends":   lines("  \n"),
 		"empty lines":           lines("\n\n"),
 		"no last line end":      bytes.TrimSpace(data),
-		"indented, as in YAML":  []byte("  " + string(lines("\n  "))),
 		"a byte-order mark":     append([]byte("\ufeff"), data...),
 		"UTF-16, little endian": wide(func(u uint16) []byte { return []byte{byte(u), byte(u >> 8)} }),
 		"UTF-16, big endian":    wide(func(u uint16) []byte { return []byte{byte(u >> 8), byte(u)} }),
@@ -95,7 +93,6 @@ func TestAuthorities(t *testing.T) {
 	}
 	for what, data := range map[string][]byte{
 		"one twice":                  slices.Concat(one, one, two),
-		"joined without a line end":  slices.Concat(bytes.TrimSpace(one), two),
 		"X509 CERTIFICATE":           slices.Concat(block("X509 CERTIFICATE", a.Raw), two),
 		"TRUSTED, without data":      slices.Concat(block("TRUSTED CERTIFICATE", a.Raw), two),
 		"a revocation list and keys": slices.Concat(one, block("X509 CRL", []byte{1}), block("DH PARAMETERS", []byte{1}), block("PRIVATE KEY", []byte{1}), two),
@@ -111,6 +108,8 @@ func TestPartOfAFileIsRefused(t *testing.T) {
 	ca := testcert.Root("a")
 	cert, list := ca.PEM(), ca.RevocationList(ca.Client("1").Certificate)
 	files := []string{cert[40:] + cert, cert + string(block("CERTIFICATE", []byte{0x30, 0})), list + strings.Replace(list, "\nM", "\n?", 1)}
+	// pem.Decode skips these without a word.
+	files = append(files, cert+strings.TrimSpace(cert)+cert, cert+"  "+strings.ReplaceAll(cert, "\n", "\n  "), cert+strings.ReplaceAll("name\n"+cert, "\n", "\r"))
 	for _, whole := range []string{cert, list} {
 		for n := 1; n < len(strings.TrimSpace(whole)); n++ {
 			files = append(files, whole+whole[:n])

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/base/text"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
@@ -122,24 +123,24 @@ func (c *joinCommand) sizeFor(machines int) int {
 }
 
 func (c *joinCommand) readToken(p *command.Program, args []string) (_ trust.Token, err error) {
-	var text []byte
+	var data []byte
 	switch {
 	case len(args) == 1 == (c.tokenFile != ""):
 		return trust.Token{}, command.UsageError("give either the TOKEN or --token-file. keelson member invite prints a token on a member")
 	case len(args) == 1:
-		text = []byte(args[0])
+		data = []byte(args[0])
 	case c.tokenFile == "-":
-		text, err = io.ReadAll(io.LimitReader(p.Stdin, trust.MaxTokenText+1))
+		data, err = io.ReadAll(io.LimitReader(p.Stdin, trust.MaxTokenText+1))
 	default:
 		if _, err := os.Stat(c.tokenFile); err != nil && strings.Contains(c.tokenFile, "keelson1") { // the next error would show it
 			return trust.Token{}, command.UsageError("--token-file names a file: give the token itself without that flag")
 		}
-		text, err = readLimited(c.tokenFile, trust.MaxTokenText)
+		data, err = readLimited(c.tokenFile, trust.MaxTokenText)
 	}
 	if err != nil {
 		return trust.Token{}, fmt.Errorf("--token-file: %w", err)
 	}
-	return trust.ParseToken(string(text))
+	return trust.ParseToken(text.Decode(data))
 }
 
 // plan makes the part of the file that the flags decide, and compares it with that of an earlier run.

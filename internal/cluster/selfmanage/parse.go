@@ -12,6 +12,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/keelson-io/keelson/internal/base/text"
 )
 
 // maxItem limits the bytes of one name=URL.
@@ -24,9 +26,9 @@ var (
 
 // ParsePeers parses the value of --peers: items of the form name=URL, separated by commas or white space. It keeps their order.
 // A URL without a name takes the first label of its host. The result has 1 to MaxSize peers.
-func ParsePeers(text string) (Peers, error) {
-	text = aroundEquals.ReplaceAllString(strings.TrimPrefix(text, "\ufeff"), "=")
-	items := strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+func ParsePeers(list string) (Peers, error) {
+	list = aroundEquals.ReplaceAllString(text.Decode([]byte(list)), "=")
+	items := strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 	switch {
 	case len(items) == 0:
 		return nil, errors.New("the list is empty: give each server as name=URL, such as a=https://a.example:2380")

@@ -54,13 +54,13 @@ func (t Token) Encode() string {
 
 var errDamagedToken = errors.New("the token is cut off or mistyped: copy the whole line that keelson member invite has printed")
 
-// ParseToken finds a token in a text, such as the pasted line "keelson join TOKEN" or the content of a file. It accepts either case,
-// wrapped lines and UTF-16. No error quotes the text.
+// ParseToken finds a token in a text, such as the pasted line "keelson join TOKEN" or the content of a file. It accepts either case
+// and wrapped lines. No error quotes the text.
 func ParseToken(text string) (Token, error) {
 	if len(text) > MaxTokenText {
 		return Token{}, fmt.Errorf("the text has more than %d bytes, so it is no token", MaxTokenText)
 	}
-	text = strings.ToLower(strings.ReplaceAll(text, "\x00", "")) // UTF-16 has a zero byte beside each of our characters
+	text = strings.ToLower(text)
 	found := tokenStart.FindAllStringSubmatchIndex(text, -1)
 	switch {
 	case len(found) == 0:

@@ -20,7 +20,6 @@ func savedTokens() []string {
 	text := sampleToken.Encode()
 	return []string{
 		text, "keelson join " + text + "\n", "\ufeff" + text + "\r\n\r\n", strings.ToUpper(text), `'` + text + `'`, `{"token": "` + text + `"}`,
-		"\xff\xfe" + strings.Join(strings.Split(text+"\r\n", ""), "\x00") + "\x00",
 		text[:60] + "\r\n  " + text[60:], text[:60] + "\\\n" + text[60:],
 		"root@keelson1:~# sudo keelson join " + text + " --name b\n", text + "\n" + text,
 	}
