@@ -69,10 +69,10 @@ func TestAtSnapshot(t *testing.T) {
 	t.Setenv("TMPDIR", tmp)
 	environ := []string{
 		"ETCD_DATA_DIR=" + server + "/data", "ETCD_LISTEN_CLIENT_URLS=unix://" + server + "/socket", "ETCD_CERT_FILE=" + server + "/missing",
-		"KEELSON_BACKUP_DIR=" + server + "/backups", "KEELSON_BACKUP_CONTINUOUS=1s", "KEELSON_BACKUP_SCHEDULE=* * * * *",
+		"KEELSON_BACKUP_TO=" + server + "/backups", "KEELSON_BACKUP_CONTINUOUS=1s", "KEELSON_BACKUP_SCHEDULE=* * * * *",
 	}
 	for moment, want := range map[string]string{"latest": "key0000 key0001 key0002", "3": "key0000 key0001"} {
-		guide, flags, stop := startAt(t, environ, moment, "--snapshot", file)
+		guide, flags, stop := startAt(t, environ, moment, "--from", file)
 		if got := keysAt(t, flags); got != want {
 			t.Errorf("at %s: got %q, want %q", moment, got, want)
 		}
@@ -114,7 +114,7 @@ func TestAtBackup(t *testing.T) {
 	}
 	before := namesBelow(t, place)
 
-	guide, flags, stop := startAt(t, nil, "2", "--backup-dir", place)
+	guide, flags, stop := startAt(t, nil, "2", "--from", place)
 	if got := keysAt(t, flags); got != "a" || !strings.HasPrefix(guide, "Serving revision 2 (") {
 		t.Errorf("got the keys %q, and the guide\n%s", got, guide)
 	}
@@ -124,7 +124,7 @@ func TestAtBackup(t *testing.T) {
 	}
 	stop()
 
-	_, flags, stop = startAt(t, nil, "--backup-dir", place, "--listen-client-urls=http://127.0.0.1:0")
+	_, flags, stop = startAt(t, nil, "--from", place, "--listen-client-urls=http://127.0.0.1:0")
 	if got := run(t, nil, "get", "a", flags[0]); got.code != 1 || flags[1] != "--user=USER" {
 		t.Errorf("without a login: got %+v; the flags are %v", got, flags)
 	}
@@ -133,7 +133,7 @@ func TestAtBackup(t *testing.T) {
 	}
 	stop()
 
-	if got := run(t, nil, "at", "9", "--backup-dir", place); got.code != 1 || !strings.Contains(got.stderr, "nearest whole moment is revision 3") {
+	if got := run(t, nil, "at", "9", "--from", place); got.code != 1 || !strings.Contains(got.stderr, "nearest whole moment is revision 3") {
 		t.Errorf("a missing moment: got %+v", got)
 	}
 	if !slices.Equal(namesBelow(t, place), before) {
@@ -143,7 +143,7 @@ func TestAtBackup(t *testing.T) {
 
 func TestAtWithClientCertificates(t *testing.T) {
 	cert, _ := nodetest.CertificateOf(t, "ann")
-	_, flags, _ := startAt(t, nil, "--snapshot", snapshotFile(t, 1, plain()), "--listen-client-urls=https://127.0.0.1:0",
+	_, flags, _ := startAt(t, nil, "--from", snapshotFile(t, 1, plain()), "--listen-client-urls=https://127.0.0.1:0",
 		"--cert-file", cert, "--key-file", cert, "--trusted-ca-file", cert)
 	flags = strings.Fields(regexp.MustCompile(`[A-Z]+_FILE`).ReplaceAllLiteralString(strings.Join(flags, " "), cert))
 	if got := keysAt(t, flags); got != "key0000" {
@@ -164,17 +164,15 @@ func TestAtRefuses(t *testing.T) {
 		{"2h", 2, "name the backup"},
 		{"FILE", 2, "give it as --from"},
 		{".", 2, "give it as --from"},
-		{"soon --snapshot FILE", 2, "is not a moment"},
-		{"yesterday 14:02 --snapshot FILE", 2, "a snapshot has no times"},
-		{"5 --snapshot FILE", 1, "give one from 1 to 4"},
-		{"--snapshot FILE --backup-dir d", 2, "give only one"},
-		{"--snapshot= --backup-dir d", 2, "must not be empty"},
-		{"--backup-dir d --skip-hash-check", 2, "is for a snapshot"},
-		{"--snapshot FILE --trusted-ca-file c --listen-client-urls http://127.0.0.1:0", 2, "--trusted-ca-file would have no effect"},
-		{"--snapshot FILE --auto-tls --client-crl-file c --listen-client-urls https://127.0.0.1:0", 2, "give --trusted-ca-file too"},
-		{"--snapshot FILE --listen-client-urls https://127.0.0.1:0", 2, "--cert-file"},
-		{"--snapshot FILE --listen-client-urls http://192.0.2.1:0", 1, "other machines could read everything"},
-		{"--snapshot FILE --quota-backend-bytes 0", 2, "must be above 0"},
+		{"soon --from FILE", 2, "is not a moment"},
+		{"yesterday 14:02 --from FILE", 2, "a snapshot has no times"},
+		{"5 --from FILE", 1, "give one from 1 to 4"},
+		{"--from=", 2, "must not be empty"},
+		{"--from FILE --trusted-ca-file c --listen-client-urls http://127.0.0.1:0", 2, "--trusted-ca-file would have no effect"},
+		{"--from FILE --auto-tls --client-crl-file c --listen-client-urls https://127.0.0.1:0", 2, "give --trusted-ca-file too"},
+		{"--from FILE --listen-client-urls https://127.0.0.1:0", 2, "--cert-file"},
+		{"--from FILE --listen-client-urls http://192.0.2.1:0", 1, "other machines could read everything"},
+		{"--from FILE --quota-backend-bytes 0", 2, "must be above 0"},
 	} {
 		got := run(t, nil, strings.Fields("at "+strings.ReplaceAll(c.args, "FILE", file))...)
 		if got.code != c.code || !strings.Contains(got.stderr, c.says) || got.stdout != "" {
@@ -187,7 +185,7 @@ func TestAtRefuses(t *testing.T) {
 func TestAtEndsAtHangup(t *testing.T) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // the tests may run under nohup
 	defer signal.Reset(syscall.SIGHUP)
-	_, flags, _ := startAt(t, nil, "--snapshot", snapshotFile(t, 3, plain()))
+	_, flags, _ := startAt(t, nil, "--from", snapshotFile(t, 3, plain()))
 	dir := filepath.Dir(strings.TrimPrefix(flags[0], "--endpoints=unix://"))
 	_, err := os.Stat(dir)
 	assert.OK(t, err)

@@ -19,7 +19,7 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 	t.Parallel()
 	place := t.TempDir()
 	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
-	line := "backup --backup-keep 1 --backup-dir " + place + " --endpoints " + c.Endpoints()[0]
+	line := "backup --backup-keep 1 --backup-to " + place + " --endpoints " + c.Endpoints()[0]
 	mustRun(t, nil, line)
 	lost := nt.Must[[]backup.Backup](t)(backup.NewReadDir(place).List(t.Context()))[0]
 	for range 2 {
@@ -35,8 +35,8 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 		}
 		etcdtest.Create(t, c, fmt.Sprint(i), "v")
 	}
-	assert.Equal(t, strings.Count(run(t, nil, "backup", "list", "--backup-dir", place).stdout, ", buried\n"), 2)
-	assert.Equal(t, run(t, nil, "backup", "accept", "--backup-dir", place, "--snapshot", "other.db").code, 1)
+	assert.Equal(t, strings.Count(run(t, nil, "backup", "list", "--from", place).stdout, ", buried\n"), 2)
+	assert.Equal(t, run(t, nil, "backup", "accept", "--from", place, "--snapshot", "other.db").code, 1)
 	mustRun(t, nil, remedy)
 	mustRun(t, nil, line)
 	assert.Equal(t, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 2) // a snapshot and its lineage
@@ -46,7 +46,7 @@ func TestBackupCommandKeepsEncryption(t *testing.T) {
 	t.Parallel()
 	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
 	recipient, _ := agetest.Key(t)
-	line := "backup --backup-dir " + t.TempDir() + " --endpoints " + c.Endpoints()[0]
+	line := "backup --backup-to " + t.TempDir() + " --endpoints " + c.Endpoints()[0]
 	mustRun(t, nil, line+" --backup-recipient "+recipient)
 	if got := run(t, nil, strings.Fields(line)...); got.code != 1 || !strings.Contains(got.stderr, "--backup-unencrypted") {
 		t.Fatalf("a backup without the key: %+v", got)

@@ -2,13 +2,9 @@ package cli
 
 import (
 	"encoding/json"
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -18,13 +14,13 @@ import (
 
 func TestBackupUsage(t *testing.T) {
 	for _, args := range [][]string{
-		{"--nonsense"}, {"somewhere", "--backup-dir=d"}, {}, {"list"}, {"--backup-dir=d", "--backup-s3-bucket=backups"}, {"--backup-dir=d", "--backup-keep=-1"}, {"list", "list"},
+		{"--nonsense"}, {"somewhere", "--backup-to=d"}, {}, {"list"}, {"--backup-to=d", "--backup-keep=-1"}, {"list", "list"},
 	} {
 		if o := run(t, nil, append([]string{"backup"}, args...)...); o.code != 2 || o.stdout != "" || !strings.Contains(o.stderr, "See 'keelson backup ") {
 			t.Errorf("%v: got %+v, want a usage error", args, o)
 		}
 	}
-	if o := run(t, []string{"ETCD_BACKUP_DIR=d", "ETCD_BACKUP_KEEP=x"}, "backup"); o.code != 2 || !strings.Contains(o.stderr, "ETCD_BACKUP_KEEP") {
+	if o := run(t, []string{"KEELSON_BACKUP_TO=d", "KEELSON_BACKUP_KEEP=x"}, "backup"); o.code != 2 || !strings.Contains(o.stderr, "KEELSON_BACKUP_KEEP") {
 		t.Errorf("unexpected result: %+v", o)
 	}
 }
@@ -43,22 +39,12 @@ func TestBackupList(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "notes"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := run(t, []string{"ETCD_BACKUP_DIR=" + dir}, "backup", "list")
+	o := run(t, []string{"KEELSON_BACKUP_TO=" + dir}, "backup", "list")
 	lines := strings.Split(strings.TrimSpace(o.stdout), "\n")
 	if o.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[0], filepath.Join(dir, names[0])+"   revision 98   7 bytes  of 2026-11-2") {
 		t.Errorf("unexpected result: %+v", o)
 	}
-	// Another program may have set ETCD_BACKUP_* variables. A flag or a KEELSON_* variable must take precedence.
-	foreign := []string{"ETCD_BACKUP_KEEP=7d", "ETCD_BACKUP_S3_BUCKET=b"}
-	for _, other := range []output{
-		run(t, foreign, "backup", "list", "--backup-dir", dir),
-		run(t, append(foreign, "KEELSON_BACKUP_DIR="+dir), "backup", "list"),
-	} {
-		if other != o {
-			t.Errorf("unexpected result: %+v", other)
-		}
-	}
-	o = run(t, nil, "backup", "list", "--backup-dir", dir, "--json")
+	o = run(t, nil, "backup", "list", "--from", dir, "--json")
 	lines = strings.Split(strings.TrimSpace(o.stdout), "\n")
 	var last struct {
 		Location, Cluster string
@@ -71,11 +57,11 @@ func TestBackupList(t *testing.T) {
 	if last.Location != filepath.Join(dir, names[2]) || last.Cluster != "7" || last.Revision != 100 || last.Size != 7 || last.Time.Day() != 26 {
 		t.Errorf("unexpected result: %+v", last)
 	}
-	if o := run(t, nil, "backup", "list", "--backup-dir", t.TempDir()); o.code != 0 || o.stdout != "" || !strings.HasPrefix(o.stderr, "There are no backups in ") {
+	if o := run(t, nil, "backup", "list", "--from", t.TempDir()); o.code != 0 || o.stdout != "" || !strings.HasPrefix(o.stderr, "There are no backups in ") {
 		t.Errorf("unexpected result: %+v", o)
 	}
 	none := filepath.Join(dir, "none")
-	if o := run(t, nil, "backup", "list", "--backup-dir", none); o.code != 1 || !strings.Contains(o.stderr, none) {
+	if o := run(t, nil, "backup", "list", "--from", none); o.code != 1 || !strings.Contains(o.stderr, none) {
 		t.Errorf("unexpected result: %+v", o)
 	}
 	if _, err := os.Stat(none); err == nil {
@@ -86,7 +72,7 @@ func TestBackupList(t *testing.T) {
 func TestBackupFailsWithoutServer(t *testing.T) {
 	dir := t.TempDir()
 	for _, endpoints := range []string{"127.0.0.1:1", "http://127.0.0.1:1,ftp://127.0.0.1:2", "unix:///none"} {
-		o := run(t, nil, "backup", "--backup-dir", dir, "--endpoints="+endpoints)
+		o := run(t, nil, "backup", "--backup-to", dir, "--endpoints="+endpoints)
 		if o.code != 1 || o.stdout != "" || !strings.HasPrefix(o.stderr, "keelson: backup: ") {
 			t.Errorf("endpoints %q: got %+v, want exit code 1 and an error message", endpoints, o)
 		}
@@ -116,20 +102,5 @@ func TestBackupListOfAHost(t *testing.T) {
 		if o.code != 0 || !strings.HasSuffix(got, want) || strings.Contains(o.stderr, "no backups") {
 			t.Errorf("%s: unexpected result: %+v", format, o)
 		}
-	}
-}
-
-// In a URL, this bucket of Ceph and its prefix would look like a login.
-func TestBucketThatNoURLCanName(t *testing.T) {
-	var asked atomic.Value
-	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked.Store(r.URL.Path + r.URL.Query().Get("prefix"))
-		_, _ = io.WriteString(w, "<ListBucketResult></ListBucketResult>")
-	}))
-	defer bucket.Close()
-	o := run(t, []string{"AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b"}, "backup", "list",
-		"--backup-s3-endpoint="+bucket.URL, "--backup-s3-region=here", "--backup-s3-bucket=tenant:bucket", "--backup-s3-prefix=ops@site")
-	if got, _ := asked.Load().(string); !strings.HasPrefix(got, "/tenant:bucket/ops@site/") {
-		t.Errorf("the command has listed %q, and gives %+v", got, o)
 	}
 }

@@ -44,7 +44,7 @@ type shipped struct {
 
 func newShipped(t *testing.T, flags ...string) *shipped {
 	s := &shipped{t: t, place: t.TempDir()}
-	s.endpoint = nt.ServeNode(t, append(flags, "--listen-peer-urls="+nt.FreeURL(t), "--backup-continuous=10ms", "--backup-dir="+s.place)...)
+	s.endpoint = nt.ServeNode(t, append(flags, "--listen-peer-urls="+nt.FreeURL(t), "--backup-continuous=10ms", "--backup-to="+s.place)...)
 	s.await(1)
 	return s
 }
@@ -95,7 +95,7 @@ func TestVerifyNeedsTheKeyForAProof(t *testing.T) {
 	s := newShipped(t, "--backup-recipient="+keys[0].Recipient().String())
 	s.put("a", "1", "b", "2", "c", "3")
 	place := s.frozen()
-	verify := "backup verify --backup-dir=" + place
+	verify := "backup verify --from=" + place
 	expectOutput(t, 0, verify+files[0], "proved: revision 1 (", " to revision 4 (", " is proved.")
 	expectOutput(t, 1, verify, "checksums only: revision 1", "NOT PROVED", "is encrypted. Give the file with the secret key as --backup-identity-file")
 	expectOutput(t, 1, verify+files[1], "NOT PROVED", "another key")
@@ -105,7 +105,7 @@ func TestVerifyNeedsTheKeyForAProof(t *testing.T) {
 	expectOutput(t, 2, verify+" --checksums-only --endpoints=x", "no server")
 	expectOutput(t, 1, verify+files[0]+" --timeline=9", "--timeline ID")
 	expectOutput(t, 1, verify+files[0]+" --backup-store=abc", "--backup-store")
-	expectOutput(t, 1, "backup verify --backup-dir="+t.TempDir(), "there is no continuous backup", "--backup-continuous")
+	expectOutput(t, 1, "backup verify --from="+t.TempDir(), "there is no continuous backup", "--backup-continuous")
 
 	newest := slices.Max(logsIn(t, place))
 	if err := os.Truncate(newest, 100); err != nil {
@@ -134,7 +134,7 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 	fill(s.endpoint)
 	s.put("z\x1b", "1")
 	frozen := s.frozen()
-	verify := "backup verify --backup-dir=" + frozen + " --endpoints="
+	verify := "backup verify --from=" + frozen + " --endpoints="
 	wantMarks := func(want int) {
 		t.Helper()
 		if marks, _ := filepath.Glob(frozen + "/continuous/v1/*/*/note-*-differs-*"); len(marks) != want {
@@ -142,7 +142,7 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 		}
 	}
 	expectOutput(t, 0, verify+s.endpoint, "49 keys are equal at revision 3", "equals the server")
-	if o := run(t, []string{"ETCDCTL_ENDPOINTS=" + s.endpoint}, "backup", "verify", "--backup-dir", s.place); !strings.Contains(o.stdout, "equals the server") {
+	if o := run(t, []string{"ETCDCTL_ENDPOINTS=" + s.endpoint}, "backup", "verify", "--from", s.place); !strings.Contains(o.stdout, "equals the server") {
 		t.Errorf("got %+v, want a comparison with the server of the variable", o)
 	}
 
@@ -215,7 +215,7 @@ func TestListShowsSpans(t *testing.T) {
 	snapshot := backup.Backup{Cluster: 7, Time: time.Unix(99, 0), Revision: 5}.Name()
 	write(snapshot)
 	at := func(rev int64) archive.Point { return archive.Point{Revision: rev, Time: time.Unix(rev, 0)} }
-	o := expectOutput(t, 0, "backup list --backup-dir="+dir, fmt.Sprintf(`Continuous backup of store 00000000000000ab in %s/
+	o := expectOutput(t, 0, "backup list --from="+dir, fmt.Sprintf(`Continuous backup of store 00000000000000ab in %s/
   timeline 1-00000000 began as the first backup: 3 objects, 21 B
     span: %s to %s
   timeline 2-00000000 began after a gap: 5 objects, 35 B
@@ -227,7 +227,7 @@ func TestListShowsSpans(t *testing.T) {
 	if !strings.Contains(o.stderr, `"continuous/notes\x1b"`) {
 		t.Errorf("got %q, want a warning about the stray file", o.stderr)
 	}
-	printed := lines(expectOutput(t, 0, "backup list --json --backup-dir="+dir).stdout)
+	printed := lines(expectOutput(t, 0, "backup list --json --from="+dir).stdout)
 	var line struct {
 		Timeline, Reason                  string
 		Newest, Contested, Broken, Buried bool
@@ -236,9 +236,8 @@ func TestListShowsSpans(t *testing.T) {
 	if len(printed) != 3 || json.Unmarshal([]byte(printed[1]), &line) != nil || !line.Newest || !line.Broken || !line.Contested || line.Spans[0].Last.Revision != 30 {
 		t.Errorf("got %v", printed)
 	}
-	expectOutput(t, 0, "backup list --backup-s3-prefix=prod --backup-dir="+dir, "--backup-s3-prefix: has no effect")
 	write("continuous/v2/object")
-	expectOutput(t, 1, "backup list --backup-dir="+dir, snapshot, "newer format")
+	expectOutput(t, 1, "backup list --from="+dir, snapshot, "newer format")
 }
 
 // TestRepairFromContinuousBackup mends a current value, and an old one that only the backup's log has.
@@ -252,17 +251,16 @@ func TestRepairFromContinuousBackup(t *testing.T) {
 	if err := os.WriteFile(path, bytes.ReplaceAll(contents(t, path), []byte("replicas="), []byte("#########")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	repair, place := "repair --data-dir="+dir, " --backup-dir="+s.frozen()
-	if o := run(t, []string{"KEELSON_BACKUP_DIR=" + s.place}, strings.Fields(repair)...); !strings.Contains(o.stdout, "A backup may save more") {
+	repair, place := "repair --data-dir="+dir, " --from="+s.frozen()
+	if o := run(t, []string{"KEELSON_BACKUP_TO=" + s.place}, strings.Fields(repair)...); !strings.Contains(o.stdout, "A backup may save more") {
 		t.Errorf("got %+v, want the server's variable to be ignored", o)
 	}
 	for _, wrong := range []string{" --to=3", " --timeline=1"} {
 		expectOutput(t, 2, repair+wrong, "continuous backup")
 	}
-	expectOutput(t, 2, repair+place+" --from="+file, "give only one")
 	foreign := newShipped(t)
 	foreign.put("app/db", "replicas=1")
-	expectOutput(t, 1, repair+" --apply --backup-dir="+foreign.frozen(), "the backup is of another store")
+	expectOutput(t, 1, repair+" --apply --from="+foreign.frozen(), "the backup is of another store")
 	expectOutput(t, 1, repair+place+" --to=2", "goes back to the backup's value of revision 2")
 	expectOutput(t, 0, repair+place+" --apply", "revision 2 is taken from the backup", "revision 3 is taken from the backup", "repaired and checked: revision 4,")
 	endpoint, stop := serveDir(t, dir)
@@ -277,8 +275,8 @@ func TestVerifyChecksSnapshots(t *testing.T) {
 	recipient, identity := agetest.Key(t)
 	for _, c := range [][2]string{{}, {" --backup-recipient " + recipient, " --backup-identity-file " + identity}} {
 		place := s.frozen()
-		file := strings.Fields(expectOutput(t, 0, "backup --backup-dir "+place+" --endpoints "+s.endpoint+c[0]).stdout)[0]
-		verify := "backup verify --backup-dir " + place
+		file := strings.Fields(expectOutput(t, 0, "backup --backup-to "+place+" --endpoints "+s.endpoint+c[0]).stdout)[0]
+		verify := "backup verify --from " + place
 		expectOutput(t, 0, verify+c[1], "its SHA-256 is right")
 		whole := nt.Must[[]byte](t)(os.ReadFile(file))
 		flipped := bytes.Clone(whole)
@@ -294,8 +292,8 @@ func TestVerifyChecksSnapshots(t *testing.T) {
 func TestVerifyNoticesLag(t *testing.T) {
 	t.Parallel()
 	s, snapshots := newShipped(t), t.TempDir()
-	old, verify := s.frozen(), "backup verify --endpoints "+s.endpoint+" --backup-dir "
-	expectOutput(t, 0, "backup --backup-dir "+snapshots+" --endpoints "+s.endpoint)
+	old, verify := s.frozen(), "backup verify --endpoints "+s.endpoint+" --from "
+	expectOutput(t, 0, "backup --backup-to "+snapshots+" --endpoints "+s.endpoint)
 	expectOutput(t, 1, verify+snapshots, "--snapshots-only")
 	snapshots += " --snapshots-only"
 	for code, text := range []string{"", "lags too far"} {

@@ -155,7 +155,6 @@ func TestFromRefusesToGuess(t *testing.T) {
 		{placeOf(last) + " --to 1h", 2, "has no times"},
 		{file + " --to 3", 1, "has only the keys"},
 		{file + " --timeline 1", 2, "is for a continuous backup"},
-		{file + " --backup-dir " + t.TempDir(), 2, "give only one"},
 		{store(t), 1, "is a data directory"},
 		{"gs://bucket/shop", 2, "is not a source"},
 	} {
@@ -185,7 +184,7 @@ func TestOldDataAreNotTakenForTheNewest(t *testing.T) {
 
 func TestSecretInBucketURLIsNotPrinted(t *testing.T) {
 	bucket := serveAsBucket(t, t.TempDir(), "")
-	for _, line := range []string{"restore --dry-run --from", "backup list --from", "snapshot status", "restore --dry-run --snapshot", "migrate --to dir:" + newPath(t) + " --from", "migrate --from " + snapshotFile(t, 1, plain()) + " --to"} {
+	for _, line := range []string{"restore --dry-run --from", "backup list --from", "snapshot status", "migrate --to dir:" + newPath(t) + " --from", "migrate --from " + snapshotFile(t, 1, plain()) + " --to"} {
 		for _, url := range []string{"s3://me:hunter2@bucket/shop", "s3://me:hunter2/x@bucket", "S3://me:hunter2@bucket/shop"} {
 			if got := run(t, nil, strings.Fields(line+" "+url+bucket)...); got.code != 2 || strings.Contains(got.stderr, "hunter2") {
 				t.Errorf("%s %s: %+v", line, url, got)

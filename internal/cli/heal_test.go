@@ -194,7 +194,7 @@ func TestHealFromScheduledSnapshot(t *testing.T) {
 	t.Parallel()
 	place := t.TempDir()
 	m := damagedAfter(t, 1, func(s sickStore) { s.want(0, "backup --backup-to "+place) })
-	s, _ := startSick(t, m, "--backup-dir="+place, "--backup-schedule=0 0 29 2 *")
+	s, _ := startSick(t, m, "--backup-to="+place, "--backup-schedule=0 0 29 2 *")
 	s.want(1, "get app/web", aboutWeb)
 	remedy := s.awaitDamage(currentWeb, "newest snapshot")
 	s.want(0, "del app/web")

@@ -124,21 +124,11 @@ func paragraphs(text string) []string {
 }
 
 func flagsHelp(c *command.Command) (text string) {
-	var others []string
 	for _, s := range c.Sections() {
-		if s.Title == command.OtherSpellings {
-			for _, row := range s.Rows {
-				others = append(others, row.Names()...)
-			}
-			continue
-		}
 		text += "\n" + s.Title + ":\n\n"
 		for _, row := range s.Rows {
 			text += helpRow(row.Syntax, flagColumn, row.Text)
 		}
-	}
-	if len(others) > 0 {
-		text += "\n" + strings.Join(display.Wrap("Also accepted (man "+manName(c.Name)+"): --"+strings.Join(others, ", --"), helpWidth), "\n") + "\n"
 	}
 	return text
 }

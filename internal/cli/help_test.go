@@ -53,14 +53,14 @@ func TestHelpAndUsageOfEachCommand(t *testing.T) {
 			t.Errorf("%s --nonsense: got %+v, want a usage error", c.Name, got)
 		}
 	}
-	for _, args := range []string{"get a", "history a", "rewind --prefix=a --to=5", "snapshot save f", "backup --backup-dir=" + t.TempDir()} {
+	for _, args := range []string{"get a", "history a", "rewind --prefix=a --to=5", "snapshot save f", "backup --backup-to=" + t.TempDir()} {
 		if o := run(t, nil, append(strings.Fields(args), "--cert=c")...); o.code != 2 || !strings.Contains(o.stderr, "--cert and --key must be given together\nSee 'keelson ") {
 			t.Errorf("%s: got %+v, want a usage error about --cert and --key", args, o)
 		}
 	}
 }
 
-// An example or a line of usage has only flags that its command has, and no other spelling.
+// An example or a line of usage has only flags that its command has.
 func TestExamplesHaveRealFlags(t *testing.T) {
 	for _, c := range allCommands() {
 		for _, line := range append(usageLines(c), c.Examples[:]...) {

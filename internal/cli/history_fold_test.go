@@ -75,6 +75,6 @@ func TestHistoryOfDeletions(t *testing.T) {
 	verify("", revoked, inJSON)
 	stop()
 	handmadeBackup{dir: dir, bases: []int64{1, 4}}.write(t, dataDir)
-	verify("--backup-dir="+dir, revoked, inJSON)
-	verify("--snapshot="+snapshot, "", "")
+	verify("--from="+dir, revoked, inJSON)
+	verify("--from="+snapshot, "", "")
 }

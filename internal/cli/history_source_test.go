@@ -119,7 +119,7 @@ func TestHistoryOfSources(t *testing.T) {
 	stop()
 	handmadeBackup{dir: dir, bases: []int64{1, 5, 6, 10}}.write(t, dataDir)
 	for args, want := range want {
-		for _, source := range []string{"--backup-dir=" + dir, "--snapshot=" + snapshot} {
+		for _, source := range []string{"--from=" + dir, "--from=" + snapshot} {
 			got := run(t, environ, append(strings.Fields(args), source)...)
 			if got.code != 0 || want.code != 0 || anyTime.ReplaceAllString(got.stdout, "") != anyTime.ReplaceAllString(want.stdout, "") {
 				t.Fatalf("%s %s:\n%+v\nwant\n%+v", args, source, got, want)
@@ -137,7 +137,7 @@ func TestHistoryOfACutBackup(t *testing.T) {
 	handmadeBackup{dir: dir, timeline: 1, bases: []int64{1}}.write(t, dataDir)
 	handmadeBackup{dir: dir, timeline: 2, bases: []int64{7, 9, 11}}.write(t, dataDir)
 	history := func(args string) output {
-		return run(t, nil, strings.Fields("history /registry/pods/shop/a --exact --backup-dir "+dir+" "+args)...)
+		return run(t, nil, strings.Fields("history /registry/pods/shop/a --exact --from "+dir+" "+args)...)
 	}
 	const (
 		inBase = "6  time unknown  changed  /registry/pods/shop/a\n"
@@ -180,22 +180,22 @@ func TestHistoryOfACutBackup(t *testing.T) {
 }
 
 func TestUndoSourceUsage(t *testing.T) {
+	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
+	sources := strings.NewReplacer("FILE", snapshotFile(t, 3, plain()), "DIR", backupOfThreeKeys(t))
 	for args, want := range map[string]string{
-		"history a --snapshot=":                         "--snapshot must not be empty",
-		"history a --backup-dir=":                       "--from",
-		"history a --snapshot f --backup-dir d":         "give only one",
-		"history a --snapshot f --since 1h":             "a snapshot has no times",
-		"history a --snapshot f --endpoints e":          "--endpoints is for a running server",
-		"history a --timeline 1":                        "give --from",
-		"history a --backup-dir d --skip-hash-check":    "is for a snapshot",
-		"rewind a --to 5 --backup-identity-file f":      "give --from",
-		"rewind a --to 5 --other-store":                 "--other-store needs",
-		"rewind a --backup-dir d":                       "--to is required",
-		"rewind a --to 2020-01-01 --snapshot f":         "a snapshot has no times",
-		"rewind a --to 21d --backup-dir d --apply":      "--apply needs a revision or a time",
-		"rewind a --to 5 --snapshot f --backup-store 1": "--backup-store",
+		"history a --from=":                            "--from must not be empty",
+		"history a --from FILE --since 1h":             "a snapshot has no times",
+		"history a --from FILE --endpoints e":          "--endpoints is for a running server",
+		"history a --timeline 1":                       "give --from",
+		"history a --from DIR --skip-hash-check":       "is for a snapshot",
+		"rewind a --to 5 --backup-identity-file f":     "give --from",
+		"rewind a --to 5 --other-store":                "--other-store needs",
+		"rewind a --from DIR":                          "--to is required",
+		"rewind a --to 2020-01-01 --from FILE":         "a snapshot has no times",
+		"rewind a --to 21d --from DIR --apply":         "--apply needs a revision or a time",
+		"rewind a --to 5 --from FILE --backup-store 1": "--backup-store",
 	} {
-		if got := run(t, nil, strings.Fields(args)...); got.code != 2 || !strings.Contains(got.stderr, want) {
+		if got := run(t, environ, strings.Fields(sources.Replace(args))...); got.code != 2 || !strings.Contains(got.stderr, want) {
 			t.Errorf("%s: got %+v, want a usage error with %q", args, got, want)
 		}
 	}
@@ -207,7 +207,7 @@ func TestServerVariablesChooseNoSource(t *testing.T) {
 	mustRun(t, environ, "put /a 1", "del /a")
 	for _, args := range []string{"history /a", "rewind /a --to 2"} {
 		want := run(t, environ, strings.Fields(args)...)
-		got := run(t, append(environ, "KEELSON_BACKUP_DIR="+t.TempDir(), "KEELSON_BACKUP_STORE=1", "KEELSON_BACKUP_IDENTITY_FILE=missing"), strings.Fields(args)...)
+		got := run(t, append(environ, "KEELSON_BACKUP_TO="+t.TempDir(), "KEELSON_BACKUP_STORE=1", "KEELSON_BACKUP_IDENTITY_FILE=missing"), strings.Fields(args)...)
 		if got != want || got.code != 0 {
 			t.Errorf("%s: got %+v, want %+v", args, got, want)
 		}

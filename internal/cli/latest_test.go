@@ -20,7 +20,7 @@ func TestLatestDoesNotPassOverASnapshot(t *testing.T) {
 	place, snapshot := filepath.Join(folders, "behind"), backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
 	assert.OK(t, os.Rename(backupOfThreeKeys(t), place))
 	assert.OK(t, os.WriteFile(filepath.Join(place, snapshot.Name()), nil, 0o600))
-	h := startHost(t, "--backup-dir="+folders, "--backup-continuous=10ms")
+	h := startHost(t, "--backup-to="+folders, "--backup-continuous=10ms")
 	h.create("red")
 	for moment, code := range map[string]int{"latest": 1, "now": 1, "4": 0} {
 		for _, line := range []string{

@@ -22,7 +22,7 @@ func TestNewDataWithPeers(t *testing.T) {
 		{"migrate --from=snapshot:FILE --to=dir:DIR --name=a --yes", 0, ""},
 		{"snapshot restore FILE --data-dir=DIR", 2, "--name=a"},
 		{"snapshot restore FILE --data-dir=DIR --name=b", 2, "only the first peer"},
-		{"restore --backup-dir=DIR.backup --data-dir=DIR --name=b", 2, "only the first peer"},
+		{"restore --from=DIR.backup --data-dir=DIR --name=b", 2, "only the first peer"},
 		{"migrate --from=snapshot:FILE --to=dir:DIR --name=b --yes", 2, "only the first peer"},
 		{"migrate --from=snapshot:FILE --to=snapshot:DIR --peers=" + peers, 2, "only for a new data directory"},
 		{"snapshot restore FILE --data-dir=DIR --name=a --initial-cluster-token=x --peers=" + peers, 2, "--initial-cluster-token"},

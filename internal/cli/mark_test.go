@@ -18,7 +18,7 @@ func TestStatusShowsMarkThatCannotBeWritten(t *testing.T) {
 	place := t.TempDir()
 	obstacle := filepath.Join(place, "running")
 	assert.OK(t, os.WriteFile(obstacle, nil, 0o600))
-	url, _ := serveWith(t, "--backup-continuous=100ms --backup-dir="+place)
+	url, _ := serveWith(t, "--backup-continuous=100ms --backup-to="+place)
 	shown := func() bool {
 		out := run(t, nil, "status", "-w", "json", "--endpoints="+url).stdout
 		return strings.Contains(out, `"backup_failing"`) && strings.Contains(out, "marked as in use")

@@ -112,7 +112,7 @@ func restoresBackup(t *testing.T, s *nt.Site) {
 }
 
 func continuousIn(place string) []string {
-	return []string{"--backup-dir=" + place, "--backup-continuous=10ms"}
+	return []string{"--backup-to=" + place, "--backup-continuous=10ms"}
 }
 
 func TestStatusAfterRecover(t *testing.T) {
@@ -159,7 +159,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 		},
 		"snapshot": func(t *testing.T) {
 			place := t.TempDir()
-			s, revision := staleSurvivor(t, "--backup-dir="+place, "--backup-schedule=@yearly")
+			s, revision := staleSurvivor(t, "--backup-to="+place, "--backup-schedule=@yearly")
 			snapshot := saveInto(t, s, place, revision)
 			loseMajority(s)
 			refusal(t, s, snapshot, "--accept-loss")

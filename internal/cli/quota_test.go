@@ -145,8 +145,8 @@ func TestQuotasSurvive(t *testing.T) {
 		return restoreWith(t, place, "--data-dir", restoredDir).code == 0 && strings.Contains(run(t, nil, "downgrade", "--data-dir", restoredDir).stdout, `"/q/"`)
 	})
 	assert.OK(t, stop())
-	mustRun(t, nil, "check --data-dir "+dir, "repair --apply --data-dir "+dir, "backup verify --backup-dir "+place,
-		"restore --backup-dir "+place+" --data-dir "+in("restored"), "snapshot restore "+in("db")+" --data-dir "+in("snapshot"))
+	mustRun(t, nil, "check --data-dir "+dir, "repair --apply --data-dir "+dir, "backup verify --from "+place,
+		"restore --from "+place+" --data-dir "+in("restored"), "snapshot restore "+in("db")+" --data-dir "+in("snapshot"))
 	wantOutput(t, nil, "migrate --from "+dir+" --to dir:"+in("migrated"), 0, "quotas by prefix")
 	for _, data := range []string{dir, in("restored"), in("snapshot"), in("migrated")} {
 		endpoint, end := serveDir(t, data)
@@ -154,7 +154,7 @@ func TestQuotasSurvive(t *testing.T) {
 		mustRun(t, endpointEnviron(endpoint), "put /gone/a 1", "put /gone/b 1")
 		end()
 	}
-	for _, source := range [][]string{{"--snapshot", in("db")}, {"--backup-dir", place}} {
+	for _, source := range [][]string{{"--from", in("db")}, {"--from", place}} {
 		_, flags, end := startAt(t, nil, source...)
 		if got := run(t, nil, append([]string{"put", "/q/b", "1"}, flags...)...); got.code != 0 {
 			t.Errorf("a put at %v: %+v", source, got)

@@ -85,7 +85,7 @@ func TestRestoreOfAnOldSnapshotAsksBeforeItOpensTheStore(t *testing.T) {
 func TestStoreRestoreAsksBeforeItOpensTheStore(t *testing.T) {
 	slow.Test(t)
 	place := t.TempDir()
-	h := startHost(t, "--backup-dir="+place, "--backup-continuous=10ms")
+	h := startHost(t, "--backup-to="+place, "--backup-continuous=10ms")
 	red, snapshot := h.create("red"), newPath(t)
 	h.want(1, opensStore, "store restore red --from %s --to 2", backupWithLateAuth(t))
 	first := h.put("red", "first")

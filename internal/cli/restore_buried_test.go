@@ -91,11 +91,11 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 	}
 	assert.Equal(t, restoredKey(t, place, "buried", "--timeline=1"), "v")
 	assert.Equal(t, restoredKey(t, place, "later", "--timeline=2"), "v")
-	if got := run(t, nil, "backup", "list", "--backup-dir", place, "--json"); strings.Count(got.stdout, `"buried":true`) != 1 {
+	if got := run(t, nil, "backup", "list", "--from", place, "--json"); strings.Count(got.stdout, `"buried":true`) != 1 {
 		t.Errorf("the list: %+v", got)
 	}
 	for _, c := range [][2]string{{"", "buried in timeline 1-"}, {"2", "is the newest one"}, {"7", "is not known"}} {
-		if got := run(t, nil, "backup", "accept", "--backup-dir", place, "--timeline", c[0]); got.code != 1 || !strings.Contains(got.stderr, c[1]) {
+		if got := run(t, nil, "backup", "accept", "--from", place, "--timeline", c[0]); got.code != 1 || !strings.Contains(got.stderr, c[1]) {
 			t.Errorf("accept --timeline %q: %+v, want %q", c[0], got, c[1])
 		}
 	}
@@ -241,7 +241,7 @@ func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
 	for i := range 5 {
 		etcdtest.Create(t, c, fmt.Sprint("newer", i), "v")
 	}
-	mustRun(t, nil, "backup --backup-dir "+place+" --endpoints "+c.Endpoints()[0])
+	mustRun(t, nil, "backup --backup-to "+place+" --endpoints "+c.Endpoints()[0])
 	s, metrics := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson restore --from")
 	mustRun(t, nil, loggedRestore(s))

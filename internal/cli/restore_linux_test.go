@@ -21,7 +21,7 @@ func TestRestoreAsksOnATerminal(t *testing.T) {
 	const refused, controlC, controlD = "\nkeelson: restore: ", "\x03", "\x04"
 	for keys, want := range map[string]string{"1\n": "Restored revision 3", "y\n": refused, "\n": refused, controlC: refused, controlD: refused} {
 		dir := filepath.Join(t.TempDir(), "data")
-		p := inTerminal(t, "restore --backup-dir "+place+" --data-dir "+dir)
+		p := inTerminal(t, "restore --from "+place+" --data-dir "+dir)
 		p.awaitOutput("timeline 2-", "timeline 1-", "or nothing to stop: ")
 		p.press(keys)
 		p.awaitOutput(want)

@@ -24,7 +24,7 @@ import (
 func serveBackedUp(t *testing.T, dir, place string, more ...string) (*clientv3.Client, func() error) {
 	t.Helper()
 	o, _, err := config.Load(config.Input{Args: append([]string{
-		"--data-dir", dir, "--backup-dir", place, "--backup-continuous=10ms",
+		"--data-dir", dir, "--backup-to", place, "--backup-continuous=10ms",
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
 	}, more...)})
 	assert.OK(t, err)
@@ -56,7 +56,7 @@ func namesBelow(t *testing.T, dir string) (names []string) {
 
 func restoreWith(t *testing.T, place string, args ...string) output {
 	t.Helper()
-	return run(t, nil, append([]string{"restore", "--backup-dir", place}, args...)...)
+	return run(t, nil, append([]string{"restore", "--from", place}, args...)...)
 }
 
 // An old moment is restored above the revisions of all timelines.
@@ -96,11 +96,10 @@ func TestRestoreRefusals(t *testing.T) {
 	refused("is too low", "--new-revision", "4")
 	refused("give the backup as --from", "snapshot.db")
 	refused("give the backup as --from", place)
-	refused("no continuous backup", "--backup-dir", used)
-	refused("has the folder continuous", "--backup-dir", filepath.Join(place, "continuous"))
-	refused("as --backup-to", "--backup-dir", "s3://bucket/prefix")
+	refused("no continuous backup", "--from", used)
+	refused("has the folder continuous", "--from", filepath.Join(place, "continuous"))
 	for _, variable := range []string{"ETCD_DATA_DIR", "KEELSON_DATASTORE"} {
-		wantOutput(t, []string{"KEELSON_BACKUP_DIR=" + used, variable + "=x"}, "restore", 2, "not the variable "+variable)
+		wantOutput(t, []string{"KEELSON_BACKUP_TO=" + used, variable + "=x"}, "restore", 2, "not the variable "+variable)
 	}
 
 	// The last bytes of an object are a value or its table, so the damage is found at the latest while the store is written.
@@ -123,7 +122,7 @@ func TestRestoreOfLateMember(t *testing.T) {
 	slow.Test(t)
 	place, m := backupOfThreeKeys(t), nt.NewMembers(t, 3)
 	restoreMember := func(i int, more ...string) (config.Options, string) {
-		o, err := m.Options(i, config.ClusterStateNew, "--backup-dir", place, "--backup-continuous=10ms")
+		o, err := m.Options(i, config.ClusterStateNew, "--backup-to", place, "--backup-continuous=10ms")
 		assert.OK(t, err)
 		got := restoreWith(t, place, append(more,
 			"--data-dir", o.DataDir, "--name", o.Name, "--initial-cluster", o.InitialCluster, "--initial-advertise-peer-urls", m.Peers[i])...)

@@ -61,7 +61,7 @@ func TestRewindFromBackup(t *testing.T) {
 
 	await.Until(t, "the compacted history is scrubbed", func() bool { return run(t, environ, "rewind", "-n", "shop", "--to", "11").code != 0 })
 	wantOutput(t, environ, "rewind -n shop --to 11", 1, "add --from")
-	rewind := "rewind -n shop --backup-dir " + dir
+	rewind := "rewind -n shop --from " + dir
 	wantOutput(t, environ, rewind+" --to 11", 1, "--backup-identity-file")
 	rewind += " --backup-identity-file " + tempFile(t, []byte(key.String()))
 	wantOutput(t, environ, rewind+" --to 12", 0, "Revision 12 deleted /registry/pods/shop/a. To bring that back too, use --to 11.")
@@ -121,14 +121,14 @@ func TestRewindFromBadBackup(t *testing.T) {
 	endpoint, stop = serveDir(t, dataDir)
 	defer stop()
 	environ := []string{"ETCDCTL_ENDPOINTS=" + endpoint}
-	wantOutput(t, environ, "rewind /a/ --to 3 --apply --max-txn-ops 1 --backup-dir "+dir, 1, "is bad")
+	wantOutput(t, environ, "rewind /a/ --to 3 --apply --max-txn-ops 1 --from "+dir, 1, "is bad")
 	wantKeys(t, environ, "/a/", "")
 }
 
 func TestRewindFromAnotherStore(t *testing.T) {
 	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
 	mustRun(t, []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}, "put /x 1", "put /y 1", "put /a 1", "snapshot save "+snapshot)
-	rewind := "rewind /a --snapshot " + snapshot
+	rewind := "rewind /a --from " + snapshot
 	for why, commands := range map[string][]string{
 		"it lacks 3 of 3 sampled keys": {"put /y 1", "put /x 1", "put /z 1"},
 		"it has other values":          {"put /x 2", "put /y 2"},
@@ -178,7 +178,7 @@ func TestRewindFromSnapshotAsUser(t *testing.T) {
 	}
 	check(auth.RoleGrantPermission(ctx, &pb.AuthRoleGrantPermissionRequest{Name: "ann", Perm: &authpb.Permission{PermType: authpb.Permission_READWRITE, Key: []byte("/a/"), RangeEnd: []byte("/a0")}}))
 	check(auth.AuthEnable(ctx, &pb.AuthEnableRequest{}))
-	flags := " --max-txn-ops 1000 --apply --user ann:pw --snapshot " + snapshot
+	flags := " --max-txn-ops 1000 --apply --user ann:pw --from " + snapshot
 	wantOutput(t, environ, "rewind /"+flags, 1, "must be allowed to read all keys under the prefix")
 	wantOutput(t, environ, "rewind /a/"+flags, 0, "its lease 2 no longer exists", "its lease 3 no longer exists", "0 created again, 1 changed back, 0 deleted, 2 left alone, 0 as they were; done for 1 key")
 	wantOutput(t, environ, "history /a/lease/1 --limit 1 --user ann:pw", 0, "lease 1  by ann")
@@ -193,6 +193,6 @@ func TestRewindReplacesDamagedValue(t *testing.T) {
 	defer stop()
 	nt.AwaitReady(t, n)
 	environ := []string{"ETCDCTL_ENDPOINTS=" + n.Address()}
-	wantOutput(t, environ, "rewind app/ --apply --snapshot "+snapshot, 0, "changed back   app/web", "done for 1 key")
+	wantOutput(t, environ, "rewind app/ --apply --from "+snapshot, 0, "changed back   app/web", "done for 1 key")
 	wantKeys(t, environ, "app/", "app/db replicas=2 app/web replicas=1 app/worker replicas=3")
 }

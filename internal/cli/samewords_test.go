@@ -150,12 +150,9 @@ func TestCommandsReadTheVariableOfBackupTo(t *testing.T) {
 		says           string
 	}{
 		{"KEELSON_BACKUP_TO=" + place, "", 0, "revision 4"},
-		{"KEELSON_BACKUP_TO=s3://bucket/shop ETCD_BACKUP_S3_PREFIX=other", bucket, 0, "revision 4"},
-		{"KEELSON_BACKUP_TO=other KEELSON_BACKUP_S3_PREFIX=other", " --from " + place, 0, "revision 4"},
-		{"KEELSON_BACKUP_TO=other", " --backup-dir " + place, 0, "revision 4"},
+		{"KEELSON_BACKUP_TO=s3://bucket/shop", bucket, 0, "revision 4"},
+		{"KEELSON_BACKUP_TO=other", " --from " + place, 0, "revision 4"},
 		{"KEELSON_BACKUP_TO=" + place, " --from=", 2, "must not be empty"},
-		{"KEELSON_BACKUP_TO=other KEELSON_BACKUP_DIR=" + place, "", 2, "give only one"},
-		{"KEELSON_BACKUP_TO=s3://bucket KEELSON_BACKUP_S3_PREFIX=shop", bucket, 2, "put the prefix into the URL"},
 	} {
 		for _, line := range []string{"restore --dry-run", "backup list", "backup verify"} {
 			wantOutput(t, strings.Fields(c.environ), line+c.flags, c.code, c.says)

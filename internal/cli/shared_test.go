@@ -66,6 +66,7 @@ func TestDidYouMean(t *testing.T) {
 		"snapshot safe f": "'keelson snapshot save'?", "backup lst": "'keelson backup list'?", "--endpoints=x get a": "'keelson get'? Its flags come after it.",
 		"get a --endpoint=x": "--endpoints?", "--datadir=d": "--data-dir?", "xyzzy": "", "get a b": "",
 		"status --locl": "--local?", "member evict c --force": "--yes?", "init --backup=x": "--backup-to or", "--quota=1": "--quota-backend-bytes",
+		"restore --backup-dir=d": "--from?", "backup list --backup-to=d": "--from?", "at --snapshot=f": "--from?", "backup --backup-s3-bucket=b": "--backup-to?",
 		"kine relase": "'keelson kine release'?", "kine dorp --yes": "'keelson kine drop'?", "kine --endpont=x": "--endpoint?", "kine --log-format=x": "",
 	} {
 		got := run(t, nil, strings.Fields(args)...)

@@ -90,12 +90,12 @@ func TestBackupEncrypts(t *testing.T) {
 	a, aFile := keyFile(t)
 	b, bFile := keyFile(t)
 	c, cFile := keyFile(t)
-	environ := []string{"KEELSON_BACKUP_RECIPIENT=" + c.Recipient().String(), "KEELSON_BACKUP_S3_BUCKET=b", "KEELSON_BACKUP_S3_SSE=AES256"}
+	environ := []string{"KEELSON_BACKUP_RECIPIENT=" + c.Recipient().String(), "KEELSON_BACKUP_TO=s3://b", "KEELSON_BACKUP_S3_SSE=AES256"}
 	for flags, opens := range map[string]map[string]bool{
 		"": {aFile: false, cFile: true},
 		"--backup-recipient=" + a.Recipient().String() + " --backup-recipient=" + b.Recipient().String(): {aFile: true, bFile: true, cFile: false},
 	} {
-		made := run(t, environ, append([]string{"backup", endpoint, "--backup-dir", dir}, strings.Fields(flags)...)...)
+		made := run(t, environ, append([]string{"backup", endpoint, "--backup-to", dir}, strings.Fields(flags)...)...)
 		file, _, _ := strings.Cut(made.stdout, " ")
 		if made.code != 0 || filepath.Ext(file) != ".age" {
 			t.Fatalf("got %+v, want an encrypted backup", made)
@@ -106,7 +106,7 @@ func TestBackupEncrypts(t *testing.T) {
 			}
 		}
 	}
-	if got := run(t, nil, "backup", endpoint, "--backup-dir", dir, "--backup-recipient", a.String()); got.code != 2 || strings.Contains(got.stderr, a.String()) {
+	if got := run(t, nil, "backup", endpoint, "--backup-to", dir, "--backup-recipient", a.String()); got.code != 2 || strings.Contains(got.stderr, a.String()) {
 		t.Errorf("got %+v, want a usage error without the secret key", got)
 	}
 }

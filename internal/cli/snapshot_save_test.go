@@ -196,7 +196,7 @@ func TestSnapshotSaveLags(t *testing.T) {
 			t.Errorf("want %q: %+v", text, o)
 		}
 		dir := t.TempDir()
-		o = run(t, []string{longDial}, "backup", "--backup-dir", dir, "--endpoints", address)
+		o = run(t, []string{longDial}, "backup", "--backup-to", dir, "--endpoints", address)
 		if o.code != 1 || !strings.Contains(o.stderr, text) {
 			t.Errorf("want %q: %+v", text, o)
 		}
@@ -213,7 +213,7 @@ func TestSnapshotSaveLags(t *testing.T) {
 		if o := run(t, []string{longDial}, "snapshot", "save", path, "--lost-quorum", "--endpoints", address); o.code != 0 || !bytes.Equal(contents(t, path), blob) {
 			t.Errorf("unexpected result: %+v", o)
 		}
-		if o := run(t, []string{longDial}, "backup", "--backup-dir", dir, "--lost-quorum", "--endpoints", address); o.code != 0 {
+		if o := run(t, []string{longDial}, "backup", "--backup-to", dir, "--lost-quorum", "--endpoints", address); o.code != 0 {
 			t.Errorf("got %+v, want exit code 0", o)
 		}
 		if o := run(t, nil, "migrate", "--from", "http://"+address, "--to", "snapshot:"+to, "--lost-quorum", "--quiet-time=0s"); o.code != 0 {

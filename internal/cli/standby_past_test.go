@@ -26,7 +26,7 @@ func TestPastOfStandby(t *testing.T) {
 		s := nt.Begin(t, nt.Must[config.Options](t)(m.Options(0, config.ClusterStateNew, flags...)))
 		return s.Ready(t), s.Stop
 	}
-	backedUp := []string{"--backup-dir=" + place, "--backup-continuous=10ms"}
+	backedUp := []string{"--backup-to=" + place, "--backup-continuous=10ms"}
 	_, stop := start(member, append(backedUp, following)...)
 	runLine(t, 0, "", "put b 1 --endpoints=%s", member.Clients[0])
 	nt.AwaitBackup(t, place, 3)

@@ -143,7 +143,7 @@ func testStoreRestore(t *testing.T, flags ...string) {
 	if !onDisk { // this host has the key itself
 		flags, key = append(flags, key), ""
 	}
-	h := startHost(t, append(flags, "--backup-dir="+place, "--backup-continuous=10ms", "--backup-recipient="+secret.Recipient().String())...)
+	h := startHost(t, append(flags, "--backup-to="+place, "--backup-continuous=10ms", "--backup-recipient="+secret.Recipient().String())...)
 	red := h.create("red")
 	h.create("blue")
 	folder, snapshot := filepath.Join(place, red.Id), filepath.Join(h.dir, "red.db")
@@ -171,16 +171,16 @@ func testStoreRestore(t *testing.T, flags ...string) {
 	h.want(1, "is too low", "store restore red --new-revision %d %s", rev, key)
 	h.want(1, "not the name of a folder", "store restore red --backup-folder ../x")
 	h.want(1, `Did you mean "red"`, "store restore rde")
-	h.want(2, "has no times", "store restore red --to 2h --snapshot x")
+	h.want(2, "has no times", "store restore red --to 2h --from %s", snapshot)
 	h.want(0, "Nothing was changed", "store restore red --dry-run %s", key)
-	h.want(0, "Nothing was changed", "store restore red --dry-run --snapshot %s", snapshot)
+	h.want(0, "Nothing was changed", "store restore red --dry-run --from %s", snapshot)
 	redWatches()
 	h.want(0, "The old data had revision 3", "store restore red --to %d %s", first, key)
 	rev = h.wantRaised("red", "first", rev)
 	h.put("red", "third") // perhaps not uploaded before the next command
 	h.want(0, "Restored", "store restore red %s", key)
 	rev = h.wantRaised("red", "third", rev)
-	h.want(0, "Restored", "store restore red --snapshot %s", snapshot)
+	h.want(0, "Restored", "store restore red --from %s", snapshot)
 	h.wantRaised("red", "first", rev)
 	rev = h.put("red", "fourth")
 	blueWatches()
@@ -293,7 +293,7 @@ func TestMigrateToStore(t *testing.T) {
 	h.want(0, "equal:", "%s --to store:blue --to-host %s --to-cert %s/admin.pem --to-key %[3]s/admin.pem", out, h.url, h.dir)
 	h.want(0, "changed", "store set blue --quota 1MiB")
 	h.want(1, "--quota SIZE", "migrate --from %s --to store:blue --replace", whole)
-	h.want(1, "--quota SIZE", "store restore blue --snapshot %s", whole)
+	h.want(1, "--quota SIZE", "store restore blue --from %s", whole)
 	h.want(1, "keeps no backups", "store restore blue")
 	if got := h.all("blue"); len(got.Kvs) != len(want.Kvs) {
 		t.Errorf("blue has %d keys, want %d", len(got.Kvs), len(want.Kvs))
@@ -314,7 +314,7 @@ func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
 
 	place := t.TempDir()
 	assert.OK(t, errors.Join(os.Rename(buried, filepath.Join(place, "buried")), os.Rename(behind, filepath.Join(place, "behind"))))
-	h := startHost(t, "--backup-dir="+place, "--backup-continuous=10ms")
+	h := startHost(t, "--backup-to="+place, "--backup-continuous=10ms")
 	h.create("red")
 	for _, c := range []struct {
 		folder, newer, accept, key string

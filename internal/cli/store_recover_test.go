@@ -10,7 +10,7 @@ import (
 func TestStoreRecover(t *testing.T) {
 	t.Parallel()
 	place := t.TempDir()
-	flags := []string{"--backup-dir=" + place, "--backup-continuous=100ms"}
+	flags := []string{"--backup-to=" + place, "--backup-continuous=100ms"}
 	t.Run("the lost host", func(t *testing.T) {
 		h := startHost(t, flags...)
 		h.want(1, "has no catalog", "store recover")

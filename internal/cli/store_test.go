@@ -37,7 +37,7 @@ func (emptyHost) Health() admin.Health                                 { return 
 func (emptyHost) Check(context.Context)                                {}
 func (emptyHost) Raise(context.Context, *catalog.Store) (int64, error) { return 0, nil }
 func (emptyHost) Describe(*catalog.Store) (data, backup []string) {
-	return []string{"--data-dir=/a;b"}, []string{"--backup-dir=/backups"}
+	return []string{"--data-dir=/a;b"}, []string{"--from=/backups"}
 }
 
 func (h emptyHost) Listing() *catalog.Listing {
@@ -113,7 +113,7 @@ func TestStoreCommands(t *testing.T) {
 		{"store list", 0, "blue  suspended  -       -       host's  -            own        (any)\nred   active     loaded  2.0 kB  400MB   3"},
 		{"store delete blue", 0, "brings it back until 2"},
 		{"store resume blue $TLS", 0, "resumed the store blue"},
-		{"store delete blue --purge", 0, "Its backups stay: --backup-dir=/backups"},
+		{"store delete blue --purge", 0, "Its backups stay: --from=/backups"},
 		{"store resume blue", 1, "there is no store"},
 		{"store list --admin-socket $DIR/none --dial-timeout 1ms", 1, "no host responds"},
 		{"store list --data-dir $DIR/none --dial-timeout 1ms", 1, "none/admin.sock"},

@@ -52,14 +52,22 @@ func suggest(c *command.Command, args []string, err error) string {
 	return ""
 }
 
-// flagSynonyms maps the flags of other programs to Keelson's.
-var flagSynonyms = map[string]string{"y": "--yes", "force": "--yes", "o": "--write-out", "output": "--write-out", "format": "--write-out", "config": "--config-file"}
+// flagSynonyms maps the flags of other programs, and those that Keelson has removed, to the flags that may be meant.
+var flagSynonyms = map[string][]string{
+	"y": {"--yes"}, "force": {"--yes"}, "o": {"--write-out"}, "output": {"--write-out"}, "format": {"--write-out"}, "config": {"--config-file"},
+	"snapshot": {"--from"}, "backup-to": {"--from"}, "backup-dir": placeFlags, "backup-s3-bucket": placeFlags, "backup-s3-prefix": placeFlags,
+}
+
+// placeFlags name a backup: for a command that writes it, and for one that reads it.
+var placeFlags = []string{"--backup-to", "--from"}
 
 // similarFlags returns the flag that is spelled like name, or else the shortest few that contain it.
 func similarFlags(name string, all []string) []string {
 	const most, shortest = 3, 3
-	if meant := cmp.Or(spelling.Closest(name, all), flagSynonyms[name]); slices.Contains(all, meant) {
-		return []string{meant}
+	for _, meant := range slices.Concat(flagSynonyms[name], []string{spelling.Closest(name, all)}) {
+		if slices.Contains(all, meant) {
+			return []string{meant}
+		}
 	}
 	all = slices.DeleteFunc(all, func(flag string) bool { return len(name) < shortest || !strings.Contains(flag, "-"+name) })
 	slices.SortStableFunc(all, func(a, b string) int { return len(a) - len(b) })

@@ -22,7 +22,7 @@ func TestWarningsAboutVariables(t *testing.T) {
 		{"KEELSON_LOG_LEVL=debug", "--backup-schedule=@daily", "did you mean KEELSON_LOG_LEVEL?"},
 		{"KEELSON_BACKUP_KEPP=3", "check --data-dir=" + dir, "did you mean KEELSON_BACKUP_KEEP?"},
 		{"KEELSON_DATADIR=d", "check --data-dir=" + dir, "did you mean KEELSON_DATA_DIR?"},
-		{"KEELSON_BACKUP_DIR=" + dir + "\r", "backup list", "KEELSON_BACKUP_DIR: the value ends in a carriage return"},
+		{"KEELSON_BACKUP_TO=" + dir + "\r", "backup list", "KEELSON_BACKUP_TO: the value ends in a carriage return"},
 		{"ETCDCTL_PASSWORD=pw\r", "get a " + nobody, "ETCDCTL_PASSWORD: the value ends in a carriage return"},
 		{"", "get a " + nobody + " --password=pw\r", "--password: the value ends in a carriage return"},
 	} {

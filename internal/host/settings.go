@@ -79,7 +79,7 @@ func describeFlags(o config.Options) (dataFlags, backupFlags []string) {
 		return dataFlags, nil
 	}
 	d := o.BackupDestination()
-	return dataFlags, append(d.ContinuousFlags(), d.Access().S3.ForReading().WithoutFiles().Flags()...)
+	return dataFlags, append([]string{"--from=" + d.Absolute().String()}, d.Access().S3.ForReading().WithoutFiles().Flags()...)
 }
 
 // shown returns a flag's value without its secrets.

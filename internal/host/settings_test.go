@@ -14,6 +14,6 @@ func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
 		BackupS3CredentialsFile: "/keys", BackupS3SSE: "AES256",
 	}
 	_, flags := describeFlags(o)
-	assert.Equal(t, strings.Join(flags, " "), "--backup-s3-bucket=b --backup-s3-prefix=/p/ --backup-s3-endpoint=host:9000")
+	assert.Equal(t, strings.Join(flags, " "), "--from=s3://b/p/ --backup-s3-endpoint=host:9000")
 	assert.Equal(t, settingsOf(o).backup.place, " host:9000 b /p/\n")
 }

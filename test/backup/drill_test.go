@@ -129,11 +129,11 @@ func TestCommand(t *testing.T) {
 				}
 			}
 			all := p.validBackups(t)
-			list := p.run(t, append([]string{"backup", "list"}, p.flags...)...)
+			list := p.run(t, append([]string{"backup", "list"}, p.readFlags()...)...)
 			if lines := strings.Split(strings.TrimSpace(list), "\n"); len(lines) != 2 || !strings.Contains(lines[1], all[1].Name()) {
 				t.Errorf("the list is %q", list)
 			}
-			list = p.run(t, append([]string{"backup", "list", "--json"}, p.flags...)...)
+			list = p.run(t, append([]string{"backup", "list", "--json"}, p.readFlags()...)...)
 			if lines := strings.Split(strings.TrimSpace(list), "\n"); len(lines) != 2 || !strings.Contains(lines[0], fmt.Sprintf(`"revision":%d`, all[0].Revision)) {
 				t.Errorf("the list is %q", list)
 			}

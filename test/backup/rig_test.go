@@ -40,9 +40,14 @@ type place struct {
 	staller *s3.Staller // set by stallingBucket
 }
 
+// readFlags returns the flags of a command that reads the place.
+func (p place) readFlags() []string {
+	return append([]string{strings.Replace(p.flags[0], "--backup-to=", "--from=", 1)}, p.flags[1:]...)
+}
+
 func directory(t *testing.T) place {
 	dir := filepath.Join(t.TempDir(), "backups")
-	return place{target: backup.NewReadDir(dir), flags: []string{"--backup-dir=" + dir}}
+	return place{target: backup.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
 }
 
 func bucket(t *testing.T) place {
@@ -107,7 +112,7 @@ func bucketOf(t *testing.T, so s3.Options) place {
 	store := []string{"--backup-s3-endpoint=" + server.URL()}
 	return place{
 		target: target, options: o, server: server, environ: s3.Environ(), store: store,
-		flags: slices.Concat([]string{"--backup-s3-bucket=backups", "--backup-s3-prefix=some/folder"}, store),
+		flags: slices.Concat([]string{"--backup-to=s3://backups/some/folder"}, store),
 	}
 }
 

@@ -224,7 +224,7 @@ func TestBackup(t *testing.T) {
 
 	all := []string{r.member(0), r.member(1), r.member(2)}
 	safe := r.load.progress(r)
-	r.awaitBackup("--backup-s3-bucket=backups", "--backup-s3-prefix="+r.namespace+"/"+name, "--backup-s3-endpoint="+endpoint, "--backup-s3-region="+s3.Region)
+	r.awaitBackup("--from=s3://backups/"+r.namespace+"/"+name, "--backup-s3-endpoint="+endpoint, "--backup-s3-region="+s3.Region)
 	r.deleteClaims(all...)
 	r.deletePods(all, "--now")
 	r.awaitReady(3)

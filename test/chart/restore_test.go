@@ -12,9 +12,9 @@ import (
 
 func TestRenderRestore(t *testing.T) {
 	for values, want := range map[string]string{
-		"{restore: {to: 1000000007}, backup: {existingClaim: c}}":                         "restore --to=1000000007 --backup-dir=/backup/keelson ",
+		"{restore: {to: 1000000007}, backup: {existingClaim: c}}":                         "restore --to=1000000007 --from=/backup/keelson ",
 		"{restore: {to: 1d}, backup: {existingClaim: c}, auth: {existingSecret: root}}":   " --yes ",
-		"{restore: {to: 1d, from: prod}, backup: {s3: {bucket: b, prefix: own}}}":         "--to=1d --backup-s3-bucket=b --backup-s3-prefix=prod ",
+		"{restore: {to: 1d, from: prod}, backup: {s3: {bucket: b, prefix: own}}}":         "--to=1d --from=s3://b/prod ",
 		"{restore: {snapshot: a.db, existingClaim: c}, backup: {existingClaim: c}}":       "restore --from=/backup/a.db ",
 		"{restore: {snapshot: 's3://b/k'}, backup: {identitySecret: i, s3: {region: r}}}": "--backup-s3-region=r --backup-identity-file",
 	} {
@@ -40,7 +40,7 @@ func TestRestore(t *testing.T) {
 	keys := []string{prefix + "1", prefix + "2", prefix + "3"}
 	put := func(key string) {
 		r.until("a write", func() error { return r.put(key) })
-		r.awaitBackup("--backup-dir=/backup/" + name)
+		r.awaitBackup("--from=/backup/" + name)
 	}
 	put(keys[0])
 	moment := r.revision()

@@ -301,7 +301,7 @@ var emptyServers = map[condition.Name]func(*testing.T) situation{
 		place := t.TempDir()
 		old := serve(t, continuous(place)...).backedUp(place)
 		old.start().ready().put("k", 3)
-		old.mustRun("backup", "--backup-dir="+place)
+		old.mustRun("backup", "--backup-to="+place)
 		old.stop()
 		return situation{server: newServer(t).start(continuous(place, "--restore-if-empty")...)}
 	},

@@ -95,7 +95,7 @@ var _ = followed(map[string]func(*testing.T){
 	"an empty server discards a newer snapshot": func(t *testing.T) {
 		place, old := formerStore(t, continuous)
 		old.start().ready().put("unneeded", 1)
-		old.mustRun("backup", "--backup-dir="+place)
+		old.mustRun("backup", "--backup-to="+place)
 		old.stop()
 		s := emptyAt(t, place)
 		s.operate().takes(condition.NewerBackup, "you do not need its writes")

@@ -56,7 +56,7 @@ type backup struct {
 func (b backup) run(t *testing.T, args ...string) string {
 	t.Helper()
 	var stderr strings.Builder
-	cmd := exec.CommandContext(t.Context(), b.program, append(args, "--backup-dir="+b.dir)...)
+	cmd := exec.CommandContext(t.Context(), b.program, append(args, "--from="+b.dir)...)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -200,7 +200,7 @@ func testBackup(t *testing.T, recipient, identity []string) {
 	wantLines(t, "the timelines", b.list(t), []string{old})
 	wantText(t, b.run(t, append([]string{"backup", "verify", "--json"}, identity...)...), `"verdict":"proved"`)
 	if identity != nil {
-		wantText(t, output(t, b.program, "restore", "--backup-dir="+b.dir, "--data-dir="+t.TempDir()), "--backup-identity-file")
+		wantText(t, output(t, b.program, "restore", "--from="+b.dir, "--data-dir="+t.TempDir()), "--backup-identity-file")
 	}
 	b.wantMoments(t, base, merged, last)
 	lost := backup{program: b.program, dir: t.TempDir(), identity: identity}

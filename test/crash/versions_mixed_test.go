@@ -424,7 +424,7 @@ func TestVersionsMixedRestore(t *testing.T) {
 func (s *server) awaitBackup(t *testing.T, place string, revision int64) {
 	t.Helper()
 	s.eventually(t, "the backup", func(context.Context) error {
-		out := output(t, s.Binary, "backup", "list", "--json", "--backup-dir="+place)
+		out := output(t, s.Binary, "backup", "list", "--json", "--from="+place)
 		for line := range strings.Lines(out) {
 			var timeline struct {
 				Spans []struct{ Last struct{ Revision int64 } }

@@ -113,7 +113,7 @@ func checkAuthorities(t *testing.T, root string) {
 	}))
 	defer bucket.Close()
 	list := func() string {
-		cmd := chrootCommand(root, "keelson", "backup", "list", "--backup-s3-bucket=backups", "--backup-s3-region=here", "--backup-s3-endpoint="+bucket.URL)
+		cmd := chrootCommand(root, "keelson", "backup", "list", "--from=s3://backups", "--backup-s3-region=here", "--backup-s3-endpoint="+bucket.URL)
 		cmd.Env = append(cmd.Env, "AWS_ACCESS_KEY_ID=id", "AWS_SECRET_ACCESS_KEY=key")
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
 		out, _ := cmd.CombinedOutput()

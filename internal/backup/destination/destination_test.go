@@ -132,13 +132,10 @@ func TestFlags(t *testing.T) {
 	}{
 		{Dir("mnt").With(a).WriteFlags(), "--from=/mnt"},
 		{Dir("mnt").FileFlags("x"), "--from=/mnt/x"},
-		{Dir("mnt").ContinuousFlags(), "--backup-dir=/mnt"},
 		{S3("b", "p").With(a).ReadFlags(), "--from=s3://b/p/" + reach},
 		{S3("b", "").With(a).FileFlags("x"), "--from=s3://b/x" + reach},
 		{S3("b", "p").With(a).WriteFlags(), "--from=s3://b/p/" + reach + " --backup-s3-sse=AES256"},
-		{S3("b", "a?b").WriteFlags(), "--backup-s3-bucket=b --backup-s3-prefix=a?b"},
 		{parse(t, "other://b/p").With(a).WriteFlags(), "--from=other://b/p/"},
-		{parse(t, "other://b/p").ContinuousFlags(), "--backup-to=other://b/p"},
 		{S3Settings{Endpoint: "https://me:hunter2@host"}.Flags(), "--backup-s3-endpoint=URL"},
 		{S3Settings{Endpoint: "https://host?token=hunter2"}.Flags(), "--backup-s3-endpoint=https://host"},
 	} {

@@ -46,23 +46,5 @@ func (d Destination) FileFlags(name string) []string {
 
 // WriteFlags returns the flags of a command that also writes to d, such as keelson backup accept.
 func (d Destination) WriteFlags() []string {
-	name := d.Absolute().String()
-	flags := []string{"--from=" + name}
-	if _, err := Parse(name); err != nil { // a URL cannot hold every name
-		flags = d.ContinuousFlags()
-	}
-	return append(flags, d.access.S3.Flags()...)
-}
-
-// ContinuousFlags names d by the flags that stand only for its continuous backup, if its scheme has such flags. The caller adds those
-// of S3Settings.
-func (d Destination) ContinuousFlags() []string {
-	switch f := d.Absolute().Fields(); {
-	case f.Bucket != "":
-		return []string{"--backup-s3-bucket=" + f.Bucket, "--backup-s3-prefix=" + f.Prefix}
-	case f.URL != "":
-		return []string{"--backup-to=" + f.URL}
-	default:
-		return []string{"--backup-dir=" + f.Dir}
-	}
+	return append([]string{"--from=" + d.Absolute().String()}, d.access.S3.Flags()...)
 }

@@ -85,15 +85,12 @@ func (c *Command) Sections() []*Section {
 	return slices.DeleteFunc(f.sections, func(s *Section) bool { return len(s.Rows) == 0 })
 }
 
-// FlagNames returns the names of the flags without their dashes. It leaves the other spellings out.
+// FlagNames returns the names of the flags without their dashes.
 func (c *Command) FlagNames() (names []string) {
 	if c.Foreign != nil {
 		return c.Foreign.FlagNames()
 	}
 	for _, s := range c.Sections() {
-		if s.Title == OtherSpellings {
-			continue
-		}
 		for _, row := range s.Rows {
 			names = append(names, row.Names()...)
 		}

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"io"
@@ -19,8 +20,8 @@ type Flags struct {
 	Program *Program
 	set     *flag.FlagSet
 	environ map[string]fromEnviron // keyed by flag name
-	// ofServer is true if the command reads some of the server's environment variables.
-	ofServer bool
+	// ofServer maps each of the server's flags whose variable the command reads to the command's flag.
+	ofServer map[string]string
 	sections []*Section
 	current  *Section
 
@@ -32,8 +33,6 @@ type Flags struct {
 	BareAtEnd string
 	// ClientOnlyWith is a flag without which the command has no use for the flags of Client. Optional.
 	ClientOnlyWith string
-	// Respell returns the arguments to parse in place of those that were typed. Optional.
-	Respell func(args []string) []string
 	// ArgsFromFlags has the values of flags that stand for an argument. They come before the other arguments.
 	ArgsFromFlags []string
 }
@@ -41,15 +40,15 @@ type Flags struct {
 // fromEnviron describes the environment variable that set a flag.
 type fromEnviron struct {
 	name string
-	rank int   // higher for names more specific to Keelson: KEELSON_X ranks above ETCD_X
 	err  error // set if the value is invalid
 }
 
 // NewFlags returns an empty set of flags.
 func NewFlags(p *Program) *Flags {
 	f := &Flags{Program: p, set: flag.NewFlagSet("", flag.ContinueOnError), environ: map[string]fromEnviron{}, Format: FormatSimple}
+	f.ofServer = map[string]string{}
 	f.set.SetOutput(io.Discard)
-	f.current = &Section{Title: ownFlags}
+	f.current = &Section{Title: "Flags"}
 	f.sections = []*Section{f.current}
 	return f
 }
@@ -77,13 +76,6 @@ func (h FlagHelp) Names() (names []string) {
 	}
 	return names
 }
-
-const (
-	// ownFlags is the title of the first section.
-	ownFlags = "Flags"
-	// OtherSpellings is the title of the flags that the help only names. The reference describes them.
-	OtherSpellings = "Other spellings"
-)
 
 // Under puts the flags that define defines into the section with this title.
 func (f *Flags) Under(title string, define func()) {
@@ -115,9 +107,15 @@ func (f *Flags) Client(syntax, text string, to ...any) {
 }
 
 // Server is like Own, but also reads the flags' values from the server's environment variables.
-func (f *Flags) Server(syntax, text string, to ...any) {
-	f.ofServer = true
-	f.add(config.Variables, syntax, text, to)
+func (f *Flags) Server(syntax, text string, to ...any) { f.ServerAs("", syntax, text, to...) }
+
+// ServerAs is like Server, for a flag that the server has under another name.
+func (f *Flags) ServerAs(serverFlag, syntax, text string, to ...any) {
+	f.add(func(name string) []string {
+		its := cmp.Or(serverFlag, name)
+		f.ofServer[its] = name
+		return config.Variables(its)
+	}, syntax, text, to)
 }
 
 func (f *Flags) add(variables func(flag string) []string, syntax, text string, to []any) {
@@ -156,12 +154,12 @@ func (f *Flags) bind(name string, to any) {
 
 // read sets a flag from the first non-empty environment variable in variables.
 func (f *Flags) read(name string, variables []string) {
-	for i, v := range variables {
+	for _, v := range variables {
 		text := f.Program.Getenv(v)
 		if text == "" {
 			continue
 		}
-		from := fromEnviron{name: v, rank: -i}
+		from := fromEnviron{name: v}
 		if err := f.set.Lookup(name).Value.Set(text); err != nil {
 			from.err = UsageError("the variable %s has an invalid value for --%s: %v", v, name, units.Explain(f.set, name, err))
 		}
@@ -185,12 +183,12 @@ func (f *Flags) environError() error {
 // checkSpelling returns an error if the command would miss a setting that protects data, because its variable is misspelt.
 // It prints a warning for each other misspelt KEELSON_ variable.
 func (f *Flags) checkSpelling() error {
-	if !f.ofServer {
+	if len(f.ofServer) == 0 {
 		return nil
 	}
 	for _, u := range config.UnrecognizedVariables(f.Program.Environ) {
-		switch {
-		case u.Err != nil && f.set.Lookup(u.Meant) != nil && !f.Given(u.Meant) && !f.InEnviron(u.Meant):
+		switch name := cmp.Or(f.ofServer[u.Meant], u.Meant); {
+		case u.Err != nil && f.set.Lookup(name) != nil && !f.Given(name) && !f.InEnviron(name):
 			return AsUsage(u.Err)
 		case strings.HasPrefix(u.Flag, "KEELSON_"):
 			f.Program.Warn(u.Flag, u.Text)
@@ -213,21 +211,9 @@ func (f *Flags) warn() {
 	})
 }
 
-// Overrides reports whether the first flag takes precedence over the second. The command line wins over the environment.
-// Between two environment variables, the higher rank wins: KEELSON_X over ETCD_X.
-func (f *Flags) Overrides(name, other string) bool {
-	if f.Given(name) || f.Given(other) {
-		return !f.Given(other)
-	}
-	return f.InEnviron(name) && (!f.InEnviron(other) || f.environ[name].rank > f.environ[other].rank)
-}
-
 // Parse parses the flags and returns the positional arguments. As in etcdctl, flags may follow arguments.
 func (f *Flags) Parse(args []string) (rest []string, err error) {
 	f.Line = args
-	if f.Respell != nil {
-		args = f.Respell(args)
-	}
 	if last := len(args) - 1; last >= 0 && f.BareAtEnd != "" && args[last] == f.BareAtEnd {
 		args = args[:last]
 	}

@@ -52,7 +52,6 @@ func (c *repairCommand) Define(f *command.Flags) {
 	f.Apply(&c.apply)
 	f.Own("--to MOMENT", "use a continuous backup only up to this moment", flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Output("an object for each line, and one for the summary")
-	c.source.EmptyIsNone = true
 	c.source.DefineOptional(f)
 }
 
@@ -65,7 +64,7 @@ func (c *repairCommand) findSource(ctx context.Context, p *command.Program) (*so
 	default:
 		return nil, c.source.Refuse(flaggroup.BucketFlags...)
 	}
-	o, err := c.source.Options(c.to)
+	o, err := c.source.Options()
 	if err != nil {
 		return nil, err
 	}

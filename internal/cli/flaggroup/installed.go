@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/etcdclient"
@@ -21,23 +20,19 @@ import (
 func (s *Source) UseSettings(o *config.Options, getenv func(string) string) (own bool, _ error) {
 	s.borrowed.tried = true
 	server := o.BackupDestination().WithGetenv(getenv).Pinned()
-	flag, name, err := s.choose(s.snapshot)
-	switch {
+	switch err := s.checkEmpty(); {
 	case err != nil:
 		return false, err
-	case flag == "" && !server.IsSet():
+	case s.place == "" && !server.IsSet():
 		return false, refuse("from", "the server's settings have no backup-to")
-	case flag == "":
-		name = server.String()
-		s.flags.Program.NoteOnFailure("Using its backups in " + name + ".")
-		s.backupTo = name
-	case flag == "backup-s3-bucket":
-		name = destination.S3(name, s.Server.BackupS3Prefix).String()
+	case s.place == "":
+		s.place = server.String()
+		s.flags.Program.NoteOnFailure("Using its backups in " + s.place + ".")
 	}
 	if !s.flags.Given("backup-identity-file") {
 		s.Server.BackupIdentityFile = cmp.Or(s.Server.BackupIdentityFile, o.BackupIdentityFile)
 	}
-	d := s.named(name)
+	d := s.named(s.place)
 	sameBucket := d.SameBucket(server)
 	if sameBucket {
 		s.inherit(d, server.Access())

@@ -3,7 +3,6 @@ package flaggroup
 import (
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 
@@ -23,8 +22,6 @@ import (
 type DestinationFlags struct {
 	// Server has the options that a server would have for this place.
 	Server config.Options
-	// EmptyIsNone takes an empty --from as if it were left out, as releases of keelson repair have.
-	EmptyIsNone bool
 	// TakesHost lets --local name the destination of a host, which has many stores.
 	TakesHost bool
 	// Offline is set if the command has the flags of a client, but does not connect while it reads this place.
@@ -32,20 +29,16 @@ type DestinationFlags struct {
 	// Store is the value of --backup-store. It may come from a variable, or from --local when the place is opened.
 	Store string
 
-	flags          *command.Flags
-	from, backupTo string
-	reads          bool           // the command has --from
-	keys           []age.Identity // see Identities
-	writes         bool           // the command writes to the place
-	borrowed       borrowed
+	flags    *command.Flags
+	place    string         // the value of --from or --backup-to, or else the destination of the server on this machine
+	reads    bool           // the flag is --from
+	keys     []age.Identity // see Identities
+	writes   bool           // the command writes to the place
+	borrowed borrowed
 }
 
-var (
-	// BucketFlags are the flags that say how to reach a bucket.
-	BucketFlags = []string{"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-credentials-file", "backup-s3-trusted-ca-file"}
-	// namingFlags each name a source or a place.
-	namingFlags = []string{"from", "snapshot", "backup-to", "backup-dir", "backup-s3-bucket"}
-)
+// BucketFlags are the flags that say how to reach a bucket.
+var BucketFlags = []string{"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-credentials-file", "backup-s3-trusted-ca-file"}
 
 // DefineBucket defines the flags that say how to reach a bucket. They are the server's.
 func (s *DestinationFlags) DefineBucket(f *command.Flags) {
@@ -73,21 +66,22 @@ func (s *DestinationFlags) DefineToRead(f *command.Flags) {
 
 func (s *DestinationFlags) defineFrom(f *command.Flags, syntax, text string) {
 	s.reads = true
-	f.Own(syntax, text, &s.from)
+	f.ServerAs("backup-to", syntax, text, &s.place)
 	s.DefineIdentity(f)
-	f.Under(command.OtherSpellings, func() { f.Server("--backup-to BACKUP", "the server's flag; the same as --from", &s.backupTo) })
-	s.defineSeparate(f)
+	DefineLocal(f)
+	s.DefineBucket(f)
 }
 
 // DefineToWrite defines the flags of a command that makes a backup.
 func (s *DestinationFlags) DefineToWrite(f *command.Flags) {
-	f.Server("--backup-to BACKUP", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
+	f.Server("--backup-to BACKUP", "a directory, or s3://BUCKET/PREFIX", &s.place)
 	r := &recipientsFlag{list: &s.Server.BackupRecipients}
 	f.Server("--backup-recipient KEY", "encrypt the backup to this age public key. Repeat the flag for more keys", r)
 	r.inherited = true
 	f.Server("--backup-unencrypted", "make an unencrypted backup even if the last backup is encrypted", &s.Server.BackupUnencrypted)
 	s.DefineSSE(f)
-	s.defineSeparate(f)
+	DefineLocal(f)
+	s.DefineBucket(f)
 }
 
 // DefineSSE defines the flags that a bucket may demand for each upload.
@@ -97,103 +91,56 @@ func (s *DestinationFlags) DefineSSE(f *command.Flags) {
 	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
 }
 
-// defineSeparate defines the flags that name a directory and a bucket separately.
-func (s *DestinationFlags) defineSeparate(f *command.Flags) {
-	DefineLocal(f)
-	s.DefineBucket(f)
-	f.Under(command.OtherSpellings, func() {
-		f.Server("--backup-dir DIR", "like --backup-to DIR, except that commands that read DIR use only its continuous backup, and ignore its snapshots", &s.Server.BackupDir)
-		f.Server("--backup-s3-bucket NAME", "like --backup-dir, for the bucket s3://NAME", &s.Server.BackupS3Bucket)
-		f.Server("--backup-s3-prefix PREFIX", "the folder in that bucket", &s.Server.BackupS3Prefix)
-	})
-}
-
-// choose returns the one of namingFlags that counts, and its value. The command line wins over the variables.
-func (s *DestinationFlags) choose(snapshot string) (flag, value string, _ error) {
-	var rival string
-	for i, text := range []string{s.from, snapshot, s.backupTo, s.Server.BackupDir, s.Server.BackupS3Bucket} {
-		switch name := namingFlags[i]; {
-		case text == "":
-		case flag == "" || s.flags.Overrides(name, flag):
-			flag, value, rival = name, text, ""
-		case !s.flags.Overrides(flag, name):
-			rival = name
-		}
+// checkEmpty refuses an empty --from, because an unset shell variable must not select the server's backup.
+func (s *DestinationFlags) checkEmpty() error {
+	if s.place == "" && s.flags.Given("from") {
+		return command.UsageError("--from must not be empty")
 	}
-	switch {
-	case s.from == "" && s.flags.Given("from") && !s.EmptyIsNone: // an unset shell variable must not select the server's backup
-		return "", "", command.UsageError("--from must not be empty")
-	case rival != "":
-		return "", "", command.UsageError("--%s and --%s cannot be used together: give only one", flag, rival)
-	case flag != "" && flag != "backup-dir" && flag != "backup-s3-bucket" && s.prefixCounts(flag):
-		return "", "", command.UsageError("--backup-s3-prefix is for --backup-s3-bucket: put the prefix into the URL of --%s", flag)
-	}
-	return flag, value, nil
-}
-
-// prefixCounts reports whether --backup-s3-prefix is set, and another flag does not override it.
-func (s *DestinationFlags) prefixCounts(other string) bool {
-	return s.Server.BackupS3Prefix != "" && !s.flags.Overrides(other, "backup-s3-prefix")
-}
-
-// require returns a usage error unless the flags and variables name exactly one place. It leaves only that place in the options.
-func (s *DestinationFlags) require() error {
-	flag, value, err := s.choose("")
-	if err != nil {
-		return err
-	}
-	o := &s.Server
-	overridden := flag != "backup-s3-bucket" && (o.BackupS3Bucket != "" || s.flags.InEnviron("backup-to"))
-	switch {
-	case s.borrowed.bucket.IsSet():
-		o.SetBackupDestination(s.borrowed.bucket)
-	case flag == "backup-dir":
-		o.BackupS3Bucket = ""
-	case flag == "backup-s3-bucket":
-		o.BackupDir = ""
-	default:
-		o.SetBackupDestination(destination.Destination{})
-		if err := o.SetBackupPlace(value); err != nil {
-			return command.AsUsage(err)
-		}
-	}
-	if overridden && !o.BackupDestination().IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
-		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", ""
-	}
-	if err := o.ValidateBackupTarget(); err != nil {
-		return command.AsUsage(err)
-	}
-	s.warnWithoutBucket(s.placeName())
 	return nil
 }
 
-// warnWithoutBucket warns of the flags of S3 if name leads elsewhere. Releases have accepted them.
-func (s *DestinationFlags) warnWithoutBucket(name string) {
-	d, err := destination.ParseSource(name)
-	for _, flag := range slices.Concat([]string{"backup-s3-prefix"}, BucketFlags) {
+// complete puts the place into s.Server, and checks the options that go with it.
+func (s *DestinationFlags) complete() (err error) {
+	o, d := &s.Server, s.borrowed.bucket
+	if !d.IsSet() {
+		if d, err = destination.Parse(s.place); err != nil {
+			return err
+		}
+	}
+	o.SetBackupDestination(d)
+	overridden := s.flags.Given(s.namingFlag()) && s.flags.InEnviron(s.namingFlag())
+	if overridden && !d.IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
+		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", "" // their variables are meant for the bucket of the overridden variable
+	}
+	return o.ValidateBackupTarget()
+}
+
+// warnWithoutBucket warns of the flags of S3 if the place is elsewhere.
+func (s *DestinationFlags) warnWithoutBucket() {
+	d, err := destination.ParseSource(s.place)
+	for _, flag := range BucketFlags {
 		if err == nil && !d.IsS3() && s.flags.Given(flag) {
 			s.flags.Program.Warn("--"+flag, "has no effect without a bucket")
 		}
 	}
 }
 
-func (s *DestinationFlags) placeName() string { return s.Server.BackupDestination().String() }
-
 // Open returns the place that the flags name. It creates no directory.
 func (s *DestinationFlags) Open() (destination.Storage, error) {
-	if err := s.borrowPlace(""); err != nil {
+	if err := s.borrowPlace(); err != nil {
 		return nil, err
 	}
-	if flag, _, err := s.choose(""); flag == "" && err == nil && s.reads {
+	if s.place == "" && s.reads {
 		return nil, command.UsageError("name the backup with --from: a directory, or s3://BUCKET/PREFIX. " + orLocal)
 	}
-	if info, err := os.Stat(s.from); err == nil && !info.IsDir() {
-		return nil, command.UsageError("%s is a file: give its directory. keelson snapshot status checks one snapshot", s.from)
+	if info, err := os.Stat(s.place); s.reads && err == nil && !info.IsDir() {
+		return nil, command.UsageError("%s is a file: give its directory. keelson snapshot status checks one snapshot", s.place)
 	}
-	if err := s.require(); err != nil {
-		return nil, err
+	if err := s.complete(); err != nil {
+		return nil, command.AsUsage(err)
 	}
-	o := s.Access(s.placeName())
+	s.warnWithoutBucket()
+	o := s.Access(s.Server.BackupDestination().String())
 	return s.Server.BackupDestination().With(o.Access).OpenPatiently(o.Warn) // a URL cannot hold every name
 }
 

@@ -3,8 +3,6 @@ package flaggroup
 import (
 	"cmp"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/local"
@@ -57,8 +55,8 @@ func (s *DestinationFlags) namingFlag() string {
 }
 
 // borrowPlace takes the server's destination, if no flag or variable names one.
-func (s *DestinationFlags) borrowPlace(snapshot string) error {
-	if flag, _, err := s.choose(snapshot); err != nil || flag != "" || !Local(s.flags) {
+func (s *DestinationFlags) borrowPlace() error {
+	if err := s.checkEmpty(); err != nil || s.place != "" || !Local(s.flags) {
 		return err
 	}
 	flag := s.namingFlag()
@@ -90,7 +88,7 @@ func (s *DestinationFlags) borrowPlace(snapshot string) error {
 		return refuse(flag, "the server's --backup-to cannot be used: %v", err)
 	}
 	s.flags.Program.NoteOnFailure("Using its backups in " + name + ".")
-	s.backupTo = name
+	s.place = name
 	s.borrowStore()
 	return nil
 }
@@ -200,18 +198,4 @@ func (s *DestinationFlags) opening() destination.Access {
 		a.Getenv = s.flags.Program.Getenv
 	}
 	return a
-}
-
-// respellBareFrom turns a --from without a value into --from-backup, if the arguments have --local.
-func (s *Source) respellBareFrom(args []string) []string {
-	flags := args
-	if end := slices.Index(args, "--"); end >= 0 {
-		flags = args[:end]
-	}
-	i := slices.Index(flags, "--from")
-	if i < 0 || !slices.Contains(flags, "--local") || i+1 < len(flags) && !strings.HasPrefix(flags[i+1], "-") {
-		return args
-	}
-	s.bareFrom = true
-	return slices.Replace(slices.Clone(args), i, i+1, "--from-backup")
 }

@@ -24,10 +24,8 @@ type Source struct {
 	DestinationFlags
 	Timeline string
 
-	snapshot   string
 	skipHash   bool
 	fromBackup bool
-	bareFrom   bool // --from-backup was typed as --from
 }
 
 // Define defines --from, and the flags that go with it.
@@ -37,13 +35,11 @@ func (s *Source) Define(f *command.Flags) {
 		s.DefineChoice(f, "which timeline (unbroken history of the store) to read; if not given, the newest timeline that contains the moment")
 		s.DefineSkipHash(f)
 	})
-	f.Under(command.OtherSpellings, func() { f.Own("--snapshot FILE", "the same as --from, for a snapshot only", &s.snapshot) })
 }
 
 // DefineOptional is Define for a command that also works without a source. There --local alone does not ask for the backup.
 func (s *Source) DefineOptional(f *command.Flags) {
 	f.Own("--from-backup", "with --local: read the server's own backup, as if you gave its --backup-to as --from", &s.fromBackup)
-	f.Respell = s.respellBareFrom
 	s.Define(f)
 }
 
@@ -59,15 +55,11 @@ func (s *Source) DefineSkipHash(f *command.Flags) {
 }
 
 // Given reports whether the command line names a source. A variable does not count: it may be meant for the server.
-func (s *Source) Given() bool {
-	return s.fromBackup || slices.ContainsFunc(namingFlags, func(name string) bool {
-		return s.flags.Given(name) && (name != "from" || s.from != "" || !s.EmptyIsNone)
-	})
-}
+func (s *Source) Given() bool { return s.fromBackup || s.flags.Given("from") }
 
 // Refuse is for a run without a source. It returns a usage error if a flag would be ignored. The arguments are those that the caller uses.
 func (s *Source) Refuse(used ...string) error {
-	for _, name := range slices.Concat([]string{"backup-s3-prefix", "backup-identity-file", "backup-store", "timeline", "skip-hash-check"}, BucketFlags) {
+	for _, name := range slices.Concat([]string{"backup-identity-file", "backup-store", "timeline", "skip-hash-check"}, BucketFlags) {
 		if s.flags.Given(name) && !slices.Contains(used, name) {
 			return command.UsageError("--%s is for a continuous backup or a snapshot: give --from too", name)
 		}
@@ -75,52 +67,25 @@ func (s *Source) Refuse(used ...string) error {
 	return nil
 }
 
-// Options returns the source that the flags and variables name. It refuses moments that this source is known to lack.
-func (s *Source) Options(moments ...source.Moment) (o source.Options, _ error) {
-	if err := s.checkFromBackup(); err != nil {
-		return o, err
-	}
-	if err := s.borrowPlace(s.snapshot); err != nil {
-		return o, err
-	}
-	switch flag, name, err := s.choose(s.snapshot); {
-	case err != nil:
-		return o, err
-	case s.flags.Given("snapshot") && s.snapshot == "":
-		return o, command.UsageError("--snapshot must not be empty")
-	case flag == "":
-		return o, command.UsageError("name the backup with --from: " + sourceHelp + ". " + orLocal)
-	case flag == "snapshot":
-		o = s.Named(name)
-		o.Kind = source.Snapshot
-	case flag == "from" || flag == "backup-to":
-		s.warnWithoutBucket(name)
-		o = s.Named(name)
-	default:
-		if err := s.require(); err != nil {
-			return o, err
-		}
-		o = s.Named(s.placeName())
-		o.Kind = source.Continuous
-	}
-	return o, o.Check(moments...)
-}
-
-// checkFromBackup checks --from-backup. That flag overrides the variables that name a place.
-func (s *Source) checkFromBackup() error {
-	switch other := s.flags.FirstGiven(namingFlags...); {
+// Options returns the source that the flags and variables name.
+func (s *Source) Options() (o source.Options, _ error) {
+	switch {
 	case !s.fromBackup:
-		return nil
 	case !Local(s.flags):
-		return command.UsageError("--from-backup needs --local. From another machine, give --from")
-	case other != "":
-		return command.UsageError("--from-backup and --%s cannot be used together: give only one", other)
-	case s.bareFrom && s.flags.Given("apply"): // an unset shell variable must not select the server's backup
-		return command.UsageError("--from has no value. To write from the server's backup, give --from-backup instead")
+		return o, command.UsageError("--from-backup needs --local. From another machine, give --from")
+	case s.flags.Given("from"):
+		return o, command.UsageError("--from-backup and --from cannot be used together: give only one")
+	default:
+		s.place = "" // the flag overrides the variable
 	}
-	s.backupTo = ""
-	s.Server.SetBackupDestination(destination.Destination{})
-	return nil
+	if err := s.borrowPlace(); err != nil {
+		return o, err
+	}
+	if s.place == "" {
+		return o, command.UsageError("name the backup with --from: " + sourceHelp + ". " + orLocal)
+	}
+	s.warnWithoutBucket()
+	return s.Named(s.place), nil
 }
 
 // Named returns the options for a source whose name comes from elsewhere.

@@ -30,13 +30,10 @@ func TestSettingsOfRunningServer(t *testing.T) {
 		stop = m.serve("http://"+ports.Address(t), flags+" --data-dir "+name)
 		m.await("history / --local --from-backup", 0, "/"+name)
 	}
-	for _, spelling := range []string{"--local --from", "--from --local", "--local --from place"} {
-		m.once("history / "+spelling, 0, "/current", "Timeline")
-	}
+	m.once("history / --local --from place", 0, "/current", "Timeline")
 	m.once("history / --local", 0, "The log has all changes")
 	m.once("history / --from-backup", 2, "needs --local")
 	m.once("rewind / --to 2 --local --from-backup", 0)
-	m.once("rewind / --to 2 --local --from --apply", 2, "--from has no value")
 	m.once("backup list --local", 0, "timeline")
 	m.once("backup verify --local", 0, "equals the server")
 	m.once("backup verify --local --checksums-only", 0, "does not prove")
@@ -125,7 +122,7 @@ func TestBucketOfPod(t *testing.T) {
 	}
 }
 
-// --backup-s3-bucket and --backup-s3-prefix take names that a URL cannot hold.
+// A server of 0.6 may have a bucket and a prefix that a URL cannot hold.
 func TestBucketOfPodIsNoURL(t *testing.T) {
 	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		region := strings.Split(r.Header.Get("Authorization"), "/")[2]

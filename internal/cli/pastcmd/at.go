@@ -90,7 +90,7 @@ func (c *atCommand) Run(ctx context.Context, p *command.Program, args []string) 
 	if err := c.check(p.Flags, args); err != nil {
 		return err
 	}
-	o, err := c.source.Options(c.moment)
+	o, err := c.source.Options()
 	if err != nil {
 		return err
 	}

@@ -36,16 +36,8 @@ type backupListCommand struct{ place flaggroup.DestinationFlags }
 
 func (c *backupListCommand) Define(f *command.Flags) {
 	c.place.TakesHost = true
-	c.place.Offline = true
 	c.place.DefineToRead(f)
 	f.Output("an object for each timeline, each snapshot and each store of a host", command.FormatTable)
-	f.Under(command.OtherSpellings, func() {
-		// Releases had one set of flags for both commands, and scripts may pass the same ones.
-		const text = "flags of keelson backup. They have no effect here"
-		f.Own("--lost-quorum, --insecure-transport, --insecure-skip-tls-verify", text, new(bool))
-		f.Own("--backup-keep, --backup-keep-for, --endpoints, --cacert, --cert, --key, --user, --password, --password-file, "+
-			"--dial-timeout, --command-timeout, --keepalive-time, --keepalive-timeout", text, new(string))
-	})
 }
 
 // Run lists a host's stores, the continuous backups, and then the snapshots, the oldest first.

@@ -139,7 +139,7 @@ func (c *historyCommand) fromServer(ctx context.Context, _ *command.Program) (no
 }
 
 func (c *historyCommand) fromSource(ctx context.Context, p *command.Program) (notes []string, _ error) {
-	o, err := c.source.Options(c.query.Since, c.query.Until)
+	o, err := c.source.Options()
 	if err != nil {
 		return nil, err
 	}

@@ -116,7 +116,7 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	r := &c.request
-	o, err := c.source.Options(r.At)
+	o, err := c.source.Options()
 	if err = errors.Join(err, c.check(p.Flags)); err != nil {
 		return err
 	}

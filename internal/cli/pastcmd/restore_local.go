@@ -159,7 +159,7 @@ func (r *replacement) findSource(ctx context.Context) (err error) {
 	if r.ownBackup, err = r.source.UseSettings(&settings, in.getenv); err != nil {
 		return err
 	}
-	if r.from, err = r.source.Options(r.request.At); err != nil {
+	if r.from, err = r.source.Options(); err != nil {
 		return err
 	}
 	r.from.Neighbours = true

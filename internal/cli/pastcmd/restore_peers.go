@@ -94,7 +94,7 @@ type rejoinedJSON struct {
 // rejoin implements --rejoin.
 func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 	p := in.p
-	if name := p.Flags.FirstGiven("from", "snapshot", "backup-to", "backup-store", "to", "timeline", "new-revision", "alone"); name != "" {
+	if name := p.Flags.FirstGiven("from", "backup-store", "to", "timeline", "new-revision", "alone"); name != "" {
 		return command.UsageError("--rejoin takes the data from the other members: remove --%s", name)
 	}
 	own, others, err := in.peers()

@@ -140,10 +140,7 @@ func (c *rewindCommand) findSource(ctx context.Context, p *command.Program) (*so
 	if !c.source.Given() {
 		return nil, cmp.Or(c.source.Refuse(), c.checkMoment())
 	}
-	o, err := c.source.Options(c.opts.To)
-	if err == nil && o.Kind == source.Continuous {
-		err = c.checkMoment()
-	}
+	o, err := c.source.Options()
 	if err != nil {
 		return nil, err
 	}

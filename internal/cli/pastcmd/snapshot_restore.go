@@ -57,12 +57,12 @@ type snapshotRestoreCommand struct {
 func (c *snapshotRestoreCommand) Define(f *command.Flags) {
 	f.Own("--bump-revision N", "raise the revision by N, above every revision that a client has seen", &c.bump)
 	f.Own("--mark-compacted", "compact at the raised revision. Required with --bump-revision", &c.markCompacted)
+	f.Own("--initial-memory-map-size N", "etcdutl's flag. It has no effect", new(uint64))
 	c.source.DefineSkipHash(f)
 	c.source.DefineIdentity(f)
 	f.Output("one object")
 	flaggroup.DefineDestination(f, &c.opts)
 	c.source.DefineBucket(f)
-	f.Under(command.OtherSpellings, func() { f.Own("--initial-memory-map-size N", "etcdutl's flag. It has no effect", new(uint64)) })
 }
 
 func (c *snapshotRestoreCommand) Run(ctx context.Context, p *command.Program, args []string) error {

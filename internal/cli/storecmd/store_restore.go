@@ -113,7 +113,7 @@ func (c *storeRestoreCommand) fromHostsPlace(ctx context.Context, p *command.Pro
 
 // upload reads the source here, and sends it to the host as a snapshot.
 func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, name string) error {
-	o, err := c.source.Options(c.to)
+	o, err := c.source.Options()
 	if err != nil {
 		return err
 	}

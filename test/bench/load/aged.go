@@ -91,7 +91,7 @@ func restoreAged(ctx context.Context, r *Run) (Figures, error) {
 	args := []string{"snapshot", "restore", source}
 	if r.Spec.Backup {
 		source = server.BackupDir(dir)
-		args = []string{"restore", "--backup-dir=" + source}
+		args = []string{"restore", "--from=" + source}
 	}
 	begin := time.Now()
 	if err := r.command(ctx, append(args, server.RestoreFlags(r.Dir)...)...); err != nil {

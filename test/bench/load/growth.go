@@ -119,7 +119,7 @@ func (r *Run) upkeep(ctx context.Context, total int) (u upkeep, err error) {
 	if u.base, err = r.base(ctx, dir, last); err != nil {
 		return u, err
 	}
-	u.restore, err = r.copyStore(ctx, last, "restore", "--backup-dir="+server.BackupDir(dir))
+	u.restore, err = r.copyStore(ctx, last, "restore", "--from="+server.BackupDir(dir))
 	return u, err
 }
 
@@ -248,7 +248,7 @@ func limited(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	restore, err := small.copyStore(ctx, last, "restore", "--backup-dir="+server.BackupDir(dir))
+	restore, err := small.copyStore(ctx, last, "restore", "--from="+server.BackupDir(dir))
 	if err != nil {
 		return nil, err
 	}

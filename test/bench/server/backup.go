@@ -26,7 +26,7 @@ func BackupSpecs(bin string) []Spec {
 func (s Spec) TimeMachine() Spec {
 	s.Backup, s.Pprof = false, ""
 	s.args = func(p ports, o Options) []string {
-		return []string{"at", "--backup-dir=" + BackupDir(o.Dir), "--listen-client-urls=http://" + p.client}
+		return []string{"at", "--from=" + BackupDir(o.Dir), "--listen-client-urls=http://" + p.client}
 	}
 	return s
 }

@@ -87,15 +87,20 @@ func (b *bucket) encrypted(t *testing.T) *bucket {
 	return b
 }
 
-func bucketFlags(endpoint string) []string {
-	return []string{"--backup-s3-bucket=" + bucketName, "--backup-s3-endpoint=" + endpoint, "--backup-s3-region=" + s3.Region}
+// bucketFlags names the bucket with flag, which is --backup-to or --from.
+func bucketFlags(flag, endpoint string) []string {
+	return []string{flag + "=s3://" + bucketName, "--backup-s3-endpoint=" + endpoint, "--backup-s3-region=" + s3.Region}
 }
 
-func (b *bucket) serverFlags() []string { return append(bucketFlags(b.proxy.URL), b.encrypt...) }
-func (b *bucket) readerFlags() []string { return append(bucketFlags(b.server.URL()), b.decrypt...) }
+func (b *bucket) serverFlags() []string {
+	return append(bucketFlags("--backup-to", b.proxy.URL), b.encrypt...)
+}
+func (b *bucket) readerFlags() []string {
+	return append(bucketFlags("--from", b.server.URL()), b.decrypt...)
+}
 
 // copyFlags name the bucket's files as a directory, which is what a user gets by downloading the bucket.
-func (b *bucket) copyFlags() []string { return append([]string{"--backup-dir=" + b.dir}, b.decrypt...) }
+func (b *bucket) copyFlags() []string { return append([]string{"--from=" + b.dir}, b.decrypt...) }
 
 // set ends the current outage, and begins another.
 func (b *bucket) set(o outage) {

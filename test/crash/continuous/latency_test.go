@@ -18,7 +18,7 @@ func TestDistantBucket(t *testing.T) {
 	t.Parallel()
 	const uploads, latency = 70, 40 * time.Millisecond
 	b, r := newBucket(t), newRecord()
-	s, reader := alone(t, b, "--backup-continuous=10ms"), newReader(t, b.serverFlags())
+	s, reader := alone(t, b, "--backup-continuous=10ms"), newReader(t, bucketFlags("--from", b.proxy.URL))
 	reader.awaitSafe(t, 1)
 	finish := r.follow(t, s)
 	for i := range uploads {

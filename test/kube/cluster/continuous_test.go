@@ -36,8 +36,9 @@ type backedUp struct {
 func TestContinuousBackup(t *testing.T) {
 	const namespace = "precious"
 	h := &backedUp{harness: emptyHarness(t)}
-	h.place = "--backup-dir=" + filepath.Join(h.dir, "backup")
-	h.server = storage.Run(t, launch.Options{Dir: h.dir, Flags: []string{"--backup-continuous=500ms", h.place, "--restore-if-empty"}})
+	place := filepath.Join(h.dir, "backup")
+	h.place = "--from=" + place
+	h.server = storage.Run(t, launch.Options{Dir: h.dir, Flags: []string{"--backup-continuous=500ms", "--backup-to=" + place, "--restore-if-empty"}})
 	h.storage = []server{h.server}
 	h.startAPI(t, Options{ControllerFlags: outlastRestore})
 	if err := h.cluster.StartControllers(); err != nil {

@@ -13,6 +13,18 @@
 {{- end }}
 {{- end }}
 
+{{/* keelson.place is the URL or the directory of a backup. It takes the root, and a prefix or folder. "" stands for this release's own. */}}
+{{- define "keelson.place" }}
+{{- $ := first . }}
+{{- $name := include "keelson.name" $ }}
+{{- $s3 := $.Values.backup.s3 }}
+{{- if $s3.bucket -}}
+s3://{{ $s3.bucket }}/{{ coalesce (last .) $s3.prefix (print $.Release.Namespace "/" $name) }}
+{{- else -}}
+/backup/{{ last . | default $name }}
+{{- end }}
+{{- end }}
+
 {{- define "keelson.s3Flags" }}
 {{- range $key, $value := omit .Values.backup.s3 "bucket" "prefix" "existingSecret" }}
 {{- if $value }}

@@ -34,7 +34,7 @@ The value restore is missing after --reuse-values from an older chart.
 - restore
 {{- /* A number from a file of values would be printed as 1e+09. */}}
 - {{ print "--to=" (ternary .to (int64 .to) (kindIs "string" .to)) | toJson }}
-{{- include "keelson.placeFlags" (list $ .from) }}
+- {{ print "--from=" (include "keelson.place" (list $ .from)) | toJson }}
 {{- end }}
 {{- /* The access to S3 may be meant for the witness alone. */}}
 {{- if or $.Values.backup.s3.bucket (hasPrefix "s3://" (.snapshot | default "")) }}{{ include "keelson.s3Flags" $ }}{{ end }}
