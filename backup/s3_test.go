@@ -100,18 +100,14 @@ func TestOpenS3(t *testing.T) {
 	}
 }
 
-func TestFetch(t *testing.T) {
-	path, cleanup, err := Fetch(t.Context(), "some/file.db", "", S3Options{})
-	if err != nil || path != "some/file.db" {
-		t.Errorf("Fetch returned path %s and error %v, want the path unchanged", path, err)
-	}
-	cleanup()
+func TestFailedDownloadLeavesNoFile(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
-	o := S3Options{Endpoint: "http://" + ports.Address(t), Getenv: env(s3.Environ()...)}
-	for _, from := range []string{"s3://", "s3://backups", "s3://backups/", "s3://backups/a/", "s3://B/a", "s3://backups/a"} {
-		if path, _, err := Fetch(t.Context(), from, "", o); err == nil {
-			t.Errorf("Fetch(%s) returned path %s, want an error", from, path)
-		}
+	down, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "http://" + ports.Address(t), Getenv: env(s3.Environ()...)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if path, _, err := Download(t.Context(), down, "a", ""); err == nil {
+		t.Errorf("Download returned path %s, want an error", path)
 	}
 	if left := fileNames(t, os.TempDir()); len(left) > 0 {
 		t.Errorf("got temporary files %q, want none", left)

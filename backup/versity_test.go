@@ -61,7 +61,7 @@ func TestS3(t *testing.T) {
 			if err != nil || made.Left != nil {
 				t.Fatal(err, made)
 			}
-			path, cleanup, err := Fetch(t.Context(), target.String()+made.Name(), t.TempDir(), target.o)
+			path, cleanup, err := Download(t.Context(), target, made.Name(), t.TempDir())
 			if err != nil {
 				t.Fatal(err)
 			}

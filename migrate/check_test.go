@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // put describes one write to a store. An empty value stands for a delete.
@@ -86,7 +86,7 @@ func TestCheck(t *testing.T) {
 		"given some of the keys":                         {-1, 4, []put{{2, 2, "/a", "a"}, {3, 3, "/b", "b"}, {4, 3, "/b", "x"}}, ErrDiffers, "2 0 0 [/c] [] [] [] []"},
 		"given the keys, and compacted":                  {4, 4, []put{{2, 2, "/a", "a"}, {4, 3, "/b", "x"}}, ErrInconclusive, "1 1 0 [] [] [] [/c] []"},
 	} {
-		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: source}, To: Place{Kind: Snapshot, Where: storeFile(t, s.compact, s.current, s.puts...)}, Logger: quiet()}
+		o := Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: source}, To: Place{Kind: Snapshot, Where: storeFile(t, s.compact, s.current, s.puts...)}, Logger: quiet()}
 		got, err := Check(t.Context(), o)
 		text := fmt.Sprint(got.Equal, got.Changed, got.Restored, got.Missing, got.Different, got.Unknown, got.Hidden, got.Extra)
 		if !errors.Is(err, s.err) || text != s.want || got.Revision != 5 || got.Keys != 3 || len(got.Notes) != 1 {

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/migrate/kine"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -34,7 +34,7 @@ func run(t *testing.T, path string, statements ...string) {
 // unindexed creates a damaged kine table with three keys. The SQL indexes on the column "name" contain only the key /a.
 func unindexed(t *testing.T) (path string) {
 	t.Helper()
-	path = fill(t, []kine.Change{{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 5}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}})
+	path = fill(t, []kinetable.Change{{ID: 1, Name: kinetable.CompactName, Created: true, PrevRevision: 5}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}})
 	run(t, path,
 		`CREATE TABLE aside AS SELECT * FROM sqlite_schema WHERE name LIKE 'kine_name%'`,
 		`PRAGMA writable_schema=ON; DELETE FROM sqlite_schema WHERE name LIKE 'kine_name%'`,
@@ -49,7 +49,7 @@ func unindexed(t *testing.T) (path string) {
 func withForeignWAL(t *testing.T) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "state.db")
-	before := fill(t, []kine.Change{{ID: 1, Name: kine.CompactName, Created: true}})
+	before := fill(t, []kinetable.Change{{ID: 1, Name: kinetable.CompactName, Created: true}})
 	db, err := sql.Open("sqlite3", before+"?_journal_mode=WAL")
 	if err != nil {
 		t.Fatal(err)
@@ -90,8 +90,8 @@ func withForeignWAL(t *testing.T) (path string) {
 // alteredTable creates a small valid table and runs statements on it.
 func alteredTable(t *testing.T, statements ...string) (path string) {
 	t.Helper()
-	path = fill(t, []kine.Change{
-		{ID: 1, Name: kine.CompactName, Created: true}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}, {ID: 4, Name: "/b", Created: true, Value: []byte("b")},
+	path = fill(t, []kinetable.Change{
+		{ID: 1, Name: kinetable.CompactName, Created: true}, {ID: 3, Name: "/a", Created: true, Value: []byte("a")}, {ID: 4, Name: "/b", Created: true, Value: []byte("b")},
 		{ID: 5, Name: "/a", CreateRevision: 3, PrevRevision: 3, Value: []byte("c")}, {ID: 6, Name: "/b", Deleted: true, CreateRevision: 4, PrevRevision: 4},
 	})
 	run(t, path, statements...)
@@ -116,8 +116,8 @@ func TestDamagedSource(t *testing.T) {
 		"text in place of numbers": {alteredTable(t, `UPDATE kine SET prev_revision = 'secret' WHERE id = 5`), "the id 5"},
 	} {
 		to := filepath.Join(t.TempDir(), "snapshot")
-		_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: c.path}, To: Place{Kind: Snapshot, Where: to}, Accept: true, Logger: quiet()})
-		if !errors.Is(err, kine.ErrDamaged) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "secret") {
+		_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: c.path}, To: Place{Kind: Snapshot, Where: to}, Accept: true, Logger: quiet()})
+		if !errors.Is(err, kinetable.ErrDamaged) || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: got %v, want ErrDamaged with advice and without secrets", name, err)
 		}
 		if _, err := os.Stat(to); !errors.Is(err, os.ErrNotExist) {
@@ -129,8 +129,8 @@ func TestDamagedSource(t *testing.T) {
 // TestDamagedLog checks that a Keelson log with a corrupt value is refused.
 func TestDamagedLog(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: alteredTable(t)}, To: Place{Kind: KeelsonDir, Where: dir}, Member: config.Default()})
-	path, err := server.DatabasePath(dir)
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: alteredTable(t)}, To: Place{Kind: KeelsonDir, Where: dir}, Member: config.Default()})
+	path, err := datadir.DatabasePath(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestDamagedLog(t *testing.T) {
 func TestRepairedSource(t *testing.T) {
 	path := unindexed(t)
 	run(t, path, `REINDEX`)
-	proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}})
+	proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}})
 	if proof.Target.Keys != 3 {
 		t.Errorf("unexpected result: %+v", proof)
 	}
@@ -154,7 +154,7 @@ func TestRepairedSource(t *testing.T) {
 // TestNulls checks that NULL is read as 0 or as an empty value, as in kine.
 func TestNulls(t *testing.T) {
 	path := alteredTable(t, `UPDATE kine SET deleted = NULL, create_revision = NULL, lease = NULL, value = NULL WHERE id = 3`)
-	if proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}}); proof.Target.Rows != 5 {
+	if proof := mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}}); proof.Target.Rows != 5 {
 		t.Errorf("unexpected result: %+v", proof)
 	}
 }
@@ -166,7 +166,7 @@ func TestLostRows(t *testing.T) {
 		4: `1 existing change follows a missing one, the first for "/b" before revision 6`,
 	} {
 		path := alteredTable(t, fmt.Sprintf(`DELETE FROM kine WHERE id = %d`, lost))
-		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}, Logger: quiet()}
+		o := Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}, Logger: quiet()}
 		if _, err := Run(t.Context(), o); !errors.Is(err, ErrLoss) || !strings.Contains(err.Error(), says) {
 			t.Errorf("without row %d: %v", lost, err)
 		}

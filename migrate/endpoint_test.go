@@ -16,7 +16,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // fakeTarget is a fake server that stores keys and leases.
@@ -99,7 +99,7 @@ func (k *fakeTarget) start(t *testing.T) (url string) {
 // The user must learn early that a lease has a different TTL in the target. If the target already has the lease, the plan must list
 // the difference. If the migration grants the lease, the difference must be reported before the first key is written.
 func TestLeaseTTLs(t *testing.T) {
-	from := Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})}
+	from := Place{Kind: Kine, Dialect: kinetable.SQLite, Where: fill(t, []kinetable.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})}
 	for _, c := range []struct {
 		target  *fakeTarget
 		merge   bool
@@ -144,9 +144,9 @@ func TestLeaseTTLs(t *testing.T) {
 // TestLeaseEnded checks that the final comparison names a missing lease, even if all keys are present.
 func TestLeaseEnded(t *testing.T) {
 	target := &fakeTarget{ttls: map[int64]int64{}}
-	from := fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})
+	from := fill(t, []kinetable.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v"), Lease: 60}})
 	o := Options{
-		From: Place{Kind: Kine, Dialect: kine.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Accept: true, Logger: quiet(),
+		From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Accept: true, Logger: quiet(),
 		Progress: func(step string, _, _ int64) {
 			if step == "reading the target's leases" {
 				target.mu.Lock()
@@ -163,9 +163,9 @@ func TestLeaseEnded(t *testing.T) {
 // TestMergeCountsOtherKeys checks that the proof counts the target's other keys, but does not compare them.
 func TestMergeCountsOtherKeys(t *testing.T) {
 	target := &fakeTarget{kvs: []*mvccpb.KeyValue{{Key: []byte("other")}, {Key: []byte("third")}}}
-	from := fill(t, []kine.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v")}})
+	from := fill(t, []kinetable.Change{{ID: 2, Name: "k", Created: true, Value: []byte("v")}})
 	proof := mustRun(t, Options{
-		From: Place{Kind: Kine, Dialect: kine.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Merge: true, Accept: true,
+		From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: from}, To: Place{Kind: Endpoint, Where: target.start(t)}, Merge: true, Accept: true,
 	})
 	if proof.Others != 2 || proof.Source.Keys != 1 || proof.Source != proof.Target {
 		t.Errorf("unexpected result: %+v", proof)

@@ -10,7 +10,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
-	"github.com/keelson-io/keelson/migrate/kine"
 )
 
 // fromKine converts kine's table into an etcd database file at path.
@@ -19,7 +18,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	if err != nil {
 		return err
 	}
-	db, err := kine.Open(ctx, p.Dialect, source)
+	db, err := kinetable.Open(ctx, p.Dialect, source)
 	if err != nil {
 		return err
 	}
@@ -27,7 +26,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	if err := m.checkTakeover(ctx, p, source); err != nil {
 		return err
 	}
-	return db.View(ctx, func(v *kine.View) error {
+	return db.View(ctx, func(v *kinetable.View) error {
 		if err := m.checkKine(ctx, v); err != nil {
 			return err
 		}
@@ -68,17 +67,17 @@ func (m *migration) roomForRows() int64 {
 
 // checkTakeover refuses a table whose rows "keelson kine drop" has removed. It records a loss if the table is only out of date.
 func (m *migration) checkTakeover(ctx context.Context, p Place, source string) error {
-	if p.Dialect == kine.MySQL {
+	if p.Dialect == kinetable.MySQL {
 		return nil
 	}
-	db, err := kinetable.Open(ctx, kinetable.Dialect(p.Dialect), source)
+	db, err := kinetable.Open(ctx, p.Dialect, source)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 	// Ignore an error: the reading of the table reports damage with better advice, or is allowed to go on.
 	var marks kinetable.Marks
-	if p.Dialect == kine.SQLite {
+	if p.Dialect == kinetable.SQLite {
 		marks, _ = db.Marks(ctx)
 	}
 	switch status, _ := db.Status(ctx); {
@@ -93,7 +92,7 @@ func (m *migration) checkTakeover(ctx context.Context, p Place, source string) e
 }
 
 // checkKine surveys the table, and returns an error for damage. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
-func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
+func (m *migration) checkKine(ctx context.Context, v *kinetable.View) error {
 	m.Progress("looking for damage", 0, 0)
 	err := v.Check(ctx)
 	if err == nil || m.allowDamage {
@@ -106,7 +105,7 @@ func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 			return err
 		}
 	}
-	if !m.allowDamage || !errors.Is(err, kine.ErrDamaged) {
+	if !m.allowDamage || !errors.Is(err, kinetable.ErrDamaged) {
 		return err
 	}
 	m.damage = append(m.damage, err.Error())
@@ -115,15 +114,15 @@ func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 }
 
 // copyKine converts the table's rows and writes them to a new file.
-func (m *migration) copyKine(ctx context.Context, v *kine.View, path string) (k *kineconv.Converter, meta *etcdfile.Meta, err error) {
+func (m *migration) copyKine(ctx context.Context, v *kinetable.View, path string) (k *kineconv.Converter, meta *etcdfile.Meta, err error) {
 	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		k = kineconv.NewConverter(v.State().Compact, w.Add)
 		var n int64
-		err := v.Kept(ctx, func(c *kine.Change) error {
+		err := v.Kept(ctx, func(c *kinetable.Change) error {
 			if n++; n%1024 == 0 {
 				m.Progress("reading", n, v.State().Rows)
 			}
-			return k.Add((*kinetable.Change)(c))
+			return k.Add(c)
 		})
 		if err != nil {
 			return nil, err
@@ -137,14 +136,14 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, path string) (k 
 }
 
 // audit reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.
-func (m *migration) audit(ctx context.Context, v *kine.View) error {
+func (m *migration) audit(ctx context.Context, v *kinetable.View) error {
 	m.seen = kineconv.NewAudit(v.State().Compact)
 	var n int64
-	return v.Backward(ctx, func(c *kine.Change) error {
+	return v.Backward(ctx, func(c *kinetable.Change) error {
 		if n++; n%1024 == 0 {
 			m.Progress("reading it the other way", n, v.State().Rows)
 		}
-		m.seen.Add((*kinetable.Change)(c))
+		m.seen.Add(c)
 		return nil
 	})
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // FuzzPlace puts a password into a database's address, with any characters around it. No description or error may show the password.
@@ -42,7 +42,7 @@ func FuzzParameter(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		source, err := kine.WithPassword(kine.Postgres, p.Where, "new")
+		source, err := withPassword(kinetable.Postgres, p.Where, "new")
 		if err != nil {
 			t.Fatal(err)
 		}

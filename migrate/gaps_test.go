@@ -8,13 +8,13 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // A key must keep its create revision although the row that created it was deleted by hand.
 func TestCreateRowIsMissing(t *testing.T) {
-	o := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: alteredTable(t, `DELETE FROM kine WHERE id = 3`)})
+	o := toSnapshot(t, Place{Kind: Kine, Dialect: kinetable.SQLite, Where: alteredTable(t, `DELETE FROM kine WHERE id = 3`)})
 	_, err := Run(t.Context(), o)
 	assert.Fails(t, err, "the history before revision 5")
 	o.Accept = true
@@ -36,7 +36,7 @@ func TestSwollenHistoryIsLeftBehind(t *testing.T) {
 		file := alteredTable(t, fmt.Sprintf(`DELETE FROM kine WHERE id > 1; UPDATE kine SET prev_revision = 0;
 			WITH RECURSIVE n(id) AS (SELECT 2 UNION ALL SELECT id + 1 FROM n LIMIT 3000)
 			INSERT INTO kine SELECT id, '/k', id IN (2, 2002), id = 2001, iif(id < 2002, 2, 2002), iif(id = 2, 0, id - 1), 0, zeroblob(%d), NULL FROM n`, valueBytes))
-		o := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: file})
+		o := toSnapshot(t, Place{Kind: Kine, Dialect: kinetable.SQLite, Where: file})
 		var plan Plan
 		o.Plan = func(p Plan) { plan = p }
 		mustRun(t, o)

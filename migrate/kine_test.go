@@ -17,26 +17,25 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
-	"github.com/keelson-io/keelson/migrate/kine"
-	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
 // table returns a random kine table with changes, gaps, compact_rev_key and deletes of missing keys. The table is usually compacted.
-func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
-	keys, last := map[string]*kine.Change{}, map[string]int64{}
+func table(r *rand.Rand, n int) (rows []kinetable.Change, compact int64) {
+	keys, last := map[string]*kinetable.Change{}, map[string]int64{}
 	id := int64(1)
-	rows = append(rows, kine.Change{ID: 1, Name: kine.CompactName, Created: true})
+	rows = append(rows, kinetable.Change{ID: 1, Name: kinetable.CompactName, Created: true})
 	for range n {
 		id++
 		if r.IntN(10) == 0 {
 			if r.IntN(2) == 0 {
-				rows = append(rows, kine.Change{ID: id, Name: kine.GapName(id), Deleted: true})
+				rows = append(rows, kinetable.Change{ID: id, Name: kinetable.GapName(id), Deleted: true})
 			}
 			id++
 		}
-		c := kine.Change{ID: id, Name: fmt.Sprint("k", r.IntN(8))}
+		c := kinetable.Change{ID: id, Name: fmt.Sprint("k", r.IntN(8))}
 		c.PrevRevision = last[c.Name]
 		before := keys[c.Name]
 		switch {
@@ -72,14 +71,14 @@ func table(r *rand.Rand, n int) (rows []kine.Change, compact int64) {
 		}
 	}
 	rows[0].PrevRevision = compact
-	return slices.DeleteFunc(rows, func(c kine.Change) bool { return freed[c.ID] && c.ID > 1 }), compact
+	return slices.DeleteFunc(rows, func(c kinetable.Change) bool { return freed[c.ID] && c.ID > 1 }), compact
 }
 
 // fill creates an SQLite database with rows and returns its path.
-func fill(t *testing.T, rows []kine.Change) string {
+func fill(t *testing.T, rows []kinetable.Change) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "state.db")
-	err := kine.Fill(t.Context(), kine.SQLite, path, func(add func(*kine.Change) error) error {
+	err := kinetable.Fill(t.Context(), kinetable.SQLite, path, func(add func(*kinetable.Change) error) error {
 		for i := range rows {
 			if err := add(&rows[i]); err != nil {
 				return err
@@ -97,7 +96,7 @@ func fill(t *testing.T, rows []kine.Change) string {
 type view map[string]string
 
 // kineViews returns the view at each revision from the compact revision on.
-func kineViews(rows []kine.Change, compact int64) (views []view, current int64) {
+func kineViews(rows []kinetable.Change, compact int64) (views []view, current int64) {
 	now := view{}
 	at := max(compact, 1)
 	for _, c := range rows {
@@ -161,7 +160,7 @@ func TestFromKine(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		rows, compact := table(r, 5+r.IntN(60))
-		from := Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, rows)}
+		from := Place{Kind: Kine, Dialect: kinetable.SQLite, Where: fill(t, rows)}
 		path := filepath.Join(t.TempDir(), "snapshot")
 		mustRun(t, Options{From: from, To: Place{Kind: Snapshot, Where: path}})
 		f, err := etcdfile.Open(path, etcdfile.Options{})
@@ -184,7 +183,7 @@ func TestFromKine(t *testing.T) {
 			t.Errorf("seed %d: verify.Walk = %+v, %v; want the table's current revision", seed, sum, err)
 		}
 		back := filepath.Join(t.TempDir(), "state.db")
-		mustRun(t, Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: back}, Accept: true})
+		mustRun(t, Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: back}, Accept: true})
 		again := read(t, back)
 		if got, at := kineViews(again, compact); fmt.Sprint(got) != fmt.Sprint(want) || at != current || again[0].PrevRevision != compact {
 			t.Errorf("seed %d: converted back: got revision %d,\n%v\nwant revision %d,\n%v", seed, at, got, current, want)
@@ -195,13 +194,13 @@ func TestFromKine(t *testing.T) {
 	}
 }
 
-func read(t *testing.T, path string) (rows []kine.Change) {
+func read(t *testing.T, path string) (rows []kinetable.Change) {
 	t.Helper()
-	db, err := kine.Open(t.Context(), kine.SQLite, path)
+	db, err := kinetable.Open(t.Context(), kinetable.SQLite, path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = db.All(t.Context(), func(c *kine.Change) error {
+	err = db.All(t.Context(), func(c *kinetable.Change) error {
 		one := *c
 		one.Value = slices.Clone(c.Value)
 		rows = append(rows, one)
@@ -216,8 +215,8 @@ func read(t *testing.T, path string) (rows []kine.Change) {
 // TestVersions checks the key versions that the conversion from kine computes. A key whose earlier changes are compacted starts at
 // version 2. The row kinetable.APIRow keeps the version that is stored in its value.
 func TestVersions(t *testing.T) {
-	path := fill(t, []kine.Change{
-		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 10},
+	path := fill(t, []kinetable.Change{
+		{ID: 1, Name: kinetable.CompactName, Created: true, PrevRevision: 10},
 		{ID: 5, Name: "old", CreateRevision: 3, PrevRevision: 4, Value: []byte("x")},
 		{ID: 6, Name: kinetable.APIRow, CreateRevision: 2, PrevRevision: 4, Value: []byte("7|900")},
 		{ID: 11, Name: "old", CreateRevision: 3, PrevRevision: 5},
@@ -229,7 +228,7 @@ func TestVersions(t *testing.T) {
 	})
 	to := filepath.Join(t.TempDir(), "snapshot")
 	var notes []string
-	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: to}, Plan: func(p Plan) { notes = p.Notes }})
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: to}, Plan: func(p Plan) { notes = p.Notes }})
 	if !strings.Contains(fmt.Sprint(notes), "starting at 2 for 1 key ") {
 		t.Errorf("the notes are %q", notes)
 	}
@@ -254,8 +253,8 @@ func TestVersions(t *testing.T) {
 
 // TestFirstRevision checks that a key at revision 1 is refused, because etcd has no change at that revision.
 func TestFirstRevision(t *testing.T) {
-	path := fill(t, []kine.Change{{ID: 1, Name: "k", Created: true}})
-	_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "x")}, Logger: quiet()})
+	path := fill(t, []kinetable.Change{{ID: 1, Name: "k", Created: true}})
+	_, err := Run(t.Context(), Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "x")}, Logger: quiet()})
 	if err == nil || !strings.Contains(err.Error(), "write the key again") {
 		t.Error(err)
 	}
@@ -288,7 +287,7 @@ func TestSharedRevision(t *testing.T) {
 		t.Fatal(err)
 	}
 	to := filepath.Join(t.TempDir(), "state.db")
-	o := Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kine.SQLite, Where: to}, Accept: true, Logger: quiet()}
+	o := Options{From: stoppedEtcd(t, path), IgnoreWAL: true, To: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: to}, Accept: true, Logger: quiet()}
 	var planned Plan
 	o.Plan = func(p Plan) { planned = p }
 	if _, err := Run(t.Context(), o); !errors.Is(err, ErrLoss) || len(planned.Kept) == 0 || len(planned.Lost) != 2 {

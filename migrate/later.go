@@ -14,14 +14,14 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 // This file finds the writes that a source took after it was read. See "Later writes" in DESIGN.md.
 
 // mayRun reports whether a server may be writing the place while it is read. A data directory is locked meanwhile.
 func (p Place) mayRun() bool {
-	if p.Kind == Kine && p.Dialect == kine.SQLite {
+	if p.Kind == Kine && p.Dialect == kinetable.SQLite {
 		wal, err := os.Stat(p.Where + "-wal")
 		return err == nil && wal.Size() > 0
 	}
@@ -124,12 +124,12 @@ func (m *migration) kineRevision(ctx context.Context) (revision int64, err error
 	if err != nil {
 		return 0, err
 	}
-	db, err := kine.Open(ctx, m.From.Dialect, source)
+	db, err := kinetable.Open(ctx, m.From.Dialect, source)
 	if err != nil {
 		return 0, err
 	}
 	defer db.Close()
-	err = db.View(ctx, func(v *kine.View) error {
+	err = db.View(ctx, func(v *kinetable.View) error {
 		revision = v.State().Current
 		return nil
 	})

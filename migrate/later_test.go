@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/testing/slow"
-	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -36,9 +35,9 @@ func liveServer(t *testing.T, p Place, c *clientv3.Client) liveSource {
 
 func liveKine(t *testing.T, d kinetest.Database) liveSource {
 	d.Fill(t, 0)
-	p, id := Place{Kind: Kine, Dialect: kine.Postgres, Where: d.File + d.URL}, int64(1)
+	p, id := Place{Kind: Kine, Dialect: kinetable.Postgres, Where: d.File + d.URL}, int64(1)
 	if d.File != "" {
-		p.Dialect = kine.SQLite
+		p.Dialect = kinetable.SQLite
 		held, err := kinetable.Open(t.Context(), kinetable.SQLite, d.File) // keeps the WAL, as a running kine does
 		assert.OK(t, err)
 		t.Cleanup(func() { held.Close() })

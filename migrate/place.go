@@ -16,9 +16,9 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
-	"github.com/keelson-io/keelson/migrate/kine"
 )
 
 // Kind is the type of a Place.
@@ -49,7 +49,7 @@ type Place struct {
 	// Where is a path, a URL or a MySQL DSN. It may contain a password, so use String for output.
 	Where string
 	// Dialect is the type of kine's database.
-	Dialect kine.Dialect
+	Dialect kinetable.Dialect
 	// Log is the name of a Datastore's log. Empty means the default name.
 	Log string
 	// PasswordFile names a file with the database's password. A final newline is ignored. The file overrides a password in Where.
@@ -82,7 +82,7 @@ func ParseSource(text string) (Place, error) {
 			err = noPlace("there is no file %q; for a running server, give its URL, http://%s or https://%s", text, text, text)
 		}
 		return p, err
-	case p.Kind == Snapshot || p.Kind == Kine && p.Dialect == kine.SQLite:
+	case p.Kind == Snapshot || p.Kind == Kine && p.Dialect == kinetable.SQLite:
 		if _, err := os.Stat(path); err != nil {
 			return Place{}, err
 		}
@@ -134,11 +134,11 @@ func parseScheme(text string) (p Place, path string, err error) {
 		return Place{Kind: Snapshot, Where: rest}, rest, nonEmpty(rest, text)
 	case "kine+sqlite":
 		path, _, _ = strings.Cut(strings.TrimPrefix(rest, "//"), "?")
-		return Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, path, nonEmpty(path, text)
+		return Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, path, nonEmpty(path, text)
 	case "kine+postgres", "kine+postgresql":
-		return Place{Kind: Kine, Dialect: kine.Postgres, Where: strings.TrimPrefix(text, "kine+")}, "", nil
+		return Place{Kind: Kine, Dialect: kinetable.Postgres, Where: strings.TrimPrefix(text, "kine+")}, "", nil
 	case "kine+mysql":
-		return Place{Kind: Kine, Dialect: kine.MySQL, Where: strings.TrimPrefix(rest, "//")}, "", nil
+		return Place{Kind: Kine, Dialect: kinetable.MySQL, Where: strings.TrimPrefix(rest, "//")}, "", nil
 	case "sqlite", "mysql", "keelson+postgres":
 		return p, "", noPlace("%s:… is unknown: kine's database is kine+%s:…, Keelson's is postgres://… or dir:PATH", before, strings.TrimPrefix(before, "keelson+"))
 	}
@@ -220,7 +220,7 @@ func detectFile(path string) (Place, error) {
 		if filepath.Base(path) == filepath.Base(keelsonFile) {
 			return Place{}, noPlace("%s belongs to Keelson: give its data directory instead", path)
 		}
-		return Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, nil
+		return Place{Kind: Kine, Dialect: kinetable.SQLite, Where: path}, nil
 	}
 	return Place{Kind: Snapshot, Where: path}, nil
 }
@@ -237,33 +237,39 @@ func (p Place) String() string {
 	case KeelsonDir:
 		return "the Keelson data directory " + p.Where
 	case Datastore:
-		return "the Keelson log in " + kine.DescribeURL(p.Where)
+		return "the Keelson log in " + describeURL(p.Where)
 	case Backup:
 		return "the backup " + p.Where
 	case HostedStore:
 		return "the store " + p.Where
 	case Kine:
-		if p.Dialect == kine.SQLite {
+		if p.Dialect == kinetable.SQLite {
 			return "the kine database " + p.Where
 		}
-		return "the kine table in " + kine.Describe(p.Dialect, p.Where)
+		return "the kine table in " + describeKine(p.Dialect, p.Where)
 	}
 	return "nowhere"
 }
 
 // Database reports whether the place is on a database server, which may need a password.
 func (p Place) Database() bool {
-	return p.Kind == Datastore || p.Kind == Kine && p.Dialect != kine.SQLite
+	return p.Kind == Datastore || p.Kind == Kine && p.Dialect != kinetable.SQLite
 }
 
 // source returns the connection string for kine's database, with the password from PasswordFile.
 func (p Place) source() (string, error) {
-	if p.PasswordFile == "" {
-		return p.Where, nil
+	source := p.Where
+	if p.PasswordFile != "" {
+		password, err := passwordfile.Read(p.PasswordFile)
+		if err != nil {
+			return "", fmt.Errorf("read the password of %v: %w", p, err)
+		}
+		if source, err = withPassword(p.Dialect, source, password); err != nil {
+			return "", err
+		}
 	}
-	password, err := passwordfile.Read(p.PasswordFile)
-	if err != nil {
-		return "", fmt.Errorf("read the password of %v: %w", p, err)
+	if p.Dialect == kinetable.MySQL {
+		return mysqlDSN(source)
 	}
-	return kine.WithPassword(p.Dialect, p.Where, password)
+	return source, nil
 }

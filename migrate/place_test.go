@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/migrate/kine"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
 func TestParseTarget(t *testing.T) {
@@ -17,10 +17,10 @@ func TestParseTarget(t *testing.T) {
 		"dir:x/y":                       {Kind: KeelsonDir, Where: "x/y"},
 		"snapshot:x":                    {Kind: Snapshot, Where: "x"},
 		"snapshot://x":                  {Kind: Snapshot, Where: "x"},
-		"kine+sqlite:x":                 {Kind: Kine, Dialect: kine.SQLite, Where: "x"},
-		"kine+sqlite:///x?cache=y":      {Kind: Kine, Dialect: kine.SQLite, Where: "/x"},
-		"kine+mysql://u:p@tcp(h)/d":     {Kind: Kine, Dialect: kine.MySQL, Where: "u:p@tcp(h)/d"},
-		"kine+postgres://u:p@h/d":       {Kind: Kine, Dialect: kine.Postgres, Where: "postgres://u:p@h/d"},
+		"kine+sqlite:x":                 {Kind: Kine, Dialect: kinetable.SQLite, Where: "x"},
+		"kine+sqlite:///x?cache=y":      {Kind: Kine, Dialect: kinetable.SQLite, Where: "/x"},
+		"kine+mysql://u:p@tcp(h)/d":     {Kind: Kine, Dialect: kinetable.MySQL, Where: "u:p@tcp(h)/d"},
+		"kine+postgres://u:p@h/d":       {Kind: Kine, Dialect: kinetable.Postgres, Where: "postgres://u:p@h/d"},
 		"postgres://u:p@h/d?x=y":        {Kind: Datastore, Where: "postgres://u:p@h/d?x=y"},
 		"postgres://h?datastore-name=n": {Kind: Datastore, Where: "postgres://h", Log: "n"},
 	} {
@@ -58,8 +58,8 @@ func TestParseSource(t *testing.T) {
 	for text, want := range map[string]Place{
 		filepath.Join(base, "keelson"):       {Kind: KeelsonDir, Where: filepath.Join(base, "keelson")},
 		"dir:" + filepath.Join(base, "etcd"): {Kind: EtcdDir, Where: filepath.Join(base, "etcd")},
-		"kine+sqlite:" + sqlite:              {Kind: Kine, Dialect: kine.SQLite, Where: sqlite},
-		sqlite:                               {Kind: Kine, Dialect: kine.SQLite, Where: sqlite},
+		"kine+sqlite:" + sqlite:              {Kind: Kine, Dialect: kinetable.SQLite, Where: sqlite},
+		sqlite:                               {Kind: Kine, Dialect: kinetable.SQLite, Where: sqlite},
 		file:                                 {Kind: Snapshot, Where: file},
 		"snapshot:" + file:                   {Kind: Snapshot, Where: file},
 	} {

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/migrate/kine"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -39,7 +39,7 @@ func smallFile(t *testing.T, meta etcdfile.Meta) string {
 func targets(dir string) []Place {
 	return []Place{
 		{Kind: Snapshot, Where: filepath.Join(dir, "snapshot")}, {Kind: KeelsonDir, Where: filepath.Join(dir, "data")},
-		{Kind: Kine, Dialect: kine.SQLite, Where: filepath.Join(dir, "state.db")},
+		{Kind: Kine, Dialect: kinetable.SQLite, Where: filepath.Join(dir, "state.db")},
 	}
 }
 
@@ -51,7 +51,7 @@ func TestNothingOverwritten(t *testing.T) {
 		o := Options{From: from, IgnoreWAL: true, To: to, Member: config.Default(), Accept: true, Logger: quiet()}
 		left := to.Where + unfinished
 		if to.Kind == KeelsonDir {
-			left = filepath.Join(to.Where, server.Restoring, "member")
+			left = filepath.Join(to.Where, datadir.Restoring, "member")
 			if err := os.MkdirAll(left, 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -64,7 +64,7 @@ func TestNothingOverwritten(t *testing.T) {
 		if proof.Source != proof.Target || proof.Target.Keys != 1 || proof.Target.Revision != 49 {
 			t.Errorf("%v: got proof %+v, want equal digests of one key at revision 49", to, proof)
 		}
-		if _, err := Run(t.Context(), o); !errors.Is(err, ErrNotEmpty) && !errors.Is(err, kine.ErrExists) {
+		if _, err := Run(t.Context(), o); !errors.Is(err, ErrNotEmpty) && !errors.Is(err, kinetable.ErrExists) {
 			t.Errorf("%v again: %v", to, err)
 		}
 	}
@@ -72,7 +72,7 @@ func TestNothingOverwritten(t *testing.T) {
 	if err != nil || len(got) != 3 {
 		t.Errorf("got files %v, %v; want three", got, err)
 	}
-	if _, err := os.Stat(filepath.Join(dir, "data", server.Restoring)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dir, "data", datadir.Restoring)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("leftover directory: got %v, want ErrNotExist", err)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -71,7 +71,7 @@ func TestMemberRefused(t *testing.T) {
 // mark appends a change with a sqlite.Mark, as the Raft driver does.
 func mark(t *testing.T, dataDir string) {
 	t.Helper()
-	path, err := server.DatabasePath(dataDir)
+	path, err := datadir.DatabasePath(dataDir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/takeover"
-	"github.com/keelson-io/keelson/migrate/kine"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -18,7 +18,7 @@ func TestSourceWasTakenOver(t *testing.T) {
 	table := takeover.Options{File: d.File, Logger: quiet()}
 	_, err := takeover.Run(await.Context(t), table)
 	assert.OK(t, err)
-	o, lost := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: d.File}), ""
+	o, lost := toSnapshot(t, Place{Kind: Kine, Dialect: kinetable.SQLite, Where: d.File}), ""
 	o.DryRun, o.Plan = true, func(p Plan) { lost = strings.Join(p.Lost, "; ") }
 	_, err = Run(await.Context(t), o)
 	assert.OK(t, err)

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
-	"github.com/keelson-io/keelson/migrate/kine"
 )
 
 // toKine converts etcd's rows into kine's rows. It is the inverse of fromKine.
@@ -29,7 +28,7 @@ import (
 //
 // kine stores a TTL instead of a lease ID. So a key with a lease gets the TTL that the lease was granted with.
 type toKine struct {
-	add    func(*kine.Change) error
+	add    func(*kinetable.Change) error
 	leases map[int64]int64 // TTL by lease ID
 
 	compact int64 // the source's compact revision
@@ -44,7 +43,7 @@ type kineRow struct {
 	lives      bool
 }
 
-func newToKine(c *Content, add func(*kine.Change) error) *toKine {
+func newToKine(c *Content, add func(*kinetable.Change) error) *toKine {
 	return &toKine{add: add, leases: c.leases, compact: c.Compact, last: 1, keys: map[string]kineRow{}}
 }
 
@@ -70,8 +69,8 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	}
 	k.last = id
 	before := k.keys[name]
-	c := kine.Change{ID: id, Name: name, PrevRevision: before.id}
-	if name == kine.CompactName {
+	c := kinetable.Change{ID: id, Name: name, PrevRevision: before.id}
+	if name == kinetable.CompactName {
 		c.Name = kinetable.APIRow
 	}
 	switch {
@@ -87,7 +86,7 @@ func (k *toKine) row(row *etcdfile.Row) error {
 	}
 	if !row.Tombstone {
 		c.Value = kv.Value
-		if name == kine.CompactName {
+		if name == kinetable.CompactName {
 			c.Value = fmt.Appendf(nil, "%d|%s", kv.Version, kv.Value) // see kinetable.APIRow
 		}
 		c.Lease = min(k.leases[kv.Lease], math.MaxInt32) // the column has 32 bits
@@ -102,7 +101,7 @@ func (k *toKine) gap(id int64) error {
 		return nil
 	}
 	k.last = id
-	return k.add(&kine.Change{ID: id, Name: kine.GapName(id), Deleted: true})
+	return k.add(&kinetable.Change{ID: id, Name: kinetable.GapName(id), Deleted: true})
 }
 
 // targetCompact returns the compact revision as it will be after renumbering. To find out how far that revision shifts, the function
@@ -111,7 +110,7 @@ func targetCompact(f *etcdfile.File, compact int64) (int64, error) {
 	if compact <= 0 {
 		return 0, nil
 	}
-	k := newToKine(&Content{Compact: compact}, func(*kine.Change) error { return nil })
+	k := newToKine(&Content{Compact: compact}, func(*kinetable.Change) error { return nil })
 	for row, err := range f.Rows() {
 		if err != nil {
 			return 0, err
@@ -137,7 +136,7 @@ func (t *kineTarget) vacant(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return kine.Vacant(ctx, t.To.Dialect, source)
+	return kinetable.Vacant(ctx, t.To.Dialect, source)
 }
 
 func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
@@ -172,13 +171,13 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 	if err != nil {
 		return err
 	}
-	return kine.Fill(ctx, t.To.Dialect, source, func(add func(*kine.Change) error) error {
+	return kinetable.Fill(ctx, t.To.Dialect, source, func(add func(*kinetable.Change) error) error {
 		t.sum = newKineSum()
-		counted := func(change *kine.Change) error {
+		counted := func(change *kinetable.Change) error {
 			t.sum.add(change)
 			return add(change)
 		}
-		if err := counted(&kine.Change{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: bound}); err != nil {
+		if err := counted(&kinetable.Change{ID: 1, Name: kinetable.CompactName, Created: true, PrevRevision: bound}); err != nil {
 			return err
 		}
 		k, n := newToKine(c, counted), int64(0)
@@ -206,12 +205,12 @@ func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (P
 	if err != nil {
 		return proof, err
 	}
-	db, err := kine.Open(ctx, t.To.Dialect, at)
+	db, err := kinetable.Open(ctx, t.To.Dialect, at)
 	if err != nil {
 		return proof, err
 	}
 	back, shown := newKineSum(), newTrace(c.shared > 0)
-	err = db.All(ctx, func(c *kine.Change) error {
+	err = db.All(ctx, func(c *kinetable.Change) error {
 		back.add(c)
 		shown.change(c)
 		if back.Rows%1024 == 0 {
@@ -235,7 +234,7 @@ type kineSum struct {
 
 func newKineSum() kineSum { return kineSum{hash: sha256.New(), keys: map[string]struct{}{}} }
 
-func (s *kineSum) add(c *kine.Change) {
+func (s *kineSum) add(c *kinetable.Change) {
 	fmt.Fprintf(s.hash, "%d %q %v %v %d %d %d %d\n", c.ID, c.Name, c.Created, c.Deleted, c.CreateRevision, c.PrevRevision, c.Lease, len(c.Value))
 	s.hash.Write(c.Value)
 	s.Rows++

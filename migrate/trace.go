@@ -12,7 +12,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
-	"github.com/keelson-io/keelson/migrate/kine"
 )
 
 // fileEvents calls fn with each event in f. It skips the deletes before a revision.
@@ -53,11 +52,11 @@ func (t *trace) add(e kineconv.Event) {
 
 // change adds one row of kine's table to the trace. It skips the rows that clients never see: kine's internal rows, and deletes of
 // keys that do not exist.
-func (t *trace) change(c *kine.Change) {
+func (t *trace) change(c *kinetable.Change) {
 	if !c.Key() {
 		return
 	}
-	e := kineconv.EventOf((*kinetable.Change)(c))
+	e := kineconv.EventOf(c)
 	if _, ok := t.lives[e.Key]; c.Deleted && !ok {
 		return
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
-	"github.com/keelson-io/keelson/migrate/kine"
 )
 
 // The final comparison must detect a bug in the conversion. The test simulates such a bug by altering one row before it is written.
@@ -19,7 +18,7 @@ func TestConversionProved(t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 7))
 	rows, compact := table(r, 60)
 	path := filepath.Join(t.TempDir(), "snapshot")
-	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, rows)}, To: Place{Kind: Snapshot, Where: path}})
+	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: fill(t, rows)}, To: Place{Kind: Snapshot, Where: path}})
 	f, err := etcdfile.Open(path, etcdfile.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -31,15 +30,15 @@ func TestConversionProved(t *testing.T) {
 			at = i
 		}
 	}
-	for name, fault := range map[string]func(*kine.Change){
-		"nothing": func(*kine.Change) {},
-		"key":     func(c *kine.Change) { c.Name += "x" }, "value": func(c *kine.Change) { c.Value = append([]byte("x"), c.Value...) },
-		"revision": func(c *kine.Change) { c.ID = rows[len(rows)-1].ID + 1 }, "seconds": func(c *kine.Change) { c.Lease++ },
-		"delete": func(c *kine.Change) { c.Deleted, c.Created = true, false },
+	for name, fault := range map[string]func(*kinetable.Change){
+		"nothing": func(*kinetable.Change) {},
+		"key":     func(c *kinetable.Change) { c.Name += "x" }, "value": func(c *kinetable.Change) { c.Value = append([]byte("x"), c.Value...) },
+		"revision": func(c *kinetable.Change) { c.ID = rows[len(rows)-1].ID + 1 }, "seconds": func(c *kinetable.Change) { c.Lease++ },
+		"delete": func(c *kinetable.Change) { c.Deleted, c.Created = true, false },
 	} {
-		changed := append([]kine.Change{}, rows...)
+		changed := append([]kinetable.Change{}, rows...)
 		fault(&changed[at])
-		target := &kineTarget{migration: &migration{Options: Options{To: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, changed)}, Progress: func(string, int64, int64) {}}}, sum: newKineSum()}
+		target := &kineTarget{migration: &migration{Options: Options{To: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: fill(t, changed)}, Progress: func(string, int64, int64) {}}}, sum: newKineSum()}
 		seen, all := kineconv.NewAudit(compact), read(t, target.To.Where)
 		for i := range all {
 			target.sum.add(&all[i])
@@ -58,19 +57,19 @@ func TestConversionProved(t *testing.T) {
 
 // TestAudit checks that kineconv.Audit detects any single row that the copy missed.
 func TestAudit(t *testing.T) {
-	rows := []kine.Change{
-		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 4}, {ID: 3, Name: "/a", Created: true}, {ID: 4, Name: "/b", Created: true},
+	rows := []kinetable.Change{
+		{ID: 1, Name: kinetable.CompactName, Created: true, PrevRevision: 4}, {ID: 3, Name: "/a", Created: true}, {ID: 4, Name: "/b", Created: true},
 		{ID: 5, Name: "/a", CreateRevision: 3, PrevRevision: 3}, {ID: 6, Name: "/b", Deleted: true, CreateRevision: 4, PrevRevision: 4},
 	}
 	for missed := range rows {
-		left := append([]kine.Change{}, rows[:missed]...)
+		left := append([]kinetable.Change{}, rows[:missed]...)
 		if missed > 0 {
 			left = append(left, rows[missed+1:]...)
 		} else {
 			left = rows
 		}
 		path := filepath.Join(t.TempDir(), "snapshot")
-		mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, left)}, To: Place{Kind: Snapshot, Where: path}, Accept: true})
+		mustRun(t, Options{From: Place{Kind: Kine, Dialect: kinetable.SQLite, Where: fill(t, left)}, To: Place{Kind: Snapshot, Where: path}, Accept: true})
 		f, err := etcdfile.Open(path, etcdfile.Options{})
 		if err != nil {
 			t.Fatal(err)

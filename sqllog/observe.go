@@ -78,7 +78,6 @@ type Update struct {
 
 // notify passes u to the observers. It passes a copy, because a pointer would move each update to the heap.
 func (s *Store) notify(u Update) {
-	s.opts.callHooks(&u)
 	for _, observe := range s.opts.Observers {
 		observe(u)
 	}

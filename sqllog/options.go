@@ -71,63 +71,9 @@ type Options struct {
 	Now func() time.Time
 	// Machine can shrink the cache, the buffers and the steps of the work. Only tests set it.
 	Machine machine.Machine
-
-	// The hooks below are called before the observers.
-
-	// Publish is called with the new index and the events of every commit that has events, in revision order. Readers already see that
-	// index, but the commit's requests are not answered yet. Publish must not block. Optional.
-	//
-	// Deprecated: use Observers, and Update.Watchable and Update.Events.
-	Publish func(*mvcc.Index, []*mvcc.Event)
-	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
-	//
-	// Deprecated: use Observers, and Update.Leases.
-	Leases func(*mvcc.Index, []int64)
-	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
-	//
-	// Deprecated: use Observers, and Update.Members.
-	Members func(*mvcc.Index)
-	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such
-	// change, because the change may take away a watcher's right to see later events. Publish is called next, even if the
-	// commit has no events. Optional.
-	//
-	// Deprecated: use Observers, and Update.AuthAt.
-	Auth func(ix *mvcc.Index, at int64)
-	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
-	//
-	// Deprecated: use Observers, and Update.Alarms.
-	Alarms func(*mvcc.Index)
-	// Reloaded is called with the new index after this server has reloaded the log. A reload is needed if entries were
-	// deleted from the log before this server read them. The commits between the old index and the new one are not
-	// published. A reload also calls the hooks Auth, Members, Alarms and Compacted. Reloaded must not block. Optional.
-	//
-	// Deprecated: use Observers, and the kind Reloaded.
-	Reloaded func(*mvcc.Index)
 	// Lost gets the raised alarms before new entries of other servers are served. An error says that another server has found the log
 	// to have lost entries, and must wrap drivers.ErrDiverged. The store then diverges too. Lost must not block. Optional.
 	Lost func([]mvcc.Alarm) error
-	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
-	// ErrStorage. Diverged must not block. Optional.
-	//
-	// Deprecated: use Observers, and the kind Diverged.
-	Diverged func(error)
-	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
-	//
-	// Deprecated: use Observers, and Update.Compacted.
-	Compacted func()
-	// Appended is called after every successful append, for metrics. Optional.
-	//
-	// Deprecated: use Observers, and the kind Appended.
-	Appended func(requests, entries int, took time.Duration)
-	// Applied is called for every batch that was committed, for metrics. The duration covers evaluating and publishing, but not the
-	// append. Applied must not block or keep its arguments. Optional.
-	//
-	// Deprecated: use Observers, and the kind Applied.
-	Applied func(requests []any, results []mvcc.Result, took time.Duration)
-	// Pruned is called after each step of pruning the index, for metrics. It receives how long the step blocked commits. Optional.
-	//
-	// Deprecated: use Observers, and the kind Pruned.
-	Pruned func(took time.Duration)
 
 	// bufferBytes limits the batches that are ahead of the disk.
 	bufferBytes int
@@ -153,7 +99,6 @@ func (o *Options) EnsureDefaults() {
 	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, o.Machine.Size(o.Machine.Size(defaultQueueBytes)))
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
-	o.ensureHooks()
 	if o.Server == nil {
 		o.Server = func() uint64 { return 0 }
 	}

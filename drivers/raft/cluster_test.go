@@ -67,20 +67,11 @@ func TestGrow(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		alone := c.open(1)
-		end := drivers.End{}
+		c.adopt(alone)
+		var end drivers.End
 		for range 30 {
-			b := newBatch(2, 50)
-			if err := alone.Append(t.Context(), end, b); err != nil {
-				t.Fatal(err)
-			}
-			end = drivers.End{Position: end.Position + 2, Batch: b.ID}
+			end = c.put(50)
 		}
-		net, stopNet := c.network(alone)
-		t.Cleanup(stopNet)
-		if err := alone.Grow(t.Context(), Identity{Cluster: 7, Member: 1}, net); err != nil {
-			t.Fatal(err)
-		}
-		end = c.put(10)
 		for id := uint64(2); id <= 3; id++ {
 			if err := Join(c.options(id), Identity{Cluster: 7, Member: id}); err != nil {
 				t.Fatal(err)

@@ -9,10 +9,11 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/drivertest"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 // running is a Log whose Run is active. A test can make its next write return ErrUncertain.
@@ -64,46 +65,43 @@ func (r *running) uncertain(do func() error) error {
 }
 
 func TestContract(t *testing.T) {
-	for _, member := range []bool{false, true} {
-		t.Run(map[bool]string{false: "WithoutStart", true: "Started"}[member], func(t *testing.T) {
-			if !member {
-				sweep.Repeats(t, "Started")
-			}
-			options := func(place string) Options {
-				return Options{
-					Database: sqlite.Options{Path: filepath.Join(place, "keelson.db")}, Dir: filepath.Join(place, "raft"),
-					SnapshotCount: 20, CatchUpEntries: 5, Logger: slog.New(slog.DiscardHandler),
-				}
-			}
-			drivertest.Run(t, drivertest.Harness{
-				Durable: true, ScrubsReturn: true,
-				New: func(t *testing.T) string {
-					place := t.TempDir()
-					if member {
-						if err := Bootstrap(options(place), Identity{Cluster: 1, Member: 1}, []uint64{1}, drivers.End{}); err != nil {
-							t.Fatal(err)
-						}
-					}
-					return place
-				},
-				Open: func(place string) (drivertest.Log, error) {
-					l, err := Open(context.Background(), options(place))
-					if err != nil {
-						return nil, err
-					}
-					if member {
-						if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); err != nil {
-							return nil, errors.Join(err, l.Close())
-						}
-						l.node.Load().post(func() { _ = l.node.Load().rn.Campaign() })
-						if err := l.AwaitLeader(context.Background()); err != nil {
-							return nil, err
-						}
-					}
-					return runLog(l), nil
-				},
-				Doubt: func(_ *testing.T, l drivertest.Log, d drivertest.Doubt) { l.(*running).doubt.Store(&d) },
-			})
-		})
+	options := func(place string) Options {
+		return Options{
+			Database: sqlite.Options{Path: filepath.Join(place, "keelson.db")}, Dir: filepath.Join(place, "raft"),
+			SnapshotCount: 20, CatchUpEntries: 5, Logger: slog.New(slog.DiscardHandler),
+		}
 	}
+	drivertest.Run(t, drivertest.Harness{
+		Durable: true, ScrubsReturn: true,
+		New: func(t *testing.T) string {
+			place := t.TempDir()
+			if err := Bootstrap(options(place), Identity{Cluster: 1, Member: 1}, []uint64{1}, drivers.End{}); err != nil {
+				t.Fatal(err)
+			}
+			return place
+		},
+		Open: func(place string) (drivertest.Log, error) {
+			l, err := Open(context.Background(), options(place))
+			if err != nil {
+				return nil, err
+			}
+			if err := l.Start(func(Identity) (Network, error) { return noNetwork{}, nil }); err != nil {
+				return nil, errors.Join(err, l.Close())
+			}
+			l.node.Load().post(func() { _ = l.node.Load().rn.Campaign() })
+			if err := l.AwaitLeader(context.Background()); err != nil {
+				return nil, err
+			}
+			return runLog(l), nil
+		},
+		Doubt: func(_ *testing.T, l drivertest.Log, d drivertest.Doubt) { l.(*running).doubt.Store(&d) },
+	})
+}
+
+// noNetwork is the Network of a single server.
+type noNetwork struct{}
+
+func (noNetwork) Send([]*raftpb.Message) {}
+func (noNetwork) Copy(context.Context, uint64, func(Part) error) error {
+	return errors.New("there is no other member")
 }

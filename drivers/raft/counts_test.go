@@ -47,20 +47,16 @@ func TestCounts(t *testing.T) {
 	})
 }
 
-// A server has no counts before it starts. After Grow it reports a leader change.
+// A server has no counts before it starts. Afterwards it reports a leader change.
 func TestCountsAlone(t *testing.T) {
 	c := newCluster(t)
 	l := c.open(1)
 	if _, clustered := l.Counts(); clustered {
 		t.Error("Counts returned true before Start")
 	}
-	net, stopNet := c.network(l)
-	t.Cleanup(stopNet)
-	if err := l.Grow(t.Context(), Identity{Cluster: 7, Member: 1}, net); err != nil {
-		t.Fatal(err)
-	}
+	c.adopt(l)
 	if counts, clustered := l.Counts(); !clustered || counts.LeaderChanges < 1 {
-		t.Errorf("after Grow: ok = %v, counts = %+v, want true and a leader change", clustered, counts)
+		t.Errorf("after Start: ok = %v, counts = %+v, want true and a leader change", clustered, counts)
 	}
 }
 

@@ -184,6 +184,19 @@ func (c *cluster) open(id uint64) *Log {
 	return l
 }
 
+// adopt starts a log that has no Raft log yet, as the only member of its cluster.
+func (c *cluster) adopt(l *Log) {
+	c.t.Helper()
+	net, stopNet := c.network(l)
+	c.t.Cleanup(stopNet)
+	if err := l.Adopt(c.t.Context(), Identity{Cluster: 7, Member: 1}, ""); err != nil {
+		c.t.Fatal(err)
+	}
+	if err := l.Start(net); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
 func (c *cluster) close(id uint64) {
 	c.fabric.mu.Lock()
 	delete(c.fabric.logs, id)

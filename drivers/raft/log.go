@@ -48,9 +48,8 @@ type Log struct {
 	// reservedFile is set while the Raft log has the note of drivers.Relaxer.
 	reservedFile atomic.Bool
 	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2).
-	markSaved   atomic.Bool
-	identity    atomic.Pointer[Identity] // the cluster and member that own the Raft log
-	legacyStart wait.RWMutex             // blocks appends while a function of deprecated.go starts Raft
+	markSaved atomic.Bool
+	identity  atomic.Pointer[Identity] // the cluster and member that own the Raft log
 	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // signaled when Start has set Log.node

@@ -74,13 +74,9 @@ type Options struct {
 	MarkerMoved func(took time.Duration)
 	// Copied is called after a copy of another member's database was fetched and stored.
 	Copied func(took time.Duration)
-
-	// Deprecated: use Saved.
-	Flushed func(took time.Duration)
 }
 
 func (o Options) withDefaults() Options {
-	o.acceptFormerNames()
 	o.HeartbeatInterval = cmp.Or(o.HeartbeatInterval, 100*time.Millisecond)
 	o.ElectionTimeout = cmp.Or(o.ElectionTimeout, time.Second)
 	o.SnapshotCount = cmp.Or(o.SnapshotCount, 10_000)

@@ -14,9 +14,7 @@ import (
 
 var _ drivers.Pipeliner = (*Log)(nil)
 
-// Append implements drivers.Log. On a follower it returns drivers.ErrNotLeader.
-//
-// Call Start first. Older programs append without Start, and Append then starts a single server for them (deprecated.go).
+// Append implements drivers.Log. Before Start, and on a follower, it returns drivers.ErrNotLeader.
 func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
 	return l.appendResult(after, l.append(ctx, after, batch))
 }
@@ -25,13 +23,6 @@ func (l *Log) append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if err := l.prepareAppend(ctx, batch); err != nil {
 		return err
 	}
-	if l.node.Load() == nil { // Keelson's server always calls Start first, but older programs do not
-		if err := l.startSingle(l.ctx); err != nil {
-			return err
-		}
-	}
-	l.legacyStart.RLock()
-	defer l.legacyStart.RUnlock()
 	n := l.node.Load()
 	if n == nil {
 		return drivers.ErrNotLeader

@@ -2,7 +2,7 @@
 //
 //	import _ "github.com/keelson-io/keelson/embed/tracing"
 //
-// The flag --enable-distributed-tracing then works in package embed, in the packages under embed/kine, and in package server. Each server
+// The flag --enable-distributed-tracing then works in package embed and in the packages under embed/kine. Each server
 // has its own exporter. It sets none of OpenTelemetry's global variables.
 //
 // The package exists because the exporter makes a program larger.

@@ -14,7 +14,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -52,7 +53,7 @@ func store(t *testing.T, entries ...drivers.Entry) (dataDir string) {
 
 func openStore(t *testing.T, dataDir string) *sqlite.Log {
 	t.Helper()
-	path, err := server.DatabasePath(dataDir)
+	path, err := datadir.DatabasePath(dataDir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +176,7 @@ func TestCheckUncertainEnd(t *testing.T) {
 		t.Fatalf("after a stop: got %+v, want no warning", got)
 	}
 	// Opening cuts the Raft log after its last frame. So a copy that is made now looks like a shortened log.
-	log, err := server.OpenDatastore(t.Context(), o, slog.New(slog.DiscardHandler), false)
+	log, err := datastore.Open(t.Context(), o, slog.New(slog.DiscardHandler), false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/testing/slow"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -23,7 +23,7 @@ import (
 // changeByte replaces replicas=1 with replicas=9 in the database file of a stopped server.
 func changeByte(t *testing.T, dataDir string) {
 	t.Helper()
-	path := nt.Must[string](t)(server.DatabasePath(dataDir))
+	path := nt.Must[string](t)(datadir.DatabasePath(dataDir))
 	file := nt.Must[[]byte](t)(os.ReadFile(path))
 	if !bytes.Contains(file, []byte("replicas=1")) {
 		t.Fatalf("%s lacks the value", path)

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -113,7 +113,7 @@ func startSick(t *testing.T, m nt.Members, flags ...string) (_ sickStore, stop f
 func damagedAfter(t *testing.T, count int, sound func(sickStore), flags ...string) nt.Members {
 	m := damagedMembers(t, count)
 	for _, dir := range m.Dir {
-		path := nt.Must[string](t)(server.DatabasePath(dir))
+		path := nt.Must[string](t)(datadir.DatabasePath(dir))
 		assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(contents(t, path), []byte("replicas=9"), []byte("replicas=1")), 0o600))
 	}
 	s, stop := startSick(t, m, flags...)

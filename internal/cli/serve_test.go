@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // stopAt is a writer that calls stopAt.stop when a write contains stopAt.text.
@@ -38,7 +38,7 @@ func TestStopWhileDataDirLocked(t *testing.T) {
 	if code := Run(ctx, &p); code != 0 || !strings.Contains(stderr.String(), "stopped before the server was ready") {
 		t.Errorf("exit code %d, %s", code, stderr.String())
 	}
-	if _, err := server.DatabasePath(dir); err != nil {
+	if _, err := datadir.DatabasePath(dir); err != nil {
 		t.Error(err)
 	}
 }

@@ -87,8 +87,6 @@ type Options struct {
 	Sizer selfmanage.Sizer
 	// LeaderFinder finds the leader for forwarding. If the field is nil, this server answers all requests itself.
 	LeaderFinder LeaderFinder
-	// Deprecated: use LeaderFinder.
-	Lead LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.
 	ForMembers bool
 	// Timeout bounds the wait for a leader, and the wait until a forwarded request is applied locally. Required with LeaderFinder.
@@ -217,7 +215,6 @@ func New(opts Options) *Server {
 	s.sending = cmp.Or(opts.SnapshotSlots, make(chan struct{}, maxSnapshots))
 	s.passwords.turns = cmp.Or(opts.HashingSlots, s.passwords.turns)
 	s.opts.MaxRequestBytes = min(opts.MaxRequestBytes, math.MaxInt-grpcOverhead)
-	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
 	s.opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	s.opts.Quotas = cmp.Or(opts.Quotas, new(quota.Guard))
 	if opts.Tokens == nil {

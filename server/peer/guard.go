@@ -26,8 +26,6 @@ type GuardOptions struct {
 	// HadEntries reports whether a member is known to have had Raft entries. If such a member claims to have none, it has lost its
 	// data, and the Guard refuses its call with ErrLostData. Optional.
 	HadEntries func(id uint64) bool
-	// Deprecated: use HadEntries.
-	Begun func(id uint64) bool
 	// Published is called for each admitted call of a member whose own store has its client URLs. It must not block. Optional.
 	Published func(id, began uint64)
 	// Count returns the Counter for the traffic with a member. Optional.
@@ -48,7 +46,6 @@ type Guard struct {
 
 // NewGuard returns a Guard. It holds no resources.
 func NewGuard(o GuardOptions) *Guard {
-	o.acceptFormerNames()
 	return &Guard{o: o}
 }
 

@@ -55,10 +55,6 @@ type NetworkOptions struct {
 	Published func() (began uint64)
 	// LostData is called when another member refuses a call with ErrLostData. Optional.
 	LostData func(by uint64)
-	// Deprecated: use AwaitsFirstEntry.
-	Unbegun func() bool
-	// Deprecated: use LostData.
-	Begun func(by uint64)
 	// DialTimeout bounds one attempt to connect to one address; 0 means 1.5 s.
 	DialTimeout time.Duration
 	// repeat is the interval between log lines about an unreachable member; 0 means a minute.
@@ -94,7 +90,6 @@ type peer struct {
 
 // NewNetwork returns a Network without peers. It must be closed.
 func NewNetwork(o NetworkOptions) *Network {
-	o.acceptFormerNames()
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -56,11 +56,6 @@ type Options struct {
 	Stalled func() <-chan struct{}
 	// Frozen makes the leases stand still: each keeps the time that the log has for it, and none expires. It needs Keeper.
 	Frozen bool
-
-	// Deprecated: use Leadership.
-	Lead func() (term uint64, leads bool)
-	// Deprecated: use Stalled.
-	Halted func() <-chan struct{}
 }
 
 const (
@@ -119,7 +114,6 @@ type lease struct {
 
 // New returns a lessor. Call Attach before any other method.
 func New(opts Options) *Lessor {
-	opts.acceptFormerNames()
 	return &Lessor{opts: opts, wake: make(chan struct{}, 1), leases: make(map[int64]*lease), termEnded: make(chan struct{})}
 }
 

@@ -23,12 +23,11 @@ func TestDestinationIsAValue(t *testing.T) {
 		edges []string
 	}{
 		{regexp.MustCompile(`"s3(://|:)?"|\bbackup\.Scheme\b`), "builds or splits a URL", nil},
-		{regexp.MustCompile(`\bbackup\.(OpenS3|Fetch|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
-			"server/node.go",                     // the released BackupTarget
+		{regexp.MustCompile(`\bbackup\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
 			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
 		{regexp.MustCompile(`\.Backup(Dir|S3[A-Z]\w*)\b`), "reads the loose options", []string{
-			"server/config", "server/node.go", "embed/options.go",
+			"server/config", "embed/options.go",
 			"internal/cli/flaggroup/place.go", "internal/cli/flaggroup/installed.go", // the flags of the commands
 			"internal/host/settings.go", // the stored name of the receipts
 		}},
@@ -47,8 +46,8 @@ func TestDestinationIsAValue(t *testing.T) {
 func TestOnlyAnImportLinksTheS3Client(t *testing.T) {
 	slow.Test(t)
 	const program = `package main
-import ("context"; "MODULE/embed"; "MODULE/embed/kine/app"; "MODULE/server"; "MODULE/server/config"; IMPORT)
-func main() { embed.Start(context.Background(), embed.Config{}); app.New().Run(nil); server.OpenIn(context.Background(), config.Options{}, server.Host{}) }`
+import ("context"; "MODULE/embed"; "MODULE/embed/kine/app"; IMPORT)
+func main() { embed.Start(context.Background(), embed.Config{}); app.New().Run(nil) }`
 	tags, err := os.ReadFile("../../cmd/keelson/build-tags")
 	assert.OK(t, err)
 	for more, want := range map[string]bool{"": false, `_ "` + module + `embed/s3"`: true} {

@@ -288,8 +288,7 @@ func checkFile(t *testing.T, path, pkg string) {
 		switch {
 		case layerOf(own) > layerOf(pkg):
 			t.Errorf("%s: %s imports %s, which is in a higher layer", path, pkg, own)
-		case own == "drivers/postgres" && !within(pkg, []string{"internal/move/kine"}) && pkg != "internal/node/datastore" && pkg != "server":
-			// Package server has the driver's options in its released type Host.
+		case own == "drivers/postgres" && !within(pkg, []string{"internal/move/kine"}) && pkg != "internal/node/datastore":
 			t.Errorf("%s: only internal/node/datastore and kine's takeover know that the database is Postgres: ask a datastore.Schema", path)
 		case pkg == "sqllog/mvcc" && within(own, []string{"internal/kube"}) && own != "internal/kube/exempt":
 			t.Errorf("%s imports %s: the evaluator knows no kind or key of Kubernetes, and asks internal/kube/exempt", path, own)

@@ -21,8 +21,8 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/s3"
@@ -198,7 +198,7 @@ func (p place) validBackups(t *testing.T) []backup.Backup {
 	}
 	backup.Sort(all)
 	for _, b := range all {
-		path, cleanup, err := backup.Fetch(t.Context(), p.target.String()+b.Name(), "", p.options)
+		path, cleanup, err := backup.Download(t.Context(), p.target, b.Name(), "")
 		if err != nil {
 			now, listErr := p.target.List(t.Context())
 			if listErr != nil || slices.ContainsFunc(now, func(o backup.Backup) bool { return o.Name() == b.Name() }) {
@@ -224,7 +224,7 @@ func (p place) validBackups(t *testing.T) []backup.Backup {
 
 func (p place) fetch(t *testing.T, b backup.Backup) (string, func()) {
 	t.Helper()
-	path, cleanup, err := backup.Fetch(t.Context(), p.target.String()+b.Name(), "", p.options)
+	path, cleanup, err := backup.Download(t.Context(), p.target, b.Name(), "")
 	if err != nil {
 		t.Fatal(err)
 	}

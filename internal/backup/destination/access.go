@@ -18,7 +18,7 @@ type Access struct {
 	Getenv func(name string) string
 	// Machine replaces the system's network and wall clock. Only tests set it.
 	Machine machine.Machine
-	// OpenS3 takes the place of the registered client of s3://. Optional.
+	// OpenS3 takes the place of the registered client of s3://. Only tests set it.
 	OpenS3 Opener
 }
 

@@ -2,7 +2,7 @@
 // A [Destination] is parsed, printed, inherited and opened here and nowhere else. The package must not know what is stored there.
 //
 // The released options spread a destination over many fields. Those are converted at the edges, in server/config/destination.go and
-// in the nameplate. All other code takes the value, except for the released functions backup.Fetch and server.BackupTarget.
+// in the nameplate. All other code takes the value.
 //
 // A kind of bucket is a [Scheme], which registers itself. Package destination/s3 is the example, and CONTRIBUTING.md has the steps.
 //

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 )
 
-// SchemeS3 is the scheme of S3, which the released options know by name.
+// SchemeS3 is the scheme of S3.
 const SchemeS3 = "s3"
 
 // Scheme is a kind of bucket. Its destinations are written as NAME://BUCKET/PREFIX.

@@ -14,17 +14,15 @@ import (
 	"github.com/coreos/go-systemd/v22/journal"
 
 	"github.com/keelson-io/keelson/drivers"
-	_ "github.com/keelson-io/keelson/embed/tracing"
+	_ "github.com/keelson-io/keelson/embed/tracing" // for --enable-distributed-tracing
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/nextstart"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/restore"
 )
-
-// for --enable-distributed-tracing
 
 // Serve is "keelson serve".
 var Serve = &command.Command{
@@ -106,7 +104,7 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 		return command.ErrReported
 	}
 	defer node.Close()
-	if n, ok := node.(*server.Node); ok && hasReader(&opts) {
+	if n, ok := node.(*server); ok && hasReader(&opts) {
 		defer welcomeWhenReady(p, &opts, n)()
 	}
 	if err = node.Run(ctx); ctx.Err() != nil && !errors.Is(err, drivers.ErrUnsynced) {
@@ -121,9 +119,9 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 }
 
 // welcomeWhenReady prints the welcome once the server serves, unless stop is called first.
-func welcomeWhenReady(p *command.Program, opts *config.Options, n *server.Node) (stop func()) {
+func welcomeWhenReady(p *command.Program, opts *config.Options, n *server) (stop func()) {
 	stopped := make(chan struct{})
-	ready, urls := n.Ready(), n.ClientURLs()
+	ready, urls := n.Store().Ready(), n.ClientURLs()
 	var printing sync.WaitGroup
 	printing.Go(func() {
 		select {
@@ -139,8 +137,8 @@ func welcomeWhenReady(p *command.Program, opts *config.Options, n *server.Node) 
 }
 
 // open opens the server. If etcd wrote the data directory, that directory is converted first.
-func open(ctx context.Context, p *command.Program, opts config.Options, logger *slog.Logger) (*server.Node, error) {
-	err := server.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
+func open(ctx context.Context, p *command.Program, opts config.Options, logger *slog.Logger) (*server, error) {
+	err := datastore.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
 		err := restore.Adopt(ctx, &opts, logger)
 		if errors.Is(err, restore.ErrBusy) {
 			return fmt.Errorf("%w (%w)", err, drivers.ErrLocked)
@@ -150,12 +148,29 @@ func open(ctx context.Context, p *command.Program, opts config.Options, logger *
 	if err != nil {
 		return nil, err
 	}
-	host := server.Host{Logger: logger, OwnsProcess: true, OpenBucket: server.BackupTarget}
+	host := process.Host{Logger: logger, OwnsProcess: true}
 	if process.RunsAsService() {
 		host.NextStart = nextstart.Proof(ctx, p, nextstart.RunningWith(&opts))
 	}
-	return server.OpenIn(ctx, opts, host)
+	first, err := process.Open(ctx, opts, host)
+	return &server{first}, err
 }
+
+// server is the service of "keelson serve".
+type server struct{ *process.Process }
+
+// Run serves until ctx ends or serving fails. It replaces the Process whenever the server must begin again, as a removed member does.
+func (s *server) Run(ctx context.Context) error {
+	for {
+		next, err := s.Next(ctx, s.Process.Run(ctx))
+		if next == nil {
+			return err
+		}
+		s.Process = next
+	}
+}
+
+func (s *server) NotUploaded() error { return s.Backups().NotUploaded() }
 
 // logSettings logs the effective settings in one line, as etcd does.
 func logSettings(logger *slog.Logger, opts *config.Options) {

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Tuning is what a program says about the connections to a database, beyond the flags. server.Host releases the type.
+// Tuning is what a program says about the connections to a database, beyond the flags.
 // The zero value has the defaults. SchemaOf overwrites URL, Name, PasswordFile and Logger.
 type Tuning = postgres.Options
 

@@ -16,23 +16,31 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host describes the program that a server runs in. server.Host explains the fields that it has too.
+// Host describes the program that a server runs in. It has the settings that have no flag. Only Logger is required.
 type Host struct {
-	Logger         *slog.Logger
-	OwnsProcess    bool
+	Logger *slog.Logger
+	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
+	// and talk to systemd.
+	OwnsProcess bool
+	// AdvertiseBound makes the server advertise the addresses that its client sockets are bound to. So a listen URL may have port 0.
 	AdvertiseBound bool
-	SocketMode     fs.FileMode
-	StopTimeout    time.Duration
-	Version        string
-	MinRevisions   int64
-	NextStart      condition.Proof
-	// Database is server.Host.Postgres.
+	// SocketMode is the file mode of the Unix sockets for clients. By default, the umask determines the mode.
+	SocketMode fs.FileMode
+	// StopTimeout is how long open requests may delay a stop. Default: the timeout of a request.
+	StopTimeout time.Duration
+	// Version is the version of etcd that Status reports. Default: config.EtcdVersion.
+	Version string
+	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
+	MinRevisions int64
+	// NextStart tests the systemd service that runs the server. Only the keelson binary sets it.
+	NextStart condition.Proof
+	// Database configures the connections to Postgres.
 	Database datastore.Tuning
 	// Spellings is remedy.Site.Spellings. Optional.
 	Spellings map[string]string
 	// ShareConditions gets the list of conditions before each start, so that the caller can read it while the server waits. Optional.
 	ShareConditions func(*condition.List)
-	// OpenS3 takes the place of the registered client of s3://. Optional.
+	// OpenS3 takes the place of the registered client of s3://. Only tests set it.
 	OpenS3 destination.Opener
 	// Attachments are the program's own features of the store. Optional.
 	Attachments []store.Attachment

@@ -15,9 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/embed"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/move/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcd34"
@@ -150,7 +151,7 @@ func TestEtcdDirectory(t *testing.T) {
 		err := restore.Adopt(await.Context(t), &o, slog.New(slog.DiscardHandler))
 		if err == nil { // the mount has moved with etcd's files
 			assert.OK(t, os.RemoveAll(filepath.Join(o.DataDir, "member")))
-			assert.OK(t, os.Rename(filepath.Join(o.DataDir, restore.AdoptedFrom), filepath.Join(o.DataDir, "member")))
+			assert.OK(t, os.Rename(filepath.Join(o.DataDir, datadir.AdoptedFrom), filepath.Join(o.DataDir, "member")))
 		}
 		if refused {
 			assert.Fails(t, err, "Mount the whole directory")

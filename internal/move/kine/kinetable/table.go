@@ -119,7 +119,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 		}
 		return d, nil
 	case MySQL:
-		db, err = sql.Open("mysql", source) // the MySQL driver is imported by package migrate/kine
+		db, err = sql.Open("mysql", source) // the MySQL driver is imported by package migrate
 	default:
 		db, err = sql.Open("sqlite3", source)
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/testing/slow"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -356,7 +356,7 @@ func TestNoEmptyStoreBesideAnother(t *testing.T) {
 	assert.Fails(t, err, "is a data directory")
 	_, err = Run(await.Context(t), options(inside)) // the first attempt created kine's file; Run must still fail
 	assert.Fails(t, err, "is a data directory")
-	_, err = server.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
+	_, err = datadir.DatabasePath(filepath.Dir(filepath.Dir(inside.File)))
 	assert.Fails(t, err, "is kine's directory")
 
 	d := kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}

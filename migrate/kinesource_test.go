@@ -1,4 +1,4 @@
-package kine
+package migrate
 
 import (
 	"errors"
@@ -37,7 +37,7 @@ func TestSecrets(t *testing.T) {
 		if _, err := mysqlDSN(source); err != nil && err != errDSN {
 			t.Errorf("%s: got %v, want nil or errDSN", source, err)
 		}
-		if s := Describe(MySQL, source); strings.Contains(s, "secret") {
+		if s := describeKine(kinetable.MySQL, source); strings.Contains(s, "secret") {
 			t.Errorf("the description of %s shows the password: %s", source, s)
 		}
 	}
@@ -48,7 +48,7 @@ func TestSecrets(t *testing.T) {
 		if _, err := kinetable.PostgresURL(source); err != nil && err != kinetable.ErrURL {
 			t.Errorf("%s: got %v, want nil or ErrURL", source, err)
 		}
-		if s := Describe(Postgres, source); strings.Contains(s, "secret") {
+		if s := describeKine(kinetable.Postgres, source); strings.Contains(s, "secret") {
 			t.Errorf("the description of %s shows the password: %s", source, s)
 		}
 	}
@@ -58,7 +58,7 @@ func TestSecrets(t *testing.T) {
 func TestWithPassword(t *testing.T) {
 	for _, password := range []string{"plain", "a b", `:/@?#%&=()'"\`, ""} {
 		for _, source := range []string{"u@tcp(h:1)/d", "u:old@tcp(h:1)/d?tls=skip-verify"} {
-			text, err := WithPassword(MySQL, source, password)
+			text, err := withPassword(kinetable.MySQL, source, password)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -68,7 +68,7 @@ func TestWithPassword(t *testing.T) {
 			}
 		}
 		for _, source := range []string{"postgres://u@h:1/d?sslmode=disable", "postgres://u:old@h:1/d?sslmode=disable", "postgres://u@h:1/d?password=old&sslmode=disable"} {
-			text, err := WithPassword(Postgres, source, password)
+			text, err := withPassword(kinetable.Postgres, source, password)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -81,8 +81,8 @@ func TestWithPassword(t *testing.T) {
 			}
 		}
 	}
-	for dialect, source := range map[Dialect]string{SQLite: "x", Postgres: "postgres://h:port", MySQL: "x"} {
-		if _, err := WithPassword(dialect, source, "secret"); err == nil || strings.Contains(err.Error(), "secret") {
+	for dialect, source := range map[kinetable.Dialect]string{kinetable.SQLite: "x", kinetable.Postgres: "postgres://h:port", kinetable.MySQL: "x"} {
+		if _, err := withPassword(dialect, source, "secret"); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: got %v, want an error without the password", source, err)
 		}
 	}

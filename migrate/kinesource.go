@@ -1,4 +1,4 @@
-package kine
+package migrate
 
 import (
 	"errors"
@@ -11,13 +11,15 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
+// MySQL's driver is imported here and not in package kinetable, because an embedded server does not need it.
+
 // errDSN replaces the parser's error, which may show a password.
 var errDSN = errors.New("kine: the database's DSN must be user:password@tcp(host:port)/database?parameter=value (it is not shown, because it may have a password)")
 
-// WithPassword returns source with its password set or replaced.
-func WithPassword(dialect Dialect, source, password string) (string, error) {
+// withPassword returns source with its password set or replaced.
+func withPassword(dialect kinetable.Dialect, source, password string) (string, error) {
 	switch dialect {
-	case Postgres:
+	case kinetable.Postgres:
 		u, err := url.Parse(source)
 		if err != nil {
 			return "", kinetable.ErrURL
@@ -25,7 +27,7 @@ func WithPassword(dialect Dialect, source, password string) (string, error) {
 		u.RawQuery = pgclient.WithoutParam(u.RawQuery, "password")
 		u.User = url.UserPassword(u.User.Username(), password)
 		return u.String(), nil
-	case MySQL:
+	case kinetable.MySQL:
 		config, err := mysql.ParseDSN(source)
 		if err != nil {
 			return "", errDSN
@@ -36,13 +38,13 @@ func WithPassword(dialect Dialect, source, password string) (string, error) {
 	return "", errors.New("kine: an SQLite file has no password")
 }
 
-// Describe returns source without passwords and parameters.
-func Describe(dialect Dialect, source string) string {
+// describeKine returns source without passwords and parameters.
+func describeKine(dialect kinetable.Dialect, source string) string {
 	switch dialect {
-	case SQLite:
+	case kinetable.SQLite:
 		return source
-	case Postgres:
-		return DescribeURL(source)
+	case kinetable.Postgres:
+		return describeURL(source)
 	}
 	config, err := mysql.ParseDSN(source)
 	// Show nothing of a DSN that was parsed wrongly. A delimiter in the password can move parts of the password into other fields.
@@ -52,8 +54,8 @@ func Describe(dialect Dialect, source string) string {
 	return "mysql://" + config.Addr + "/" + config.DBName
 }
 
-// DescribeURL returns a database URL without passwords and parameters.
-func DescribeURL(source string) string {
+// describeURL returns a database URL without passwords and parameters.
+func describeURL(source string) string {
 	u, err := url.Parse(source)
 	if err != nil || u.User == nil && strings.Contains(source, "@") || strings.Contains(u.Host+u.Path+u.RawQuery+u.Fragment, "@") {
 		return "a database"

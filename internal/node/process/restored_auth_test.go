@@ -1,4 +1,4 @@
-package restore
+package process_test
 
 import (
 	"context"
@@ -13,7 +13,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -46,9 +47,9 @@ func TestClusterRestoredWithAuthentication(t *testing.T) {
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=a=" + peers["a"] + ",b=" + peers["b"],
 		}})
 		assert.OK(t, err)
-		_, err = Dir(t.Context(), f, &o, Options{}, slog.New(slog.DiscardHandler))
+		_, err = restore.Dir(t.Context(), f, &o, restore.Options{}, slog.New(slog.DiscardHandler))
 		assert.OK(t, err)
-		n, err := server.Open(t.Context(), o, slog.New(slog.DiscardHandler))
+		n, err := process.Open(t.Context(), o, process.Host{Logger: slog.New(slog.DiscardHandler)})
 		assert.OK(t, err)
 		ended := make(chan error, 1)
 		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
