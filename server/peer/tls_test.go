@@ -177,14 +177,14 @@ func TestMembers(t *testing.T) {
 	a := authority(t, "server")
 	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server")), GuardOptions: GuardOptions{Origin: 0xd1}})
 	config := clientTLS(t, tlsOptions(a, "server"), false)
-	known, err := Members(t.Context(), []string{"nonsense", closedPort(t), m.url}, config)
+	known, err := (Dialing{TLS: config}).Members(t.Context(), []string{"nonsense", closedPort(t), m.url})
 	if err != nil || known.Cluster != testCluster || known.Origin != 0xd1 || len(known.Members) != 1 || known.Members[0].ID != other {
 		t.Errorf("Members = %+v, %v, want the test cluster with origin d1 and one member", known, err)
 	}
-	if _, err := Members(t.Context(), []string{closedPort(t), m.url}, nil); err == nil {
+	if _, err := (Dialing{}).Members(t.Context(), []string{closedPort(t), m.url}); err == nil {
 		t.Error("no error where nobody answers")
 	}
-	if _, err := Members(t.Context(), nil, nil); err == nil {
+	if _, err := (Dialing{}).Members(t.Context(), nil); err == nil {
 		t.Error("no error without URLs")
 	}
 }

@@ -100,7 +100,6 @@ var allowed = map[string]string{
 	"server/membership":                   "",
 	"server/metrics":                      "compact sqllog sqllog/mvcc watch",
 	"server/peer":                         "server/peer/peerpb",
-	"server/restore":                      "drivers etcdfile internal/backup/restore server/config sqllog/mvcc",
 	"server/snapshot":                     "etcdfile sqllog/mvcc",
 
 	"internal/cluster/sharedsettings": "server/config internal/backup/destination",
@@ -134,7 +133,6 @@ var allowed = map[string]string{
 
 	"internal/backup/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
 
-	"server":                                "backup drivers drivers/postgres internal/node/datastore internal/node/process server/config sqllog/mvcc internal/backup/destination",
 	"internal/move/kine/kinetable":          "",
 	"internal/move/kine/kinetable/kineconv": "etcdfile internal/move/kine/kinetable sqllog/mvcc",
 	"internal/move/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/node/datastore internal/move/kine/kinetable/kineconv
@@ -150,9 +148,8 @@ var allowed = map[string]string{
 	"embed/kine/drivers/sqlite": "embed/kine/drivers embed/kine/drivers/generic internal/move/kine/kinetable",
 	"embed/s3":                  "internal/backup/destination/s3",
 	"embed/tracing":             "internal/node/process internal/node/tracing server/config",
-	"migrate/kine":              "internal/move/kine/kinetable",
 	"migrate": `internal/cluster/equals/loss internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
-		internal/backup/source internal/backup/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
+		internal/backup/source internal/backup/source/snapshotfile server/config internal/backup/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
 	// The module with kine's path only forwards.
 	"embed/kine/replace": `embed/kine/app embed/kine/client embed/kine/drivers embed/kine/drivers/generic embed/kine/drivers/sqlite
@@ -205,7 +202,7 @@ var allowed = map[string]string{
 		internal/backup/proof internal/backup/restore internal/backup/rewind internal/backup/source
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
-		internal/node/process server server/config server/restore`,
+		internal/node/process internal/node/datastore server/config internal/backup/restore`,
 	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local internal/move/kine/takeover
 		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
@@ -270,7 +267,7 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "embed/kine/drivers/generic", "internal/move/kine/kinetable", "internal/node/datastore/pgclient", "internal/host/catalog"}, pkg) {
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate", "embed/kine/drivers/generic", "internal/move/kine/kinetable", "internal/node/datastore/pgclient", "internal/host/catalog"}, pkg) {
 			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/move/kine/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.

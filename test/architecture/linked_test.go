@@ -18,7 +18,7 @@ func TestEmbedDependencies(t *testing.T) {
 	if err != nil || !slices.Contains(packages, module+"internal/node/store") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package store", len(packages), err)
 	}
-	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "migrate", module + "server/restore"} {
+	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "migrate"} {
 		if slices.Contains(packages, name) {
 			t.Errorf("embed links %s", name)
 		}
@@ -27,7 +27,7 @@ func TestEmbedDependencies(t *testing.T) {
 
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/move/kine/takeover").Output()
+	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"internal/move/kine/takeover").Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"internal/node/datastore") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)

@@ -17,8 +17,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	adopt "github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/server/config"
-	adopt "github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/ports"
