@@ -1,17 +1,14 @@
 package config
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"sigs.k8s.io/yaml"
 )
@@ -19,28 +16,18 @@ import (
 // document is a configuration file with undecoded values. Its keys are in lower case.
 type document map[string]json.RawMessage
 
-var (
-	errNotAMapping = errors.New("expected a mapping of keys to values, such as \"name: m1\", with a space after each colon")
-	errTab         = errors.New("YAML is indented with spaces, not with tabs")
-	errNoBreak     = errors.New("the file has a no-break space (U+00A0), as text from a web page often does: replace it with a space")
-	errFence       = errors.New("the file begins with Markdown's ```: remove that line, and the one at the end")
-	errEncoding    = errors.New("the file is not text in UTF-8: save it as UTF-8")
-)
+var errNotAMapping = errors.New("expected a mapping of keys to values, such as \"name: m1\", with a space after each colon")
 
-// parseDocument parses YAML, which includes JSON. A byte-order mark selects UTF-8 or UTF-16.
-func parseDocument(data []byte) (document, []Warning, error) {
+// parseDocument parses YAML, which includes JSON.
+func parseDocument(data []byte) (_ document, warnings []Warning, _ error) {
 	plain, err := yaml.YAMLToJSON(data)
 	if err != nil {
-		if why := explain(data, err); why != nil {
-			err = fmt.Errorf("%w: %w", err, why)
-		}
 		return nil, nil, err
 	}
 	raw := document{}
 	if err := json.Unmarshal(plain, &raw); err != nil {
 		return nil, nil, errNotAMapping
 	}
-	warnings := duplicates(data)
 	doc := document{}
 	used := map[string]string{} // the spelling that counts: the one in lower case, or else the last in ASCII order
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(raw))) {
@@ -57,37 +44,6 @@ func parseDocument(data []byte) (document, []Warning, error) {
 		doc[lower] = raw[key]
 	}
 	return doc, warnings, nil
-}
-
-// explain returns a clearer cause for a YAML parser error. It returns nil if it does not recognize the error.
-func explain(data []byte, err error) error {
-	marked := bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff"))
-	switch {
-	case !marked && (!utf8.Valid(data) || bytes.IndexByte(data, 0) >= 0):
-		return errEncoding
-	case strings.Contains(err.Error(), "cannot start any token") && bytes.IndexByte(data, '\t') >= 0:
-		return errTab
-	case bytes.Contains(data, []byte("\u00a0")):
-		return errNoBreak
-	case bytes.HasPrefix(bytes.TrimSpace(data), []byte("```")):
-		return errFence
-	}
-	return nil
-}
-
-var duplicateKey = regexp.MustCompile(`line (\d+): key "(.*?)" already set in map`)
-
-// duplicates returns a warning for each repeated key. etcd uses the key's last value without a warning.
-func duplicates(data []byte) []Warning {
-	_, err := yaml.YAMLToJSONStrict(data)
-	if err == nil {
-		return nil
-	}
-	var warnings []Warning
-	for _, m := range duplicateKey.FindAllStringSubmatch(err.Error(), -1) {
-		warnings = append(warnings, Warning{m[2], "the configuration file has this key twice; the last one is used: line " + m[1]})
-	}
-	return warnings
 }
 
 // read decodes the document into o.

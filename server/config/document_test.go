@@ -22,22 +22,22 @@ func TestFileNamesTheKey(t *testing.T) {
 		"log-outputs: stderr":                          "log-outputs: expected a list such as [a, b], but found text",
 		"log-outputs: [[stderr]]":                      "log-outputs: expected text, but found a list",
 		"log-rotation-config-json: {maxsize: 100}":     `log-rotation-config-json: expected text with JSON in single quotes, such as '{"maxsize": 100}', but found a mapping`,
-		"name: [m1]":                                   "name: expected text, but found a list",
-		"listen-metrics-urls: {a: b}":                  "listen-metrics-urls: expected text with commas between the values, but found a mapping",
-		`pre-vote: "true"`:                             "pre-vote: expected true or false, without quotes, but found text",
-		"quota-backend-bytes: 1,5GB":                   `quota-backend-bytes: "1,5GB" must be a number of bytes, or a size such as 512MB or 8GiB`,
-		"max-learners: two":                            "max-learners: expected a whole number, without quotes or a unit, but found text",
-		"heartbeat-interval: -1":                       "heartbeat-interval: expected a whole number that is not negative, without quotes or a unit, but found the number -1",
-		"corrupt-check-time: [1h]":                     "corrupt-check-time: expected a duration such as 1h30m, or a whole number of nanoseconds, but found a list",
-		"peer-transport-security: [auto-tls]":          "peer-transport-security: expected a mapping of keys to values, but found a list",
-		"peer-transport-security: {cert-file: {a: b}}": "peer-transport-security.cert-file: expected text, but found a mapping",
-		"experimental-initial-corrupt-check: x":        "experimental-initial-corrupt-check: expected true or false, without quotes, but found text",
-		"peer-transport-security:\n\tauto-tls: true":   "line 2: found character that cannot start any token: YAML is indented with spaces, not with tabs",
-		"name:\u00a0m1\nwal-dir: a":                    "replace it with a space",
-		"```yaml\nname: m1\n```":                       "remove that line, and the one at the end",
-		"name: \xe9":                                   "the file is not text in UTF-8: save it as UTF-8",
-		"n\x00a\x00m\x00e\x00:\x00 \x00m\x001\x00":     "the file is not text in UTF-8: save it as UTF-8",
-		"name=m1": "expected a mapping of keys to values, such as \"name: m1\", with a space after each colon",
+		"name: [m1]":                                          "name: expected text, but found a list",
+		"listen-metrics-urls: {a: b}":                         "listen-metrics-urls: expected text with commas between the values, but found a mapping",
+		`pre-vote: "true"`:                                    "pre-vote: expected true or false, without quotes, but found text",
+		"quota-backend-bytes: 1,5GB":                          `quota-backend-bytes: "1,5GB" must be a number of bytes, or a size such as 512MB or 8GiB`,
+		"max-learners: two":                                   "max-learners: expected a whole number, without quotes or a unit, but found text",
+		"heartbeat-interval: -1":                              "heartbeat-interval: expected a whole number that is not negative, without quotes or a unit, but found the number -1",
+		"corrupt-check-time: [1h]":                            "corrupt-check-time: expected a duration such as 1h30m, or a whole number of nanoseconds, but found a list",
+		"peer-transport-security: [auto-tls]":                 "peer-transport-security: expected a mapping of keys to values, but found a list",
+		"peer-transport-security: {cert-file: {a: b}}":        "peer-transport-security.cert-file: expected text, but found a mapping",
+		"experimental-initial-corrupt-check: x":               "experimental-initial-corrupt-check: expected true or false, without quotes, but found text",
+		"peer-transport-security:\n\tauto-tls: true":          `line 2: found character that cannot start any token: '\t'`,
+		"# é\r\npeer-transport-security:\r\n\tauto-tls: true": `line 3: found character that cannot start any token: '\t'`,
+		"name:\u00a0m1":                                       "with a space after each colon",
+		"```yaml\nname: m1\n```":                              "line 1: found character that cannot start any token: '`'",
+		"name: \xe9t\xe9\n":                                   "invalid trailing UTF-8 octet (value: 116)",
+		"name=m1":                                             "expected a mapping of keys to values, such as \"name: m1\", with a space after each colon",
 	} {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, text)}})
 		if err == nil || !strings.HasSuffix(err.Error(), want) {
@@ -94,7 +94,7 @@ func TestDuplicateKeys(t *testing.T) {
 	if o.WALDir != "b" || o.DataDir != "d" || o.PeerTLS.AutoTLS {
 		t.Errorf("got options %+v, want WALDir b, DataDir d and no peer AutoTLS", o)
 	}
-	if got := warnedFlags(warnings); !slices.Equal(got, []string{"wal-dir", "auto-tls", "Data-dir"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"wal-dir", "peer-transport-security.auto-tls", "Data-dir"}) {
 		t.Errorf("got warnings %v, want one for each duplicate key", warnings)
 	}
 }

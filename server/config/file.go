@@ -6,13 +6,15 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/text"
 )
 
 // parseFile reads a YAML or JSON file with etcd's keys. Missing keys get etcd's defaults; flags and environment variables are ignored.
 func parseFile(path string) (Options, []Warning, error) {
 	o := Default()
 	before := o
-	data, err := os.ReadFile(path)
+	data, err := readText(path)
 	if err != nil {
 		return o, nil, err
 	}
@@ -27,20 +29,27 @@ func parseFile(path string) (Options, []Warning, error) {
 	return o, warnings, err
 }
 
+func readText(path string) ([]byte, error) {
+	data, err := os.ReadFile(path)
+	return []byte(text.Decode(data)), err
+}
+
 func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	doc, warnings, err := parseDocument(data)
 	if err != nil {
 		return warnings, err
 	}
+	entries, _ := entriesOf(data) // etcd's library alone decides which files are valid
+	warnings = append(duplicates(entries), warnings...)
 	if len(doc) == 0 {
 		warnings = append(warnings, Warning{configFile, "the configuration file is empty: all options have their defaults"})
 	}
 	unknown := doc.unknown()
-	unread, err := checkSecurity(data, unknown)
+	unread, err := checkSecurity(data, unknown, templates(entries))
 	if err != nil {
 		return warnings, err
 	}
-	warnings = slices.Concat(warnings, withLines(unknown, data), unread)
+	warnings = slices.Concat(warnings, withLines(unknown, entries), unread)
 	given := map[string]bool{}
 	for key := range doc {
 		given[key] = true
@@ -130,7 +139,7 @@ func keysOf(t reflect.Type) map[string]bool {
 	return keys
 }
 
-// applyAliases renames the keys of older releases. If the file has both the old and the current name, the old key is dropped.
+// applyAliases renames the keys of older releases of etcd. If the file has both the old and the current name, the old key is dropped.
 func (doc document) applyAliases() ([]Warning, error) {
 	var warnings []Warning
 	gates := Gates{}

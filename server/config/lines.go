@@ -1,20 +1,18 @@
 package config
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
-	"sigs.k8s.io/yaml"
+	"go.yaml.in/yaml/v4"
 )
 
-// This file finds the line of a mistake in a configuration file. The decoded document has no positions, and the YAML parser reports
-// the line at which it gave up, which may be far behind the mistake.
+// This file finds the line of a mistake in a configuration file. The values are read with etcd's library, which has no positions.
+// So a second parser reads the file for those.
 
 // FileError is a mistake in a configuration file.
 type FileError struct {
@@ -24,51 +22,73 @@ type FileError struct {
 	Err  error
 }
 
-var parsersPlace = regexp.MustCompile(`^yaml: (line \d+: )?`)
-
 func (e *FileError) Error() string {
 	if e.Line == 0 {
 		return e.Path + ": " + e.Err.Error()
 	}
-	return fmt.Sprintf("%s: line %d: %s", e.Path, e.Line, parsersPlace.ReplaceAllString(e.Err.Error(), ""))
+	return fmt.Sprintf("%s: line %d: %v", e.Path, e.Line, e.Err)
 }
 
 func (e *FileError) Unwrap() error { return e.Err }
 
-// entry is a line that has a key. The key of a section's entry is a path, such as client-transport-security.cert-file.
+// entry is a key of the file. The key of a section's entry is a path, such as client-transport-security.cert-file.
 type entry struct {
-	line       int
-	key, value string
+	line  int
+	key   string
+	value *yaml.Node
 }
 
-var entryPattern = regexp.MustCompile(`^([ \t]*)["']?([\w.-]+)["']?[ \t]*:[ \t]*(.*)`)
+// entriesOf returns the keys of the first document, in the file's order.
+func entriesOf(data []byte) (all []entry, _ error) {
+	var add func(n *yaml.Node, prefix string)
+	add = func(n *yaml.Node, prefix string) {
+		switch n.Kind {
+		case yaml.DocumentNode:
+			add(n.Content[0], prefix)
+		case yaml.MappingNode:
+			for pair := range slices.Chunk(n.Content, 2) {
+				e := entry{pair[0].Line, prefix + pair[0].Value, pair[1]}
+				all = append(all, e)
+				add(e.value, e.key+".")
+			}
+		}
+	}
+	var root yaml.Node
+	err := yaml.Unmarshal(data, &root)
+	add(&root, "")
+	return all, err
+}
 
-func entriesOf(data []byte) (all []entry) {
-	type section struct {
-		indent int
-		prefix string
-	}
-	open := []section{{indent: -1}}
-	for i, line := range strings.Split(strings.TrimPrefix(string(data), "\ufeff"), "\n") {
-		m := entryPattern.FindStringSubmatch(line)
-		if m == nil {
-			continue
+// duplicates returns a warning for each repeated key. etcd uses the key's last value without a warning.
+func duplicates(all []entry) (warnings []Warning) {
+	seen := map[string]bool{}
+	for _, e := range all {
+		if seen[e.key] {
+			warnings = append(warnings, Warning{e.key, fmt.Sprint("the configuration file has this key twice; the last one is used: line ", e.line)})
 		}
-		for open[len(open)-1].indent >= len(m[1]) {
-			open = open[:len(open)-1]
-		}
-		key := open[len(open)-1].prefix + strings.ToLower(m[2])
-		open = append(open, section{len(m[1]), key + "."})
-		value, _, _ := strings.Cut(m[3], " #")
-		all = append(all, entry{i + 1, key, strings.Trim(value, "\"', \r")})
+		seen[e.key] = true
 	}
-	return all
+	return warnings
+}
+
+// templates returns the keys, in lower case, whose values are used elsewhere through an alias, as after "x-tls: &tls".
+func templates(all []entry) (keys []string) {
+	for _, e := range all {
+		if e.value.Anchor != "" && slices.ContainsFunc(all, func(user entry) bool { return hasAlias(user.value, e.value) }) {
+			keys = append(keys, strings.ToLower(e.key))
+		}
+	}
+	return keys
+}
+
+func hasAlias(n, anchored *yaml.Node) bool {
+	return n.Alias == anchored || slices.ContainsFunc(n.Content, func(inner *yaml.Node) bool { return hasAlias(inner, anchored) })
 }
 
 // lineOfKey returns the last line with a key, because that one counts. It returns 0 if there is none.
 func lineOfKey(all []entry, key string) int {
 	for _, e := range slices.Backward(all) {
-		if e.key == strings.ToLower(key) {
+		if strings.EqualFold(e.key, key) {
 			return e.line
 		}
 	}
@@ -91,38 +111,29 @@ func lineNamedIn(all []entry, message string) int {
 		}
 	}
 	for _, word := range words {
-		if i := slices.IndexFunc(all, func(e entry) bool { return word != "" && e.value == word }); i >= 0 {
+		if i := slices.IndexFunc(all, func(e entry) bool { return word != "" && e.value.Value == word }); i >= 0 {
 			return all[i].line
 		}
 	}
 	return 0
 }
 
-// maxSearchedLines limits firstBadLine, whose time is quadratic.
-const maxSearchedLines = 500
-
-// firstBadLine returns the line after the longest beginning of the file that is a mapping. It returns 0 if that is the whole file.
-func firstBadLine(data []byte) int {
-	lines := bytes.SplitAfter(data, []byte("\n"))
-	for n := len(lines); n >= 0; n-- {
-		plain, err := yaml.YAMLToJSON(bytes.Join(lines[:n], nil))
-		switch {
-		case err == nil && json.Unmarshal(plain, new(document)) == nil:
-			return (n + 1) % (len(lines) + 1)
-		case len(lines) > maxSearchedLines, bytes.HasPrefix(bytes.TrimSpace(data), []byte("{")): // no beginning of JSON is whole
-			return 0
-		}
-	}
-	return 0
-}
-
-// mistakeIn adds the place to an error about the content of a file.
+// mistakeIn adds the place to an error about the content of a file. If the file is not YAML, the parser's error replaces err.
 func mistakeIn(path string, data []byte, err error) *FileError {
-	line := firstBadLine(data)
-	if line == 0 && !parsersPlace.MatchString(err.Error()) {
-		line = lineNamedIn(entriesOf(data), err.Error())
+	all, invalid := entriesOf(data)
+	syntax, ok := errors.AsType[*yaml.LoadError](invalid)
+	if !ok {
+		return &FileError{Path: path, Line: lineNamedIn(all, err.Error()), Err: err}
 	}
-	return &FileError{Path: path, Line: line, Err: err}
+	cause := syntax.Message
+	switch stop, begin, characters := syntax.Mark, syntax.ContextMark, []rune(string(data)); {
+	case syntax.ContextMsg == "":
+	case stop != begin: // a colon or a quote is missed only in a later line
+		cause += fmt.Sprintf(" %s that begins in line %d", syntax.ContextMsg, begin.Line)
+	case stop.Index < len(characters): // a tab is invisible in an editor
+		cause += fmt.Sprintf(": %q", characters[stop.Index])
+	}
+	return &FileError{Path: path, Line: syntax.Mark.Line, Err: errors.New(cause)}
 }
 
 // rereadFile returns nothing for a pipe, which can be read only once.
@@ -130,7 +141,7 @@ func (o *Options) rereadFile() []byte {
 	if info, err := os.Stat(o.ConfigFile); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
-	data, _ := os.ReadFile(o.ConfigFile) // without the data, an error only lacks its line
+	data, _ := readText(o.ConfigFile) // without the data, an error only lacks its line
 	return data
 }
 
@@ -146,11 +157,14 @@ func (o *Options) placed(err error) error {
 }
 
 // LineOf returns the line of the configuration file that has a key, or 0.
-func (o *Options) LineOf(key string) int { return lineOfKey(entriesOf(o.rereadFile()), key) }
+func (o *Options) LineOf(key string) int {
+	all, _ := entriesOf(o.rereadFile()) // a file that has become invalid has no keys
+	return lineOfKey(all, key)
+}
 
 // withLines adds its line to each warning about a key.
-func withLines(warnings []Warning, data []byte) []Warning {
-	all, lined := entriesOf(data), slices.Clone(warnings)
+func withLines(warnings []Warning, all []entry) []Warning {
+	lined := slices.Clone(warnings)
 	for i, w := range lined {
 		if line := lineOfKey(all, w.Flag); line > 0 {
 			lined[i].Text += fmt.Sprint(": line ", line)

@@ -19,7 +19,7 @@ func TestTyposHaveTheirLine(t *testing.T) {
 	}
 	// The mistake is in the last line of each.
 	for _, typo := range []string{
-		"  data-dir: d", "\tdata-dir: d", "data-dir d", "data-dir:d", "data-dir = d", `data-dir: "d`, "data-dir: [d", "data-dir: d: e", "- data-dir: d",
+		"  data-dir: d", "\tdata-dir: d", "data-dir: d: e", "- data-dir: d",
 		"quota-backend-bytes: lots", "enable-pprof: ture", "history-retention: one", "log-level: infoo", "sync: relaxd", "election-timeout: 1",
 		"listen-client-urls: 10.0.0.1:2379", "advertise-client-urls: htps://10.0.0.1:2379", "listen-client-urls: http://10.0.0.1",
 		"auto-compaction-mode: periodc", "auto-compaction-retention: soon", "backup-continuous: 5s", "initial-cluster-state: old",
@@ -31,6 +31,12 @@ func TestTyposHaveTheirLine(t *testing.T) {
 		want := fmt.Sprintf("%s: line %d: ", path, 3+strings.Count(typo, "\n"))
 		if !errors.As(err, new(*FileError)) || !strings.HasPrefix(err.Error(), want) || strings.Count(err.Error(), ": line ") != 1 {
 			t.Errorf("%q: got %v, want %s", typo, err, want)
+		}
+	}
+	// The parser notices these only in a later line.
+	for _, typo := range []string{"data-dir d", "data-dir:d", "data-dir = d", "data-dir:\u00a0d", `data-dir: "d`, "data-dir: [d"} {
+		if _, _, err := load(typo); !errors.As(err, new(*FileError)) || !strings.HasSuffix(err.Error(), "that begins in line 3") {
+			t.Errorf("%q: got %v, want line 3", typo, err)
 		}
 	}
 	o, warnings, err := load("log-levle: debug")

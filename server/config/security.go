@@ -23,14 +23,14 @@ import (
 type securityCheck struct {
 	keys    []string  // the keys about security, both those of the top level and those of the sections
 	unknown []Warning // the file's unknown keys
-	aliased []string  // the result of templates
+	aliased []string  // the result of templates: those keys are checked where their values are used
 }
 
 // checkSecurity returns an error if a setting about security is misspelt, misplaced, overwritten, or in a second YAML document.
 // It returns a warning for any other second document.
-func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err error) {
+func checkSecurity(data []byte, unknown []Warning, aliased []string) (warnings []Warning, err error) {
 	o := Default()
-	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown, aliased: templates(data)}
+	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown, aliased: aliased}
 	c.keys = append(c.keys, newFlags(&o).protective()...)
 	c.keys = append(c.keys, slices.Sorted(maps.Keys(keysOf(reflect.TypeFor[TLS]())))...)
 
@@ -63,19 +63,6 @@ func merged(data []byte) (items yaml.MapSlice) {
 	data, _ = yaml.Marshal(plain)
 	_ = yaml.Unmarshal(data, &items)
 	return items
-}
-
-// anchored matches a top-level key whose value has an anchor, as in "x-tls: &tls".
-var anchored = regexp.MustCompile(`(?m)^([^\s:#]+):\s+&([\w-]+)`)
-
-// templates returns the top-level keys whose values are used elsewhere through an alias. They are checked where they are used.
-func templates(data []byte) (keys []string) {
-	for _, match := range anchored.FindAllSubmatch(data, -1) {
-		if regexp.MustCompile(`(?m)^[^#\n]*\*` + string(match[2]) + `([^\w-]|$)`).Match(data) {
-			keys = append(keys, strings.ToLower(string(match[1])))
-		}
-	}
-	return keys
 }
 
 const afterFirstDocument = `only the first YAML document is read: remove the line "---" in the middle of the file`

@@ -137,7 +137,7 @@ func TestSecurityKeysAreNotIgnored(t *testing.T) {
 // TestSecurityKeysInTemplate checks that an unknown key may hold settings that an alias puts into effect.
 func TestSecurityKeysInTemplate(t *testing.T) {
 	const template = "x-tls: &tls {cert-file: a, key-file: b}\n"
-	for _, use := range []string{"client-transport-security: *tls", "client-transport-security:\n  <<: *tls\n"} {
+	for _, use := range []string{"client-transport-security: *tls", "client-transport-security:\n  <<: *tls\n", "client-transport-security: {<<: [*tls]}"} {
 		if o, _, err := Parse(fromFile(t, template+use)); err != nil || o.ClientTLS.KeyFile != "b" {
 			t.Errorf("%q: got key file %q and error %v", use, o.ClientTLS.KeyFile, err)
 		}

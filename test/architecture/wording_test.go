@@ -49,9 +49,7 @@ func TestNoDecisionByWording(t *testing.T) {
 		"server/peer/healthlog.go":                "the words of gRPC",
 		"internal/cli/suggest.go":                 "the words of package flag",
 		"drivers/postgres/options.go":             "the words of pgx",
-		"server/config/lines.go":                  "the words of the YAML parser",
 		"internal/status/health/files.go":         "finds known paths, whatever the words around them",
-		"server/config/document.go":               "the words of the YAML parser",
 	}
 	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {

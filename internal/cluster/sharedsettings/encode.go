@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/base/text"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -101,9 +102,9 @@ func isPlainTokenOption(option string) bool {
 
 // usesMachine reports whether a credentials file of AWS may run a program, or read another file.
 func usesMachine(credentials []byte) bool {
-	text := strings.ToLower(strings.ReplaceAll(string(credentials), "\x00", "")) // without the zeros of UTF-16
+	lower := strings.ToLower(text.Decode(credentials))
 	return slices.ContainsFunc([]string{"credential_process", "web_identity_token_file", "sso_role_name"}, func(setting string) bool {
-		return strings.Contains(text, setting)
+		return strings.Contains(lower, setting)
 	})
 }
 
