@@ -210,7 +210,7 @@ func TestBadConfigs(t *testing.T) {
 		{embed.Config{Dir: dir, Flags: []string{"--peers=default=" + peer}}, "remove --peers"},
 		{embed.Config{Dir: dir, Flags: []string{"--standby-of=" + peer}}, "cannot be a standby"},
 		{embed.Config{Dir: dir, Flags: []string{"--initial-size=1"}}, "without --peers"},
-		{embed.Config{Dir: dir, Flags: []string{"--backup-schedule=1h", "--backup-s3-bucket=backups", "--backup-s3-endpoint=" + peer}}, "S3"},
+		{embed.Config{Dir: dir, Flags: []string{"--backup-schedule=1h", "--backup-to=s3://backups", "--backup-s3-endpoint=" + peer}}, "S3"},
 		{embed.Config{Dir: dir, TLS: embed.TLS{CAFile: cert, CertFile: cert, KeyFile: "missing"}}, "missing"},
 	} {
 		_, err := embed.Start(await.Context(t), c.Config)

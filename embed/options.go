@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// options validates c and converts it to server options. It makes Dir and --backup-dir absolute, because the working directory may change later.
+// options validates c and converts it to server options. It makes Dir and --backup-to absolute, because the working directory may change later.
 func (c *Config) options() (config.Options, error) {
 	o, warnings, err := config.Parse(config.Input{Args: append(c.limitsOfKine(), c.Flags...)})
 	t := c.TLS
@@ -47,8 +47,8 @@ func (c *Config) options() (config.Options, error) {
 	if t.ClientCertFile != "" {
 		o.ClientTLS.ClientCertAuth, o.ClientTLS.TrustedCAFile = true, t.CAFile
 	}
-	if o.BackupDir != "" {
-		if o.BackupDir, err = filepath.Abs(o.BackupDir); err != nil {
+	if dir := o.BackupDestination().Dir(); dir != "" {
+		if o.BackupTo, err = filepath.Abs(dir); err != nil {
 			return o, err
 		}
 	}

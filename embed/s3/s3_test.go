@@ -41,7 +41,7 @@ func TestBucket(t *testing.T) {
 	}
 	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: strict.URL})
 	assert.OK(t, err)
-	flags := []string{"--backup-s3-bucket=backups", "--backup-s3-endpoint=" + strict.URL, "--backup-continuous=10ms", "--restore-if-empty"}
+	flags := []string{"--backup-to=s3://backups", "--backup-s3-endpoint=" + strict.URL, "--backup-continuous=10ms", "--restore-if-empty"}
 	logger := new(testlog.Log).Logger()
 
 	last := ""

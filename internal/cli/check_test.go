@@ -75,7 +75,7 @@ func TestCheckSound(t *testing.T) {
 	for _, o := range []output{
 		run(t, nil, "check", "--data-dir", dir),
 		run(t, []string{"ETCD_DATA_DIR=" + dir}, "check"),
-		run(t, []string{"KEELSON_DATASTORE=postgres://127.0.0.1:1/db", "ETCD_DATASTORE_PASSWORD_FILE=none"}, "check", "--data-dir", dir),
+		run(t, []string{"KEELSON_DATASTORE=postgres://127.0.0.1:1/db", "KEELSON_DATASTORE_PASSWORD_FILE=none"}, "check", "--data-dir", dir),
 	} {
 		if o.code != 0 || o.stdout != want || o.stderr != "" {
 			t.Errorf("unexpected result: %+v", o)

@@ -90,7 +90,7 @@ func TestRemedyRestoresAnyMember(t *testing.T) {
 	t.Parallel()
 	place := twoSnapshots(t)
 	restores := func(o config.Options) (steps []remedy.Step) {
-		o.BackupDir = place
+		o.BackupTo = place
 		plan := restore.Remedies{Flags: &o, Server: true}.Snapshot(snapshotsIn(t, place)[1])
 		steps = slices.DeleteFunc(plan[1].Steps, func(s remedy.Step) bool { return s.Action != remedy.ActionRun })
 		assert.Equal(t, run(t, nil, steps[0].Words[1:]...).code, 0)

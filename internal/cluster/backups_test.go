@@ -27,7 +27,7 @@ func TestHungBackupHangsNoAdvice(t *testing.T) {
 		s := stopped(t, 2)
 		s.Empty(1)
 		s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
-		s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
+		s.StartWith(0, "--backup-schedule=@yearly", "--backup-to=s3://backups", "--backup-s3-endpoint="+nt.FreeURL(t))
 		refused(t, s, datadir.Recover, 0, "The backup may be newer, but its destination has not responded")
 		order(t, s, datadir.RecoverWithLoss, 0)
 		s.WantKeys("first", 0)

@@ -22,7 +22,7 @@ func TestWaitingMemberPrefersTheBackup(t *testing.T) {
 	for _, upload := range []string{"before the start", "after the first comparison"} {
 		bubble.Run(t, upload, func(t *testing.T) {
 			place, older := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "older")
-			s := nt.NewSite(t, 2, "--witness="+t.TempDir(), "--backup-dir="+place, "--backup-continuous=1s").Found()
+			s := nt.NewSite(t, 2, "--witness="+t.TempDir(), "--backup-to="+place, "--backup-continuous=1s").Found()
 			s.Put(0, "first")
 			awaitWholePair(s)
 			s.Stop(0)

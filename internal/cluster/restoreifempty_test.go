@@ -163,6 +163,6 @@ func TestMembersWithOtherFlagsDoNotComeBack(t *testing.T) {
 		c.begin(t, 0).Waits(t, "the cluster may still run")
 		c.begin(t, 1, "--initial-cluster-token=other").Waits(t, "it has another --initial-cluster or")
 		_ = c.running[1].Stop()
-		c.begin(t, 1, "--backup-dir="+t.TempDir()).Waits(t, "sees no backup, but n0 can see one")
+		c.begin(t, 1, "--backup-to="+t.TempDir()).Waits(t, "sees no backup, but n0 can see one")
 	})
 }

@@ -69,7 +69,7 @@ type backedUp struct {
 func newBackedUp(t *testing.T, count int, kind string) backedUp {
 	place := filepath.Join(t.TempDir(), "backups")
 	assert.OK(t, os.Mkdir(place, 0o700))
-	s := backedUp{nt.NewSite(t, count, "--backup-dir="+place, kind).Found(), t, place}
+	s := backedUp{nt.NewSite(t, count, "--backup-to="+place, kind).Found(), t, place}
 	s.Put(0, "first")
 	s.awaitBackup()
 	s.Stop(s.All()...)
@@ -323,15 +323,15 @@ func majorityWentBack(t *testing.T) {
 
 // The old copy raises itself while it is cut off, and writes nothing. Its clients then remember higher numbers than the cluster has.
 func formerMemberHadRaised(t *testing.T) {
-	s := nt.NewSite(t, 3, "--initial-size=1", "--backup-dir="+t.TempDir(), continuously)
+	s := nt.NewSite(t, 3, "--initial-size=1", "--backup-to="+t.TempDir(), continuously)
 	_, stop := s.First(1).StartOne(t, 0, s.Flags[1:]...)
-	nt.AwaitBackup(t, s.Flags[1][len("--backup-dir="):], s.Put(0, "first"))
+	nt.AwaitBackup(t, s.Flags[1][len("--backup-to="):], s.Put(0, "first"))
 	stop()
 	copyDir(t, s.Dir[0], s.Dir[0]+".image")
 	s.Start(0, 1, 2)
 	resizeSite(s, 3)
 	s.AwaitCluster(0, 1, 2)
-	nt.AwaitBackup(t, s.Flags[1][len("--backup-dir="):], s.Put(1, "grown"))
+	nt.AwaitBackup(t, s.Flags[1][len("--backup-to="):], s.Put(1, "grown"))
 	s.Stop(0)
 	s.Put(1, "without n0")
 	copyDir(t, s.Dir[0]+".image", s.Dir[0])
@@ -430,7 +430,7 @@ func restoredIfEmpty(t *testing.T) {
 	s := nt.NewSite(t, 3)
 	start := func() (servers []*nt.Starting) {
 		for i := range s.Names {
-			opts := nt.Must[config.Options](t)(s.Options(i, config.ClusterStateNew, "--backup-dir="+place, continuously, "--restore-if-empty"))
+			opts := nt.Must[config.Options](t)(s.Options(i, config.ClusterStateNew, "--backup-to="+place, continuously, "--restore-if-empty"))
 			servers = append(servers, nt.Begin(t, opts))
 		}
 		for _, server := range servers {

@@ -89,7 +89,7 @@ func TestRecoverLostHost(t *testing.T) {
 
 func testRecoverLostHost(t *testing.T, storage func() []string) {
 	p, secret := newPlace(t), nt.Must[*age.HybridIdentity](t)(age.GenerateHybridIdentity())
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path(), "--backup-recipient=" + secret.Recipient().String()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path(), "--backup-recipient=" + secret.Recipient().String()}
 	f := newFixture(t, append(storage(), flags...)...)
 	for _, name := range []string{"red", "blue", "green", "gone"} {
 		f.create(name)
@@ -137,7 +137,7 @@ func TestOlderHostBuriesNoEntry(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	p, image := newPlace(t), t.TempDir()
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path()}
 	f := newFixture(t, flags...)
 	f.create("changed")
 	f.create("purged")
@@ -191,7 +191,7 @@ func TestOlderHostBuriesNoEntry(t *testing.T) {
 func TestRecoverHidesNoLoss(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t)
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path()}
 	f := newFixture(t, flags...)
 	for _, name := range []string{"keyless", "dataless", "behind", "damaged"} {
 		f.create(name)
@@ -238,7 +238,7 @@ func (f *fixture) duringWatch(fn func()) {
 func TestRecoverBesideLiveHost(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t)
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path()}
 	live, drill := newFixture(t, flags...), newFixture(t, flags...)
 	live.create("idle")
 	busy := pb.NewKVClient(live.as(live.create("busy")))
@@ -275,7 +275,7 @@ func TestRecoverBesideIdleHost(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	p := newPlace(t)
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path(), "--idle-time=10ms"}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path(), "--idle-time=10ms"}
 	old, next := newFixture(t, flags...), newFixture(t, flags...)
 	for _, name := range []string{"red", "blue"} {
 		old.create(name)
@@ -317,7 +317,7 @@ func TestHostReportsItsMark(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	assert.OK(t, os.WriteFile(dir+"/running", nil, 0o600))
-	f := newFixture(t, "--backup-continuous=100ms", "--backup-dir="+dir)
+	f := newFixture(t, "--backup-continuous=100ms", "--backup-to="+dir)
 	f.create("red")
 	failing := func() bool { return hasCondition(f.ownConditions(), condition.BackupFailing) }
 	await.Until(t, "backup_failing", failing)
@@ -328,7 +328,7 @@ func TestHostReportsItsMark(t *testing.T) {
 // A recovery of many stores takes long. Meanwhile another command may recover one of them, and the operator may go on with it.
 func TestSlowRecoveryUndoesNothing(t *testing.T) {
 	t.Parallel()
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + t.TempDir()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + t.TempDir()}
 	f := newFixture(t, flags...)
 	purged := f.create("purged")
 	f.create("kept")
@@ -372,7 +372,7 @@ func (b folderBucket) ListObjects(ctx context.Context, prefix string, fn func(st
 
 func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, "--backup-continuous=100ms", "--backup-dir="+t.TempDir())
+	f := newFixture(t, "--backup-continuous=100ms", "--backup-to="+t.TempDir())
 	f.create("red")
 	f.create("red-2")
 	f.wantSaved()

@@ -15,7 +15,7 @@ import (
 func TestRestoreTellsFoldersApart(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t)
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + p.path()}
 	f := newFixture(t, flags...)
 	create := func() (folder string) {
 		f.create("red")

@@ -291,7 +291,7 @@ func TestDamagedEntryEndsOneStore(t *testing.T) {
 }
 
 func TestRestoreAfterLostMachine(t *testing.T) {
-	place := "--backup-dir=" + t.TempDir()
+	place := "--backup-to=" + t.TempDir()
 	lost := newFixture(t, "--backup-continuous=10ms", place)
 	lost.create("red")
 	folder := lost.rules.Load().listing.Stores["red"].ID
@@ -317,7 +317,7 @@ func TestRestoreAfterLostMachine(t *testing.T) {
 }
 
 func TestFailingBackupShows(t *testing.T) {
-	f := newFixture(t, "--backup-continuous=10ms", "--backup-dir="+t.TempDir()+"/no/parent")
+	f := newFixture(t, "--backup-continuous=10ms", "--backup-to="+t.TempDir()+"/no/parent")
 	f.watch(f.create("red"))
 	await.Until(t, "the failure to show", func() bool {
 		info, _ := f.stores.Show(t.Context(), &adminpb.StoreRequest{Name: "red"})

@@ -142,7 +142,7 @@ func TestUnloadedStoreLeavesNothing(t *testing.T) {
 
 // An idle store is shown as loaded until it has stopped. Only then has it uploaded its last changes.
 func TestStoreIsLoadedUntilItHasStopped(t *testing.T) {
-	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-dir="+t.TempDir())
+	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-to="+t.TempDir())
 	red := f.create("red")
 	for range 10 {
 		f.wantOwner(red, "red")

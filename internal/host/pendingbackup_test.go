@@ -92,7 +92,7 @@ func TestBackupCatchesUpAfterUnload(t *testing.T) {
 
 func testBackupCatchesUp(t *testing.T, storage func() []string) {
 	p := newPlace(t)
-	flags := append(storage(), "--idle-time=10ms", "--backup-continuous=1h", "--backup-dir="+p.path())
+	flags := append(storage(), "--idle-time=10ms", "--backup-continuous=1h", "--backup-to="+p.path())
 	f, names := newFixture(t, flags...), []string{"idle", "suspended", "deleted"}
 	for _, name := range names {
 		f.create(name)
@@ -138,7 +138,7 @@ func testBackupCatchesUp(t *testing.T, storage func() []string) {
 func TestLastUploadEndsBackupFailing(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t)
-	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-dir="+p.path())
+	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-to="+p.path())
 	f.create("a")
 	nt.AwaitBackup(t, filepath.Join(p.path(), f.Listing().Stores["a"].ID), 2)
 	f.awaitUnloaded("a")

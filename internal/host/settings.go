@@ -42,6 +42,7 @@ func settingsOf(o config.Options) settings {
 	if o.ConfigFile != "" {
 		site.File = restore.Absolute(o.ConfigFile)
 	}
+	place := o.BackupDestination().Fields()
 	return settings{
 		site:        site,
 		dataDir:     o.DataDir,
@@ -55,7 +56,7 @@ func settingsOf(o config.Options) settings {
 			continuous: o.BackupContinuous,
 			recipients: o.BackupRecipients,
 			name:       o.BackupDestination().Absolute().String(),
-			place:      fmt.Sprintln(cmp.Or(o.BackupDir, o.BackupTo), o.BackupS3Endpoint, o.BackupS3Bucket, o.BackupS3Prefix),
+			place:      fmt.Sprintln(cmp.Or(place.Dir, place.URL), o.BackupS3Endpoint, place.Bucket, place.Prefix),
 		},
 		idleTime:       o.IdleTime,
 		requestTimeout: o.RequestTimeout(),

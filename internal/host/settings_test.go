@@ -10,7 +10,7 @@ import (
 
 func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
 	o := config.Options{
-		BackupSchedule: "@daily", BackupS3Bucket: "b", BackupS3Prefix: "/p/", BackupS3Endpoint: "host:9000",
+		BackupSchedule: "@daily", BackupTo: "s3://b//p/", BackupS3Endpoint: "host:9000",
 		BackupS3CredentialsFile: "/keys", BackupS3SSE: "AES256",
 	}
 	_, flags := describeFlags(o)

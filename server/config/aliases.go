@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// An alias is the name that an older release had for a flag, or for a feature gate.
+// An alias is the name that an older release of etcd had for a flag, or for a feature gate.
 type alias struct {
 	old  string
 	flag string // the flag that replaces old, if any

@@ -16,8 +16,6 @@ const (
 	minContinuous, maxContinuous = 10 * time.Millisecond, time.Hour
 
 	sseS3, sseKMS = "AES256", "aws:kms"
-
-	notABucket = "takes a directory: give s3://BUCKET/PREFIX as --backup-to"
 )
 
 // validateBackups rejects incomplete backup options, and those that would have no effect. The schedule, the directory and the
@@ -36,8 +34,6 @@ func (o *Options) validateBackups() error {
 		needs         string
 	}{
 		{backupTo, o.BackupTo != "", uses, users},
-		{backupDir, o.BackupDir != "", uses, users},
-		{backupBucket, o.BackupS3Bucket != "", uses, users},
 		{"backup-keep", o.BackupKeep != 0, scheduled, "--backup-schedule: it counts scheduled snapshots. --backup-keep-for limits a continuous backup"},
 		{"backup-keep-for", o.BackupKeepFor != 0, writes, writers},
 		{backupRecipient, len(o.BackupRecipients) > 0, writes, writers},
@@ -51,17 +47,8 @@ func (o *Options) validateBackups() error {
 			return errors.New("--" + f.name + " is given without " + f.needs)
 		}
 	}
-	if o.BackupTo != "" {
-		checked := *o
-		if err := checked.SetBackupPlace(o.BackupTo); err != nil {
-			return err
-		}
-		if checked.BackupTo == "" { // only a scheme without options of its own stays there
-			return errors.New("--backup-to: call EnsureDefaults before Validate")
-		}
-	}
 	const needsPlace = " needs a destination for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX"
-	switch placed := o.BackupDestination().IsSet(); {
+	switch placed := o.BackupTo != ""; {
 	case !uses:
 		return nil
 	case !placed && scheduled:
@@ -78,24 +65,14 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
-// resolveBackupTo moves o.BackupTo to the options of its scheme, unless Validate has to refuse it.
-func (o *Options) resolveBackupTo() {
-	used := o.BackupSchedule != "" || o.BackupContinuous != 0 || o.RestoreIfEmpty
-	if o.BackupTo != "" && used {
-		_ = o.SetBackupPlace(o.BackupTo) // Validate reports the error
-	}
-}
-
-// ValidateBackupTarget checks that exactly one backup target is set, and that the options for retention and encryption are valid.
+// ValidateBackupTarget checks the destination of the backups, and the options for retention and encryption.
 // Validate calls it if the server makes or restores backups.
 func (o *Options) ValidateBackupTarget() error {
-	switch {
-	case !o.BackupDestination().IsSet():
+	switch d, err := destination.Parse(o.BackupTo); {
+	case err != nil:
+		return err
+	case !d.IsSet():
 		return errors.New("backups need a destination: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX")
-	case o.BackupDir != "" && o.BackupS3Bucket != "":
-		return errors.New("--backup-dir and --backup-s3-bucket cannot be used together")
-	case destination.IsURL(o.BackupDir) && !o.onlyScheduled():
-		return errors.New("--backup-dir " + notABucket)
 	case o.BackupKeep < 0:
 		return errors.New("--backup-keep must not be negative")
 	case o.BackupKeepFor < 0:
@@ -116,33 +93,24 @@ func (o *Options) validateSSE() error {
 		return fmt.Errorf("--backup-s3-sse must be %s or %s: %q", sseS3, sseKMS, o.BackupS3SSE)
 	case o.BackupS3SSEKMSKeyID != "" && o.BackupS3SSE != sseKMS:
 		return errors.New("--backup-s3-sse-kms-key-id needs --backup-s3-sse=" + sseKMS)
-	case o.BackupS3SSE != "" && o.BackupS3Bucket == "" && !o.witnessInS3():
+	case o.BackupS3SSE != "" && !o.usesS3():
 		return errors.New("--backup-s3-sse is given without a bucket in --backup-to: --backup-recipient encrypts backups in a directory")
 	}
 	return nil
 }
 
-// onlyScheduled reports whether the place serves scheduled snapshots alone. Releases have started with any --backup-dir then.
-func (o *Options) onlyScheduled() bool {
-	return o.BackupSchedule != "" && o.BackupContinuous == 0 && !o.RestoreIfEmpty
-}
+// usesS3 reports whether the backups or the witness are in a bucket of S3.
+func (o *Options) usesS3() bool { return o.BackupDestination().IsS3() || o.witnessInS3() }
 
-// backupAdvice warns of options that are valid, but are probably a mistake. Releases have accepted a bucket's options without a bucket.
+// backupAdvice warns of options that are valid, but are probably a mistake.
 func (o *Options) backupAdvice() (warnings []Warning) {
-	const noBucket = "has no effect without a bucket in --backup-to"
-	if o.BackupS3Bucket == "" && !o.witnessInS3() {
+	if !o.usesS3() {
 		for name := range o.BucketAccess().S3.ForReading().All() { // validateSSE refuses the others
-			warnings = append(warnings, Warning{name, noBucket})
+			warnings = append(warnings, Warning{name, "has no effect without a bucket in --backup-to"})
 		}
 	}
-	if o.BackupS3Bucket == "" && o.BackupS3Prefix != "" {
-		warnings = append(warnings, Warning{backupPrefix, noBucket})
-	}
-	switch {
-	case destination.IsURL(o.BackupDir) && o.onlyScheduled():
-		warnings = append(warnings, Warning{backupDir, notABucket})
-	case o.BackupDir != "" && o.Datastore == "" && within(o.DataDir, o.BackupDir):
-		warnings = append(warnings, Warning{backupDir, "the backups are in the data directory, and would be lost with it: use another disk"})
+	if dir := o.BackupDestination().Dir(); dir != "" && o.Datastore == "" && within(o.DataDir, dir) {
+		warnings = append(warnings, Warning{backupTo, "the backups are in the data directory, and would be lost with it: use another disk"})
 	}
 	if (o.RestoreIfEmpty || o.BackupContinuous != 0) && o.BackupIdentityFile != "" && len(o.BackupRecipients) == 0 && !o.BackupUnencrypted && (o.BackupContinuous != 0 || o.BackupSchedule != "") {
 		warnings = append(warnings, Warning{backupIdentity, "new backups are not encrypted: the identity file only decrypts. Add --backup-recipient"})

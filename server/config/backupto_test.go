@@ -2,51 +2,66 @@ package config
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
 
 func TestBackupToInEachSpelling(t *testing.T) {
-	const together, wrong = "cannot be used together", "must be a directory, or s3://"
-	for settings, want := range map[string]string{ // the directory, the bucket and the prefix, or an error
-		"backup-to=/mnt/b":                    "[/mnt/b||]",
-		"backup-to=s3://b":                    "[|b|]",
-		"backup-to=s3://tenant:b/p":           "[|tenant:b|p]",
-		"backup-to=s3://host:9000/b":          wrong,
-		"backup-to=s3://b/p/q":                "[|b|p/q]",
-		"backup-to=d backup-dir=d":            together,
-		"backup-to=d backup-s3-bucket=b":      together,
-		"backup-to=s3://b backup-s3-prefix=p": together,
-		"backup-to=s3:/b":                     wrong,
-		"backup-to=S3://b":                    wrong,
-		"backup-to=gs://b":                    wrong,
-		"backup-to=s3://me:secret@b":          wrong,
+	const wrong = "must be a directory, or s3://"
+	for place, want := range map[string]string{ // the destination, or an error
+		"/mnt/b":            "[/mnt/b]",
+		"s3://b":            "[s3://b/]",
+		"s3://tenant:b/p":   "[s3://tenant:b/p/]",
+		"s3://b/p/q":        "[s3://b/p/q/]",
+		"s3://b/why?":       "[s3://b/why?/]",
+		"s3://b/p?region=r": wrong,
+		"s3://host:9000/b":  wrong,
+		"s3:/b":             wrong,
+		"S3://b":            wrong,
+		"gs://b":            wrong,
+		"s3://me:secret@b":  wrong,
 	} {
-		var flags, variables Input
-		text, file := "", filepath.Join(t.TempDir(), "config.yaml")
-		for setting := range strings.FieldsSeq(settings + " backup-schedule=@daily") {
-			name, value, _ := strings.Cut(setting, "=")
-			flags.Args = append(flags.Args, "--"+setting)
-			variables.Environ = append(variables.Environ, Variables(name)[0]+"="+value)
-			text += fmt.Sprintf("%s: %q\n", name, value)
-		}
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		for _, in := range []Input{flags, variables, {Args: []string{"--config-file", file}}} {
+		for _, in := range eachSpelling(t, "backup-to="+place, "backup-schedule=@daily") {
 			o, _, err := Load(in)
-			got := fmt.Sprintf("[%s|%s|%s]", o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix)
+			got := "[" + o.BackupDestination().String() + "]"
 			if err != nil {
 				got = err.Error()
 			}
 			if !strings.Contains(got, want) || strings.Contains(got, "secret") {
-				t.Errorf("%s as %v: got %s, want %s", settings, in, got, want)
+				t.Errorf("%v: got %s, want %s", in, got, want)
 			}
 		}
 	}
 	if _, _, err := Load(Input{Args: []string{"--backup-to=d"}}); !strings.Contains(fmt.Sprint(err), "--backup-to is given without") {
 		t.Errorf("a place without backups: %v", err)
 	}
+}
+
+// TestFormerFlagsOfTheDestination gives them beside --backup-to, so that nothing else stops the server.
+func TestFormerFlagsOfTheDestination(t *testing.T) {
+	for _, name := range []string{"backup-dir", "backup-s3-bucket", "backup-s3-prefix"} {
+		for _, in := range eachSpelling(t, name+"=x", "backup-to=s3://b", "backup-schedule=@daily") {
+			_, _, err := Load(in)
+			if got := strings.ReplaceAll(fmt.Sprint(err), "KEELSON_BACKUP_TO", "backup-to"); !strings.Contains(got, "backup-to (a directory, or s3://BUCKET/PREFIX)") {
+				t.Errorf("%v: got error %v, want one that names backup-to", in, err)
+			}
+		}
+		_, warnings, err := Load(Input{Environ: []string{variable(etcdPrefix, name) + "=x", "KEELSON_BACKUP_SCHEDULE=@daily"}})
+		if !strings.Contains(fmt.Sprint(err), "--backup-to DIR") || !strings.Contains(fmt.Sprint(warnings), "KEELSON_BACKUP_TO") {
+			t.Errorf("the ETCD_ variable of %s: got warnings %v and error %v", name, warnings, err)
+		}
+	}
+}
+
+// eachSpelling returns settings of the form name=value as flags, as variables, and as a file.
+func eachSpelling(t *testing.T, settings ...string) []Input {
+	var flags, variables Input
+	text := ""
+	for _, setting := range settings {
+		name, value, _ := strings.Cut(setting, "=")
+		flags.Args = append(flags.Args, "--"+setting)
+		variables.Environ = append(variables.Environ, variable(ownPrefix, name)+"="+value)
+		text += fmt.Sprintf("%s: %q\n", name, value)
+	}
+	return []Input{flags, variables, fromFile(t, text)}
 }

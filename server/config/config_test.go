@@ -446,14 +446,14 @@ func TestVersion(t *testing.T) {
 // TestBackups loads the backup options from flags, variables and a file. Incomplete options must be rejected.
 func TestBackups(t *testing.T) {
 	want := Default()
-	want.BackupSchedule, want.BackupS3Bucket, want.BackupKeep, want.BackupKeepFor = "0 2 * * *", "b", 7, 720*time.Hour
+	want.BackupSchedule, want.BackupTo, want.BackupKeep, want.BackupKeepFor = "0 2 * * *", "s3://b", 7, 720*time.Hour
 	want.EnsureDefaults()
-	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 30d\n")
+	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-to: s3://b\nbackup-keep: 7\nbackup-keep-for: 30d\n")
 	for _, in := range []Input{
-		{Args: []string{"--backup-schedule", "0 2 * * *", "--backup-s3-bucket=b", "--backup-keep=7", "--backup-keep-for=720h"}},
-		{Environ: []string{"ETCD_BACKUP_SCHEDULE=0 2 * * *", "ETCD_BACKUP_S3_BUCKET=b", "ETCD_BACKUP_KEEP=7", "ETCD_BACKUP_KEEP_FOR=720h"}},
+		{Args: []string{"--backup-schedule", "0 2 * * *", "--backup-to=s3://b", "--backup-keep=7", "--backup-keep-for=720h"}},
+		{Environ: []string{"KEELSON_BACKUP_SCHEDULE=0 2 * * *", "KEELSON_BACKUP_TO=s3://b", "KEELSON_BACKUP_KEEP=7", "KEELSON_BACKUP_KEEP_FOR=720h"}},
 		{Args: []string{"--config-file", file}},
-		{Args: []string{"--config-file", writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 720h\n")}},
+		{Args: []string{"--config-file", writeFile(t, "backup-schedule: 0 2 * * *\nbackup-to: s3://b\nbackup-keep: 7\nbackup-keep-for: 720h\n")}},
 	} {
 		o, warnings := load(t, in)
 		if !reflect.DeepEqual(o, want) || len(warnedFlags(warnings)) > 0 {
@@ -461,14 +461,12 @@ func TestBackups(t *testing.T) {
 		}
 	}
 	for args, says := range map[string]string{
-		"--backup-dir=d":           "--backup-dir is given without --backup-schedule, --backup-continuous or --restore-if-empty",
-		"--backup-s3-bucket=b":     "--backup-s3-bucket is given without --backup-schedule, --backup-continuous or --restore-if-empty",
+		"--backup-to=d":            "--backup-to is given without --backup-schedule, --backup-continuous or --restore-if-empty",
 		"--backup-keep=3":          "--backup-keep is given without --backup-schedule: it counts scheduled snapshots. --backup-keep-for limits a continuous backup",
 		"--backup-keep-for=3h":     "--backup-keep-for is given without --backup-schedule or --backup-continuous",
 		"--backup-schedule=@daily": "--backup-schedule needs a destination for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX",
-		"--backup-schedule=@daily --backup-dir=d --backup-s3-bucket=b":  "--backup-dir and --backup-s3-bucket cannot be used together",
-		"--backup-schedule=@daily --backup-dir=d --backup-keep=-1":      "--backup-keep must not be negative",
-		"--backup-schedule=@daily --backup-dir=d --backup-keep-for=-1h": "--backup-keep-for must not be negative",
+		"--backup-schedule=@daily --backup-to=d --backup-keep=-1":      "--backup-keep must not be negative",
+		"--backup-schedule=@daily --backup-to=d --backup-keep-for=-1h": "--backup-keep-for must not be negative",
 	} {
 		if _, _, err := Load(Input{Args: strings.Fields(args)}); err == nil || err.Error() != says {
 			t.Errorf("%s: got %v, want %s", args, err, says)

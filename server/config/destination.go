@@ -1,36 +1,13 @@
 package config
 
-import (
-	"errors"
+import "github.com/keelson-io/keelson/internal/backup/destination"
 
-	"github.com/keelson-io/keelson/internal/backup/destination"
-)
-
-// This file converts the released options into a destination.Destination, and back. test/architecture lists the few other
-// files that may read those fields.
+// This file converts the options into a destination.Destination. test/architecture lists the few other files that may read those of S3.
 
 // BackupDestination returns the directory or the bucket of the backups, if there is one.
 func (o *Options) BackupDestination() destination.Destination {
-	fields := destination.Fields{Dir: o.BackupDir, Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, URL: o.BackupTo}
-	return fields.Destination().With(o.BucketAccess())
-}
-
-// SetBackupDestination replaces the options that name the destination of the backups. It leaves those of BucketAccess alone.
-func (o *Options) SetBackupDestination(d destination.Destination) {
-	f := d.Fields()
-	o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix, o.BackupTo = f.Dir, f.Bucket, f.Prefix, f.URL
-}
-
-// SetBackupPlace sets the directory, or the bucket and its prefix, from the value of --backup-to. They must be empty before.
-func (o *Options) SetBackupPlace(place string) error {
-	if o.BackupDir+o.BackupS3Bucket+o.BackupS3Prefix != "" {
-		return errors.New("--backup-to cannot be used together with --backup-dir, --backup-s3-bucket or --backup-s3-prefix")
-	}
-	d, err := destination.Parse(place)
-	if err == nil {
-		o.SetBackupDestination(d)
-	}
-	return err
+	d, _ := destination.Parse(o.BackupTo) // Validate reports the error
+	return d.With(o.BucketAccess())
 }
 
 // WitnessDestination returns the directory or the bucket of the witness, if there is one. Validate reports the error too.

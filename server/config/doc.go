@@ -12,9 +12,9 @@
 //   - Flags with an effect are fields of Options.
 //   - Flags that matter only with several members (Raft, peers) are fields too. A single server accepts them silently.
 //   - Flags without an effect (inert.go) cause one warning that says why. Some very old flags are accepted silently, as in etcd.
-//   - Names from older releases (aliases.go) are mapped to their successors, with a warning that names the successor.
+//   - Names from older releases of etcd (aliases.go) are mapped to their successors, with a warning that names the successor.
 //
-// The package must not know what a server does with the options. It reads no file but the configuration file. Load may look for
-// a data directory, VerifyBootstrap may query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits:
+// The package must not know what a server does with the options. It reads no file but the configuration file. VerifyBootstrap
+// may query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits:
 // it returns Warnings instead. It has no goroutines and no locks.
 package config

@@ -19,24 +19,18 @@ const (
 
 // Variables returns the environment variables that can set the named flag, in order of precedence.
 //
-// Every flag has a variable with the prefix KEELSON_. The flags that etcd also has keep etcd's variable. A new flag of Keelson's own
-// gets no ETCD_ variable, because other programs use names such as ETCD_BACKUP_STORE.
+// Every flag has a variable with the prefix KEELSON_. The flags that etcd also has keep etcd's variable. Keelson's own flags have
+// no ETCD_ variable, because other programs use names such as ETCD_BACKUP_STORE.
 func Variables(name string) []string {
 	o := Default()
 	return newFlags(&o).variables(name)
 }
 
-// ownWithEtcdVariable has those of Keelson's own flags whose ETCD_ variable a release has read. The list must not grow.
-var ownWithEtcdVariable = strings.Fields(`datastore datastore-name datastore-password-file history-retention history-certificate-names
-	metrics-name-prefixes patrol-interval force-new-cluster-bump-revision answer-budget-bytes snapshot-dir no-direct-io
-	sync sync-interval sync-relaxed-prefixes backup-schedule backup-dir backup-keep backup-keep-for backup-unencrypted backup-s3-bucket
-	backup-s3-prefix backup-s3-endpoint backup-s3-region backup-s3-addressing backup-s3-credentials-file backup-s3-trusted-ca-file`)
-
 func (f *flags) variables(name string) []string {
 	switch fl := f.Lookup(name); {
 	case name == "version", fl != nil && fl.Value == flag.Value(obsolete{}): // these are no options
 		return []string{variable(etcdPrefix, name)}
-	case f.own(name) && !slices.Contains(ownWithEtcdVariable, name):
+	case f.own(name):
 		return []string{variable(ownPrefix, name)}
 	}
 	return []string{variable(ownPrefix, name), variable(etcdPrefix, name)}
@@ -79,15 +73,9 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 
 	given := f.given()
 	var errs []error
-	var older []string
 	f.VisitAll(func(fl *flag.Flag) {
-		usual, ours := variable(etcdPrefix, fl.Name), variable(ownPrefix, fl.Name)
-		if f.own(fl.Name) {
-			if env[usual] != "" && slices.Contains(ownWithEtcdVariable, fl.Name) {
-				older = append(older, fl.Name)
-			}
-			usual = ours
-		}
+		variables := f.variables(fl.Name)
+		usual := variables[len(variables)-1] // etcd's, if the flag has one
 		if _, ok := env[usual]; ok && given[fl.Name] {
 			errs = append(errs, fmt.Errorf("%w: %s", ErrShadowedEnv, usual))
 			return
@@ -96,7 +84,7 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 		if given[fl.Name] {
 			source = "--" + fl.Name
 		}
-		for _, name := range f.certainVariables(fl.Name) {
+		for _, name := range variables {
 			switch value := env[name]; {
 			case value == "":
 			case source == "":
@@ -112,17 +100,7 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 			}
 		}
 	})
-	ignored, err := f.parseOlder(older, env)
-	warnings = append(warnings, ignored...)
-	return warnings, errors.Join(append(errs, err)...)
-}
-
-// certainVariables returns the variables of a flag, but not the one that parseOlder reads.
-func (f *flags) certainVariables(name string) []string {
-	if f.own(name) {
-		return f.variables(name)[:1]
-	}
-	return f.variables(name)
+	return warnings, errors.Join(errs...)
 }
 
 // set sets a flag. An error also describes the expected format.
@@ -149,39 +127,4 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 		}
 	})
 	return warnings
-}
-
-// parseOlder sets Keelson's own flags from their older ETCD_ variables. Such a variable may be meant for another program, such as
-// a backup script in the same pod. So an invalid value is usually ignored with a warning.
-//
-// In two cases an invalid value is an error instead:
-//   - The server makes or restores backups. Ignoring the value could stop the backups unnoticed.
-//   - The variable is ETCD_DATASTORE. Ignoring it would start the server with an empty store.
-func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Warning, err error) {
-	given := f.given()
-	strict := given[backupSchedule] || env[variable(etcdPrefix, backupSchedule)] != "" || f.options.BackupContinuous != 0 || f.options.RestoreIfEmpty
-	hasTarget := given[backupDir] || given[backupBucket] || f.options.BackupTo != ""
-	for _, name := range names {
-		old, now := variable(etcdPrefix, name), variable(ownPrefix, name)
-		if given[name] || hasTarget && (name == backupDir || name == backupBucket) || name == backupPrefix && f.options.BackupTo != "" {
-			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
-			continue
-		}
-		// Validate the options after setting this variable only if they were valid before. Otherwise the wrong variable would be blamed.
-		// If the server makes or restores backups, leave the validation to Options.Validate, which runs after all variables are read.
-		validate := !strict && f.options.validateOwn() == nil
-		why := f.set(name, env[old])
-		if why == nil && validate {
-			why = f.options.validateOwn()
-		}
-		switch {
-		case why == nil:
-		case strict, name == "datastore":
-			err = errors.Join(err, fmt.Errorf("%s: %w", old, why))
-		default:
-			_ = f.Set(name, f.Lookup(name).DefValue)
-			warnings = append(warnings, Warning{old, fmt.Sprintf("ignored, because it may be meant for another program: %v. For --%s, use %s", why, name, now)})
-		}
-	}
-	return warnings, err
 }

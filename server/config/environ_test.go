@@ -3,87 +3,77 @@ package config
 import (
 	"errors"
 	"flag"
+	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestVariablesOfOtherPrograms checks that the variables of a backup script in the same pod do not stop the server.
 func TestVariablesOfOtherPrograms(t *testing.T) {
+	want, _ := load(t, Input{})
 	for _, environ := range []string{
+		"ETCD_BACKUP_TO=/backups",
 		"ETCD_BACKUP_DIR=/backups",
-		"ETCD_BACKUP_KEEP=7d",
 		"ETCD_BACKUP_KEEP=7",
-		"ETCD_BACKUP_KEEP_FOR=30",
-		"ETCD_BACKUP_KEEP_FOR=-1h",
+		"ETCD_BACKUP_KEEP_FOR=30d",
 		"ETCD_BACKUP_S3_BUCKET=b",
+		"ETCD_BACKUP_S3_ENDPOINT=https://s3.example",
 		"ETCD_HISTORY_RETENTION=5",
-		"ETCD_HISTORY_RETENTION=-5h",
 		"ETCD_DATASTORE_PASSWORD_FILE=/run/secrets/db",
+		"ETCD_PEERS=http://a.example:2380",
 	} {
 		o, warnings := load(t, Input{Environ: []string{environ}})
-		name, value, _ := strings.Cut(environ, "=")
-		if got := warnedFlags(warnings); !slices.Equal(got, []string{name}) {
-			t.Errorf("%s: got warnings %v, want one about this variable", environ, warnings)
+		name, _, _ := strings.Cut(environ, "=")
+		if !slices.Equal(warnedFlags(warnings), []string{name}) || !strings.Contains(fmt.Sprint(warnings), "did you mean KEELSON_") {
+			t.Errorf("%s: got warnings %v, want one that names the KEELSON_ variable", environ, warnings)
 		}
-		for _, w := range warnings {
-			if w.Flag == name && (!strings.Contains(w.Text, "KEELSON_"+strings.TrimPrefix(name, "ETCD_")) || strings.Contains(w.Text, value+" ")) {
-				t.Errorf("%s: the warning must name the KEELSON_ variable and omit the value: %s", environ, w.Text)
-			}
-		}
-		if o.BackupDir != "" || o.BackupKeep != 0 || o.BackupKeepFor != 0 || o.BackupS3Bucket != "" || o.HistoryRetention != 0 || o.DatastorePasswordFile != "" {
+		if !reflect.DeepEqual(o, want) {
 			t.Errorf("%s: the variable was applied, want it ignored: %+v", environ, o)
 		}
 	}
 }
 
-// TestFatalVariables covers invalid variables that must be errors. Ignoring them would stop backups or select the wrong database.
-func TestFatalVariables(t *testing.T) {
+// TestEtcdVariableOfOwnFlag has the variables that 0.6 read. A server that would act differently without one must not start.
+func TestEtcdVariableOfOwnFlag(t *testing.T) {
+	const database, bucket = " KEELSON_DATASTORE=postgres://db/a", " KEELSON_BACKUP_TO=s3://b KEELSON_BACKUP_CONTINUOUS=5s"
+	for _, environ := range []string{
+		"DATASTORE=postgres://db/a", "DATASTORE_NAME=other" + database, "DATASTORE_PASSWORD_FILE=f" + database,
+		"HISTORY_RETENTION=2h", "HISTORY_CERTIFICATE_NAMES=true", "METRICS_NAME_PREFIXES=true", "PATROL_INTERVAL=1h",
+		"FORCE_NEW_CLUSTER_BUMP_REVISION=5", "ANSWER_BUDGET_BYTES=1GiB", "SNAPSHOT_DIR=d", "NO_DIRECT_IO=true",
+		"SYNC=relaxed", "SYNC_INTERVAL=5s", "SYNC_RELAXED_PREFIXES=/a", "BACKUP_SCHEDULE=@daily",
+		"BACKUP_KEEP=7" + bucket, "BACKUP_KEEP_FOR=7d" + bucket, "BACKUP_UNENCRYPTED=true" + bucket,
+		"BACKUP_S3_ENDPOINT=https://s3.example" + bucket, "BACKUP_S3_REGION=r" + bucket, "BACKUP_S3_ADDRESSING=path" + bucket,
+		"BACKUP_S3_CREDENTIALS_FILE=f" + bucket, "BACKUP_S3_TRUSTED_CA_FILE=f KEELSON_WITNESS=s3://b",
+	} {
+		name, _, _ := strings.Cut(environ, "=")
+		list, want := strings.Fields("ETCD_"+environ), "did you mean KEELSON_"+name+"?"
+		if _, _, err := Parse(Input{Environ: list}); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: the server has the error %v, want %s", list, err, want)
+		}
+		if all := UnrecognizedVariables(list[:1]); len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].Err), want) {
+			t.Errorf("%s: a command gets %v, want %s", list, all, want)
+		}
+		if _, _, err := Parse(Input{Environ: append(list, strings.Fields("KEELSON_"+environ)...)}); err != nil {
+			t.Errorf("%s beside its KEELSON_ variable: %v", list, err)
+		}
+	}
+}
+
+func TestOwnVariables(t *testing.T) {
 	for environ, says := range map[string]string{
-		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a destination for the backups",
-		"ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=7d":     "ETCD_BACKUP_KEEP: parse error: --backup-keep takes a whole number",
-		"KEELSON_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=7d":  "ETCD_BACKUP_KEEP: parse error",
-		"KEELSON_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=-1":  "--backup-keep must not be negative",
-		"ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_S3_BUCKET=b": "cannot be used together",
-		"ETCD_DATASTORE=mysql://db/etcd":                                        "ETCD_DATASTORE: --datastore: only postgres:// is supported",
-		"KEELSON_BACKUP_KEEP=7d":                                                `invalid value "7d" for KEELSON_BACKUP_KEEP: parse error: --backup-keep takes a whole number`,
-		"KEELSON_HISTORY_RETENTION=7":                                           "parse error: --history-retention takes a duration such as 90s, 12h or 7d",
-		"KEELSON_BACKUP_DIR=d":                                                  "--backup-dir is given without --backup-schedule",
+		"KEELSON_BACKUP_KEEP=7d":      `invalid value "7d" for KEELSON_BACKUP_KEEP: parse error: --backup-keep takes a whole number`,
+		"KEELSON_HISTORY_RETENTION=7": "parse error: --history-retention takes a duration such as 90s, 12h or 7d",
 	} {
 		if _, _, err := Load(Input{Environ: strings.Fields(environ)}); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: got %v, want %s", environ, err, says)
 		}
 	}
-}
-
-// TestOwnVariables checks the precedence of flags, KEELSON_ variables and ETCD_ variables.
-func TestOwnVariables(t *testing.T) {
-	schedule := []string{"KEELSON_BACKUP_SCHEDULE=@daily"}
-	for _, c := range []struct {
-		args, environ string
-		dir, bucket   string
-		warnedFlags   []string
-	}{
-		{environ: "KEELSON_BACKUP_DIR=a", dir: "a"},
-		{environ: "ETCD_BACKUP_DIR=b", dir: "b"},
-		{environ: "KEELSON_BACKUP_DIR=a ETCD_BACKUP_DIR=b", dir: "a", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
-		{environ: "KEELSON_BACKUP_DIR= ETCD_BACKUP_DIR=b", dir: "b"},
-		{args: "--backup-dir=c", environ: "ETCD_BACKUP_DIR=b", dir: "c", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
-		{environ: "KEELSON_BACKUP_S3_BUCKET=a ETCD_BACKUP_DIR=b", bucket: "a", warnedFlags: []string{"ETCD_BACKUP_DIR"}},
-	} {
-		o, warnings := load(t, Input{Args: strings.Fields(c.args), Environ: append(strings.Fields(c.environ), schedule...)})
-		if o.BackupDir != c.dir || o.BackupS3Bucket != c.bucket || !slices.Equal(warnedFlags(warnings), c.warnedFlags) {
-			t.Errorf("want %+v, got dir %q, bucket %q, warnings %v", c, o.BackupDir, o.BackupS3Bucket, warnings)
-		}
-	}
 	_, _, err := Load(Input{Args: []string{"--history-retention=1h"}, Environ: []string{"KEELSON_HISTORY_RETENTION=2h"}})
 	if !errors.Is(err, ErrShadowedEnv) {
 		t.Errorf("flag and variable both set: got %v, want ErrShadowedEnv", err)
-	}
-	if o, _ := load(t, Input{Environ: []string{"ETCD_HISTORY_RETENTION=2h", "ETCD_SNAPSHOT_DIR=/x", "ETCD_DATASTORE=postgres://db/a"}}); o.HistoryRetention != 2*time.Hour || o.SnapshotDir != "/x" || o.Datastore != "postgres://db/a" {
-		t.Errorf("the options do not match the ETCD_ variables: %+v", o)
 	}
 }
 

@@ -32,9 +32,6 @@ const (
 	discoveryPassword = "discovery-password"
 	backupSchedule    = "backup-schedule"
 	backupTo          = "backup-to"
-	backupPrefix      = "backup-s3-prefix"
-	backupDir         = "backup-dir"
-	backupBucket      = "backup-s3-bucket"
 	backupContinuous  = "backup-continuous"
 	backupRecipient   = "backup-recipient"
 	backupUnencrypted = "backup-unencrypted"
@@ -275,8 +272,7 @@ func (f *flags) ours(o *Options) {
 		"compaction. Use the same value on all servers. Old values count toward --quota-backend-bytes, and are dropped early when the store is nearly "+
 		"full. 0: keep none.")
 	f.boolean(&o.HistoryCertificateNames, "history-certificate-names", "While authentication is off, record the name from the client's certificate with "+
-		"each put, for 'keelson history'. Deletes record that name even without this flag. Use the same value on all servers. "+
-		"Once you have used this flag, Keelson 0.1 can no longer open the store or be a member of the cluster.")
+		"each put, for 'keelson history'. Deletes record that name even without this flag. Use the same value on all servers.")
 	f.boolean(&o.MetricsNamePrefixes, "metrics-name-prefixes", "Show key prefixes in /metrics even if authentication is enabled, "+
 		"if the metrics port is less protected than the client port, or if --enable-grpc-gateway is off.")
 	f.duration(&o.PatrolInterval, "patrol-interval", "How often the server slowly reads the whole store in the background, to detect corruption. "+
@@ -323,7 +319,4 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+
 		"several stores (clusters). A server already restored from a snapshot takes this ID, and adds its changes to that store's backup. "+
 		"'keelson backup list' shows the IDs.")
-	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
-	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")
-	f.text(&o.BackupS3Prefix, backupPrefix, "A folder in the bucket of --backup-s3-bucket.")
 }

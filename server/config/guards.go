@@ -1,22 +1,18 @@
 package config
 
 import (
-	"cmp"
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file keeps one rule: a setting that protects data takes effect, or the server does not start.
 // Other settings that have no effect only cause a warning, because etcd ignores them.
 //
 // The keys of the file and the KEELSON_ variables are certainly meant for Keelson, so a near miss of any protective option is refused.
-// Other programs have ETCD_ variables too, and images set variables beside a file. These count only if the server then lacks a guard.
+// Other programs have ETCD_ variables too, and images set variables beside a file. These count only if the server then lacks a guard,
+// or one of Keelson's own options that the variable names exactly, as ETCD_SYNC does.
 
 const neverIgnored = "a setting that protects data must not be ignored"
 
@@ -29,7 +25,9 @@ var guards = []string{
 }
 
 // guessedNames are names that people guess for a guard. They differ from it by a whole word, which is too much for a check of spelling.
+// Those for backup-to were flags until 0.6.
 var guessedNames = map[string]*regexp.Regexp{
+	backupTo:            regexp.MustCompile(`^backup(dir|s3bucket|s3prefix)$`),
 	backupRecipient:     regexp.MustCompile(`^(backup|age)+recipients?(file|path)?$`),
 	initialRootPassword: regexp.MustCompile(`^(initialrootpassword(path)?|rootpasswordfile)$`),
 	"client-cert-auth":  regexp.MustCompile(`^client(certificate)?auth$`),
@@ -48,6 +46,14 @@ func guessedGuard(name string) string {
 	return ""
 }
 
+// formOf returns what to say after the name of a flag that is suggested. A bucket's bare name in backup-to would be a directory.
+func formOf(name string) string {
+	if name == backupTo {
+		return " (a directory, or s3://BUCKET/PREFIX)"
+	}
+	return ""
+}
+
 // storageOptions say where the data are, and which copies of them exist.
 var storageOptions = []string{"data-dir", "datastore", "datastore-name", "history-retention", "initial-cluster", peersFlag, witnessFlag}
 
@@ -62,31 +68,38 @@ func (f *flags) protective() (names []string) {
 }
 
 // mustNotIgnore reports whether an unrecognized variable prevents the start. The variable resembles the flag meant.
-func (f *flags) mustNotIgnore(variable, meant, value string) bool {
+func (f *flags) mustNotIgnore(name, meant, value string, lacks func(string) bool) bool {
 	switch o := f.options; {
-	case !ofEtcd(variable):
+	case !ofEtcd(name):
 		isDefault := value == "" || normal(meant, value) == normal(meant, "")
 		return !isDefault && (meant == configFile || slices.Contains(f.protective(), meant))
-	case namesCA.MatchString(variable) && o.ClientTLS.Empty() && o.PeerTLS.Empty(): // probably a client's setting for another server
+	case namesCA.MatchString(name) && o.ClientTLS.Empty() && o.PeerTLS.Empty(): // probably a client's setting for another server
+		return false
+	case meant == backupTo, meant == peersFlag: // scripts around etcd have these names. A backup without a destination is refused anyway
 		return false
 	case meant == backupRecipient: // a script may have an address for its mail there
 		return len(o.BackupRecipients) == 0 && strings.Contains(value, "age1")
 	}
-	return slices.Contains(guards, meant) && asks(meant, value) && f.lacks(meant)
+	isOwn := f.own(meant) && name == variable(etcdPrefix, meant)
+	return (isOwn || slices.Contains(guards, meant)) && asks(meant, value) && lacks(meant)
 }
 
-// lacks reports whether a guard is off in f.options, although it would have an effect.
+// lacks reports whether an option has its default in f.options, although another value would have an effect.
 func (f *flags) lacks(name string) bool {
-	o := f.options
-	moot := map[string]bool{
-		"client-cert-auth":      o.ClientTLS.TrustedCAFile != "", // a CA has the same effect
-		"peer-client-cert-auth": o.PeerTLS.TrustedCAFile != "",
-		"datastore-name":        o.Datastore == "",
-		backupRecipient:         !o.BackupDestination().IsSet(),
-		backupSSE:               o.BackupS3Bucket == "",
-		backupKMSKey:            o.BackupS3Bucket == "",
+	o, matters := f.options, true
+	switch {
+	case name == "client-cert-auth": // a CA has the same effect
+		matters = o.ClientTLS.TrustedCAFile == ""
+	case name == "peer-client-cert-auth":
+		matters = o.PeerTLS.TrustedCAFile == ""
+	case strings.HasPrefix(name, "datastore-"):
+		matters = o.Datastore != ""
+	case strings.HasPrefix(name, "backup-s3-"):
+		matters = o.usesS3()
+	case strings.HasPrefix(name, "backup-") && name != backupSchedule && name != backupContinuous:
+		matters = o.BackupTo != ""
 	}
-	return !moot[name] && f.Lookup(name).Value.String() == normal(name, "")
+	return matters && f.Lookup(name).Value.String() == normal(name, "")
 }
 
 // invalid is the result of normal for a value that the flag refuses.
@@ -116,14 +129,13 @@ func (f *flags) checkBeside(env map[string]string, file Options) error {
 	if file.Witness == "" && f.options.Witness+env[variable(ownPrefix, witnessFlag)] != "" {
 		return fmt.Errorf("--witness and KEELSON_WITNESS have no effect when a configuration file is used, so one member's failure would stop both: set witness in %s", f.file)
 	}
-	file.resolveBackupTo()
 	inFile := newFlags(&file)
 	for _, name := range guards {
 		source := ""
 		if fl := f.Lookup(name); fl.Value.String() != fl.DefValue {
 			source = "--" + name
 		}
-		for _, v := range f.certainVariables(name) {
+		for _, v := range f.variables(name) {
 			if asks(name, env[v]) {
 				source = v
 			}
@@ -133,36 +145,4 @@ func (f *flags) checkBeside(env map[string]string, file Options) error {
 		}
 	}
 	return nil
-}
-
-// checkLeftBehind returns an error if a variable that older releases ignored leads the server away from their data, to an empty directory.
-func (o *Options) checkLeftBehind(in Input) error {
-	var ignored []string
-	in.Environ = slices.DeleteFunc(slices.Clone(in.Environ), func(entry string) bool {
-		name, _, _ := strings.Cut(entry, "=")
-		moves := slices.Contains([]string{"KEELSON_DATA_DIR", "KEELSON_NAME", "KEELSON_CONFIG_FILE"}, name)
-		if moves {
-			ignored = append(ignored, name)
-		}
-		return moves
-	})
-	if len(ignored) == 0 || o.Datastore != "" {
-		return nil
-	}
-	old, _, err := parse(in)
-	if err != nil || !old.hasData() || o.hasData() { // an error would have kept the older release from starting
-		return nil
-	}
-	return fmt.Errorf("with %s the server would start empty in %s, but older releases ignored that setting, and %s has data: "+
-		"remove the setting, or move the data. To start empty, use the prefix ETCD_ instead", strings.Join(ignored, " and "), o.dataDir(), old.dataDir())
-}
-
-func (o *Options) dataDir() string { return cmp.Or(o.DataDir, o.Name+".etcd") }
-
-// hasData reports whether a server or a host has used the data directory.
-func (o *Options) hasData() bool {
-	return slices.ContainsFunc([]string{datadir.Member, datadir.Stores}, func(name string) bool {
-		_, err := os.Stat(filepath.Join(o.dataDir(), name))
-		return err == nil
-	})
 }

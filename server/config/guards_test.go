@@ -1,7 +1,6 @@
 package config
 
 import (
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -88,7 +87,8 @@ func TestProtectionIsNotIgnored(t *testing.T) {
 		{file: backups, environ: "KEELSON_TRUSTED_CA_FILE=a", says: "KEELSON_TRUSTED_CA_FILE has no effect"},
 		{file: "name: a", environ: "KEELSON_BACKUP_CONTINUOUS=5s", says: "KEELSON_BACKUP_CONTINUOUS has no effect"},
 		{file: "name: a", environ: "KEELSON_DATASTORE=postgres:x", says: "KEELSON_DATASTORE has no effect"},
-		{file: "name: a", environ: "KEELSON_BACKUP_RECIPIENT=age1x ETCD_BACKUP_SCHEDULE=@daily ETCD_DATA_DIR=d"},
+		{file: "name: a", environ: "KEELSON_BACKUP_RECIPIENT=age1x ETCD_BACKUP_KEEP=7 ETCD_DATA_DIR=d"},
+		{file: "name: a", environ: "ETCD_DATASTORE=postgres:x", says: "mean KEELSON_DATASTORE?"},
 	} {
 		var in Input
 		if c.file != "" {
@@ -97,28 +97,6 @@ func TestProtectionIsNotIgnored(t *testing.T) {
 		in.Environ = strings.Fields(c.environ)
 		if _, _, err := Parse(in); (err != nil) != (c.says != "") || err != nil && !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%+v: got error %v", c, err)
-		}
-	}
-}
-
-// TestUpgradeLeavesNoDataBehind starts with the variables that older releases ignored.
-func TestUpgradeLeavesNoDataBehind(t *testing.T) {
-	t.Chdir(t.TempDir())
-	for _, dir := range []string{"default.etcd/member", "old/member", "host/stores"} {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for environ, left := range map[string]string{
-		"KEELSON_NAME=a":                           "default.etcd",
-		"KEELSON_DATA_DIR=new ETCD_DATA_DIR=old":   "old",
-		"KEELSON_DATA_DIR=new ETCD_DATA_DIR=host":  "host",
-		"KEELSON_DATA_DIR=new ETCD_DATA_DIR=other": "",
-		"KEELSON_DATA_DIR=old":                     "",
-	} {
-		_, _, err := Load(Input{Environ: strings.Fields(environ)})
-		if (err != nil) != (left != "") || err != nil && !strings.Contains(err.Error(), left+" has data") {
-			t.Errorf("%s: got error %v, want one only if data are left in %q", environ, err, left)
 		}
 	}
 }

@@ -20,14 +20,15 @@ type Unrecognized struct {
 	Err error
 }
 
-// UnrecognizedVariables returns the unrecognized variables in a list of name=value, sorted by name.
+// UnrecognizedVariables returns the unrecognized variables in a list of name=value, sorted by name. It is for a command
+// other than the server, which must check for itself whether it lacks the flag meant.
 func UnrecognizedVariables(list []string) []Unrecognized {
 	o := Default()
-	return newFlags(&o).unrecognized(environ(list))
+	return newFlags(&o).unrecognized(environ(list), func(string) bool { return true })
 }
 
-// unrecognized is UnrecognizedVariables for a server whose options are f.options.
-func (f *flags) unrecognized(env map[string]string) (all []Unrecognized) {
+// unrecognized is UnrecognizedVariables for any program. lacks reports whether a flag is unset, although it would have an effect.
+func (f *flags) unrecognized(env map[string]string, lacks func(name string) bool) (all []Unrecognized) {
 	var names []string
 	known := map[string]bool{"ETCD_UNSUPPORTED_ARCH": true}
 	f.VisitAll(func(fl *flag.Flag) {
@@ -48,7 +49,8 @@ func (f *flags) unrecognized(env map[string]string) (all []Unrecognized) {
 			if ofEtcd(name) && !f.own(u.Meant) {
 				right = variable(etcdPrefix, u.Meant)
 			}
-			if f.mustNotIgnore(name, u.Meant, env[name]) {
+			right += formOf(u.Meant)
+			if f.mustNotIgnore(name, u.Meant, env[name], lacks) {
 				u.Err = fmt.Errorf("%q: %s, and %s: did you mean %s? Correct or remove it", name, u.Text, neverIgnored, right)
 			}
 			u.Text += ": did you mean " + right + "?"
@@ -64,7 +66,7 @@ var namesCA = regexp.MustCompile(`(?i)^[^_]+_(peer_)?((client|server|tls|ssl|tru
 // meantBy returns the one among the names of flags that an unrecognized variable stands for, or "".
 func meantBy(variable string, names []string) string {
 	_, rest, _ := strings.Cut(variable, "_")
-	if guard := guessedGuard(rest); guard != "" && !ofEtcd(variable) {
+	if guard := guessedGuard(rest); guard == backupTo || guard != "" && !ofEtcd(variable) {
 		return guard
 	}
 	switch m := namesCA.FindStringSubmatch(variable); {

@@ -57,17 +57,11 @@ type Options struct {
 
 	// BackupSchedule is a crontab(5) schedule; empty means no scheduled backups. The Backup options exist only in Keelson.
 	BackupSchedule string `json:"backup-schedule"`
-	// BackupTo is a directory or s3://BUCKET/PREFIX. Parse and EnsureDefaults move it to BackupDir, or to BackupS3Bucket and BackupS3Prefix.
-	// The URL of another scheme stays here.
+	// BackupTo is a directory or s3://BUCKET/PREFIX. The method BackupDestination parses it.
 	BackupTo string `json:"backup-to"`
-	// BackupDir is the directory for backups, if no bucket is used.
-	BackupDir string `json:"backup-dir"`
-	// BackupS3Bucket is the bucket for backups. BackupS3Endpoint is the URL of the S3 server, and BackupS3Region is the region.
-	// BackupS3Prefix is a folder in the bucket.
-	BackupS3Bucket   string `json:"backup-s3-bucket"`
+	// BackupS3Endpoint is the URL of the S3 server, and BackupS3Region is the region.
 	BackupS3Endpoint string `json:"backup-s3-endpoint"`
 	BackupS3Region   string `json:"backup-s3-region"`
-	BackupS3Prefix   string `json:"backup-s3-prefix"`
 	// BackupS3CredentialsFile names an AWS credentials file. If no file is named, variables such as AWS_ACCESS_KEY_ID are used.
 	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
 	// BackupS3CAFile holds additional CAs that verify the S3 server.
@@ -396,7 +390,6 @@ func (o *Options) RequestTimeout() time.Duration {
 // EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
 // If the server listens on all addresses, EnsureDefaults also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
-	o.resolveBackupTo()
 	o.pkiDefaults()
 	if o.Peers != "" {
 		o.peersDefaults()
@@ -411,7 +404,7 @@ func (o *Options) EnsureDefaults() {
 	if o.SelfSignedCertValidity == 0 && !o.ClientTLS.AutoTLS && !o.PeerTLS.AutoTLS {
 		o.SelfSignedCertValidity = 1
 	}
-	o.DataDir = o.dataDir()
+	o.DataDir = cmp.Or(o.DataDir, o.Name+".etcd")
 	o.QuotaBackendBytes = cmp.Or(o.QuotaBackendBytes, defaultQuota)
 	o.AutoCompactionRetention = cmp.Or(o.AutoCompactionRetention, "0")
 	o.ClusterState = cmp.Or(o.ClusterState, ClusterStateNew)

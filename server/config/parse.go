@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -53,9 +54,6 @@ func Load(in Input) (Options, []Warning, error) {
 	if o.origin != nil {
 		o.origin.loaded = true
 	}
-	if err := o.checkLeftBehind(in); err != nil {
-		return o, warnings, err
-	}
 	if in.Host {
 		o.hostDefaults()
 	} else {
@@ -82,12 +80,12 @@ func Load(in Input) (Options, []Warning, error) {
 func Parse(in Input) (Options, []Warning, error) {
 	o, warnings, err := parse(in)
 	o.Machine = in.Machine
-	o.resolveBackupTo()
 	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) || errors.Is(err, ErrUsage) {
 		return o, warnings, err
 	}
 	parsed := o
-	for _, u := range newFlags(&parsed).unrecognized(environ(in.Environ)) {
+	f := newFlags(&parsed)
+	for _, u := range f.unrecognized(environ(in.Environ), f.lacks) {
 		if u.Err == nil {
 			warnings = append(warnings, u.Warning)
 		} else {
@@ -104,6 +102,11 @@ func parse(in Input) (Options, []Warning, error) {
 	if err := units.Parse(f.FlagSet, in.Args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return o, nil, ErrHelp
+		}
+		for _, arg := range in.Args {
+			if name, _, _ := strings.Cut(arg, "="); strings.HasPrefix(name, "-") && guessedGuard(name) == backupTo {
+				err = fmt.Errorf("there is no flag %s: give --%s%s", name, backupTo, formOf(backupTo))
+			}
 		}
 		return o, nil, usageError{err}
 	}

@@ -134,7 +134,7 @@ func (c securityCheck) meant(name string) string {
 	closest, word := spelling.Closest(name, c.keys), letters.Replace(strings.ToLower(name))
 	switch m := qualified.FindStringSubmatch(word); {
 	case m == nil || letters.Replace(closest) == word:
-		return cmp.Or(closest, guessedGuard(name))
+		return cmp.Or(guessedGuard(name), closest)
 	case m[1] == "cafile":
 		return "trusted-ca-file"
 	default:
@@ -177,7 +177,7 @@ func placeOf(key, prefix string) string {
 	case strings.HasPrefix(prefix, "discovery-config."):
 		return "write the name of its flag, such as discovery-cert, at the top level"
 	case !keysOf(reflect.TypeFor[TLS]())[key]:
-		return "write " + key + " at the top level"
+		return "write " + key + formOf(key) + " at the top level"
 	case prefix == clientSection+"." || prefix == peerSection+".":
 		return "did you mean " + key + "?"
 	}

@@ -13,8 +13,8 @@ import (
 func TestFileOverridesFlags(t *testing.T) {
 	path := writeFile(t, "name: m1")
 	args := strings.Fields("--quota-backend-bytes=77777777 --experimental-max-learners=2 -v")
-	environ := []string{"ETCD_NAME=x", "ETCD_DATA_DIR=", "KEELSON_BACKUP_DIR=x", "ETCD_BACKUP_KEEP=7d", "KEELSON_PORT=tcp://10.0.0.1:2379", "ETCD_VERSION=3"}
-	ignored := []string{"ETCD_BACKUP_KEEP", "ETCD_NAME", "KEELSON_BACKUP_DIR", "experimental-max-learners", "quota-backend-bytes"}
+	environ := []string{"ETCD_NAME=x", "ETCD_DATA_DIR=", "KEELSON_BACKUP_TO=x", "ETCD_BACKUP_KEEP=7d", "KEELSON_PORT=tcp://10.0.0.1:2379", "ETCD_VERSION=3"}
+	ignored := []string{"ETCD_BACKUP_KEEP", "ETCD_NAME", "KEELSON_BACKUP_TO", "experimental-max-learners", "quota-backend-bytes"}
 	for _, in := range []Input{
 		{Args: append(slices.Clone(args), "--config-file="+path), Environ: environ},
 		{Args: args, Environ: append(slices.Clone(environ), "ETCD_CONFIG_FILE="+path)},
@@ -72,7 +72,7 @@ func TestSettingsHaveNoSecrets(t *testing.T) {
 		{"--discovery-endpoints=127.0.0.1:1", "--discovery-token=t", "--discovery-user=me:s3cret"},
 		{"--discovery-endpoints=127.0.0.1:1", "--discovery-token=t", "--discovery-user=me", "--discovery-password=s3cret"},
 		{"--auth-token=jwt,sign-method=HS256,priv-key=s3cret"},
-		{"--backup-schedule=@daily", "--backup-s3-bucket=b", "--backup-s3-endpoint=https://me:s3cret@s3.test"},
+		{"--backup-schedule=@daily", "--backup-to=s3://b", "--backup-s3-endpoint=https://me:s3cret@s3.test"},
 	} {
 		o, _ := load(t, Input{Args: args})
 		if text := fmt.Sprint(o.Settings()); strings.Contains(text, "s3cret") {

@@ -12,7 +12,7 @@ func fromFile(t *testing.T, text string) Input {
 	return Input{Args: []string{"--config-file", writeFile(t, text)}}
 }
 
-const scheduled = "backup-schedule: '@daily'\nbackup-dir: d\n"
+const scheduled = "backup-schedule: '@daily'\nbackup-to: d\n"
 
 // TestBareDurations checks that a number of days or hours is not silently taken for nanoseconds.
 func TestBareDurations(t *testing.T) {
@@ -42,7 +42,7 @@ func TestDaysAndSizes(t *testing.T) {
 	const day = 24 * time.Hour
 	args, environ, file := []string{}, []string{}, ""
 	for name, value := range map[string]string{
-		"backup-schedule": "0 2 * * *", "backup-dir": "d", "backup-keep-for": "2w", "history-retention": "7d", "corrupt-check-time": "1d12h",
+		"backup-schedule": "0 2 * * *", "backup-to": "d", "backup-keep-for": "2w", "history-retention": "7d", "corrupt-check-time": "1d12h",
 		"auto-compaction-retention": "3d", "quota-backend-bytes": "8GiB", "max-request-bytes": "512MB",
 	} {
 		args, environ, file = append(args, "--"+name, value), append(environ, Variables(name)[0]+"="+value), file+name+": "+value+"\n"

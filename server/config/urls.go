@@ -30,13 +30,7 @@ func mustURLs(list string) URLs {
 }
 
 // Strings returns the URLs as text.
-func (us URLs) Strings() []string {
-	texts := make([]string, len(us))
-	for i := range us {
-		texts[i] = us[i].String()
-	}
-	return texts
-}
+func (us URLs) Strings() []string { return types.URLs(us).StringSlice() }
 
 // String returns the URLs as a comma-separated list.
 func (us URLs) String() string { return strings.Join(us.Strings(), ",") }

@@ -49,11 +49,6 @@ func (o *Options) Validate() error {
 	return nil
 }
 
-// validateOwn runs only the part of Validate that checks Keelson's own options.
-func (o *Options) validateOwn() error {
-	return errors.Join(o.ValidateDatastore(), o.validateHistory(), o.validateBackups())
-}
-
 func (o *Options) validateHistory() error {
 	if o.PatrolInterval != 0 && o.PatrolInterval < time.Second {
 		return fmt.Errorf("--patrol-interval must be 0 or at least 1s, such as 168h: %v", o.PatrolInterval)

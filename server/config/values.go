@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sort"
 	"strconv"
 	"strings"
 )
@@ -19,7 +18,7 @@ func (l List) String() string { return strings.Join(l, ",") }
 // Set reads a comma-separated list.
 func (l *List) Set(list string) error {
 	words := strings.Split(list, ",")
-	sort.Strings(words)
+	slices.Sort(words)
 	*l = slices.Compact(words)
 	return nil
 }
@@ -44,12 +43,7 @@ func (l List) Has(word string) bool {
 // origins is a flag.Value for a List of CORS origins: either "*" or URLs.
 type origins struct{ list *List }
 
-func (v origins) String() string {
-	if v.list == nil {
-		return ""
-	}
-	return v.list.String()
-}
+func (v origins) String() string { return v.list.String() }
 
 func (v origins) Set(list string) error {
 	if list == "*" {
@@ -65,12 +59,7 @@ func (v origins) Set(list string) error {
 // words is a flag.Value for a comma-separated list. The list keeps its order. An empty text becomes one empty word.
 type words struct{ list *[]string }
 
-func (v words) String() string {
-	if v.list == nil {
-		return ""
-	}
-	return strings.Join(*v.list, ",")
-}
+func (v words) String() string { return strings.Join(*v.list, ",") }
 
 func (v words) Set(list string) error {
 	*v.list = strings.Split(list, ",")
@@ -92,12 +81,7 @@ type choice struct {
 
 var errInvalidValue = errors.New("invalid value")
 
-func (v choice) String() string {
-	if v.value == nil {
-		return ""
-	}
-	return *v.value
-}
+func (v choice) String() string { return *v.value }
 
 // Form describes the values that Set accepts.
 func (v choice) Form() string { return strings.Join(v.of, " or ") }
@@ -126,12 +110,7 @@ func (v choices) Set(list string) error {
 
 type uint32Value struct{ value *uint32 }
 
-func (v uint32Value) String() string {
-	if v.value == nil {
-		return ""
-	}
-	return strconv.FormatUint(uint64(*v.value), 10)
-}
+func (v uint32Value) String() string { return strconv.FormatUint(uint64(*v.value), 10) }
 
 // Get implements flag.Getter.
 func (v uint32Value) Get() any { return *v.value }

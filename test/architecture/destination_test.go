@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-// Only package destination parses, prints and opens a destination, and only the edges know how the released options spell one.
+// Only package destination parses, prints and opens a destination, and only the edges know the options of S3.
 func TestDestinationIsAValue(t *testing.T) {
 	for _, rule := range []struct {
 		pattern *regexp.Regexp
@@ -26,10 +26,10 @@ func TestDestinationIsAValue(t *testing.T) {
 		{regexp.MustCompile(`\bbackup\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
 			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
-		{regexp.MustCompile(`\.Backup(Dir|S3[A-Z]\w*)\b`), "reads the loose options", []string{
-			"server/config", "embed/options.go",
-			"internal/cli/flaggroup/place.go", "internal/cli/flaggroup/installed.go", // the flags of the commands
-			"internal/host/settings.go", // the stored name of the receipts
+		{regexp.MustCompile(`\.BackupS3[A-Z]\w*\b`), "reads the loose options", []string{
+			"server/config",
+			"internal/cli/flaggroup/place.go", // the flags of the commands
+			"internal/host/settings.go",       // the stored name of the receipts
 		}},
 	} {
 		eachFile(t, func(file, text string) {

@@ -56,7 +56,7 @@ func TestFullDisk(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	p := place{target: backup.NewReadDir(dir), flags: []string{"--backup-dir=" + dir}}
+	p := place{target: backup.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=1")})
 	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)

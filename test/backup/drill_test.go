@@ -263,7 +263,7 @@ func TestS3Down(t *testing.T) {
 // TestDirectoryMissing checks that a server runs without its backup directory, reports the failures, and later resumes backups.
 func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
-	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
+	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-to=" + filepath.Join(above, "backups")}}
 	n := startWithData(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})
 	await.Until(t, "a failed backup", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {
@@ -276,12 +276,11 @@ func TestDirectoryMissing(t *testing.T) {
 // TestRefusedAtStart checks that invalid backup flags stop the server at startup.
 func TestRefusedAtStart(t *testing.T) {
 	for says, flags := range map[string][]string{
-		"--backup-schedule":                  {"--backup-schedule=0 25 * * *", "--backup-dir=" + t.TempDir()},
-		"no date matches it":                 {"--backup-schedule=0 0 31 2 *", "--backup-dir=" + t.TempDir()},
-		"cannot be used together":            {"--backup-schedule=@daily", "--backup-dir=" + t.TempDir(), "--backup-s3-bucket=b"},
-		"no credentials":                     {"--backup-schedule=@daily", "--backup-s3-bucket=backups", "--backup-s3-endpoint=http://127.0.0.1:1"},
-		"the bucket's endpoint must be":      {"--backup-schedule=@daily", "--backup-s3-bucket=backups", "--backup-s3-endpoint=ftp://127.0.0.1:1"},
-		"Bucket name cannot be shorter than": {"--backup-schedule=@daily", "--backup-s3-bucket=b"},
+		"--backup-schedule":                  {"--backup-schedule=0 25 * * *", "--backup-to=" + t.TempDir()},
+		"no date matches it":                 {"--backup-schedule=0 0 31 2 *", "--backup-to=" + t.TempDir()},
+		"no credentials":                     {"--backup-schedule=@daily", "--backup-to=s3://backups", "--backup-s3-endpoint=http://127.0.0.1:1"},
+		"the bucket's endpoint must be":      {"--backup-schedule=@daily", "--backup-to=s3://backups", "--backup-s3-endpoint=ftp://127.0.0.1:1"},
+		"Bucket name cannot be shorter than": {"--backup-schedule=@daily", "--backup-to=s3://b"},
 	} {
 		cmd := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), append(flags, "--data-dir="+filepath.Join(t.TempDir(), "data"))...)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}

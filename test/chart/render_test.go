@@ -116,7 +116,7 @@ func TestRenderLint(t *testing.T) {
 }
 
 func TestRenderFlags(t *testing.T) {
-	const odd = `a "b" 'c': #$(POD_NAME) $$ {{ d }} \ <ü>`
+	const odd = `a "b" 'c': #$(POD_NAME) $$ {{ d }} \ <ü> @?`
 	quoted := fmt.Sprintf("%q", odd)
 	for values, ok := range map[string]func(o config.Options) bool{
 		"{}": func(o config.Options) bool {
@@ -127,10 +127,10 @@ func TestRenderFlags(t *testing.T) {
 			return o.ClientTLS.ClientCertAuth && o.AdvertiseClientURLs.String() == "https://keelson-0.keelson-headless.ns.svc.k8s.example:2379"
 		},
 		"{replicas: 2, postgres: {existingSecret: db, schema: other}}": func(o config.Options) bool { return o.DatastoreName == "other" },
-		"{backup: {s3: {bucket: backups}}}":                            func(o config.Options) bool { return o.BackupS3Prefix == "ns/keelson" },
-		"{backup: {existingClaim: 'true'}}":                            func(o config.Options) bool { return o.BackupDir == "/backup/keelson" && o.RestoreIfEmpty },
+		"{backup: {s3: {bucket: backups}}}":                            func(o config.Options) bool { return o.BackupTo == "s3://backups/ns/keelson" },
+		"{backup: {existingClaim: 'true'}}":                            func(o config.Options) bool { return o.BackupTo == "/backup/keelson" && o.RestoreIfEmpty },
 		"{backup: {restoreIfEmpty: false, s3: {bucket: backups, prefix: " + quoted + "}}}": func(o config.Options) bool {
-			return o.BackupS3Prefix == odd && !o.RestoreIfEmpty
+			return o.BackupDestination().Prefix() == odd+"/" && !o.RestoreIfEmpty
 		},
 		fmt.Sprintf("{extraArgs: [%q]}", "--snapshot-dir="+odd): func(o config.Options) bool { return o.SnapshotDir == odd },
 	} {
@@ -233,6 +233,8 @@ func TestRenderRefusals(t *testing.T) {
 		"{postgres: {existingSecret: x}, peerTLS: {enabled: false}}": "peerTLS.enabled has no effect",
 		"backup: {s3: {prefix: x}}":                                  "backup.s3.prefix needs",
 		"backup: {existingClaim: x, s3: {bucket: x}}":                "choose a claim or a bucket",
+		"backup: {s3: {bucket: b, prefix: 'a?b=c'}}":                 "would be a query or a login",
+		"backup: {s3: {bucket: 't:b', prefix: a@b}}":                 "would be a query or a login",
 		"backup: {existingClaim: x, recipients: [age1x]}":            "needs backup.identitySecret",
 		"restore: {to: 1d}":                                          "restore.to needs backup",
 		"restore: {snapshot: a.db}":                                  "needs restore.existingClaim",

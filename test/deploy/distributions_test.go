@@ -68,13 +68,13 @@ func TestDistributionKubeadm(t *testing.T) {
 	decodeFile(t, "kubeadm/etcd.yaml", &pod)
 	opts := load(t, config.Input{Args: pod.Spec.Containers[0].Command[1:]})
 	// The backup is two levels below the mount point. If the disk is not mounted, its parent is missing, and the server reports that.
-	disk := path.Dir(path.Dir(opts.BackupDir))
+	disk := path.Dir(path.Dir(opts.BackupTo))
 	for _, want := range []string{"mountPath: " + disk + "\n", "hostPath:\n      path: " + disk + "\n"} {
 		if !strings.Contains(read(t, "kubeadm/etcd.yaml"), want) {
-			t.Errorf("the backup is in %q, but etcd.yaml lacks %q", opts.BackupDir, want)
+			t.Errorf("the backup is in %q, but etcd.yaml lacks %q", opts.BackupTo, want)
 		}
 	}
-	checkRestoreSource(t, "kubeadm", opts.BackupDir)
+	checkRestoreSource(t, "kubeadm", opts.BackupTo)
 }
 
 // TestDistributionClients checks that k3s and k0s read the files that their recipes issue.

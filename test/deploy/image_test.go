@@ -85,7 +85,7 @@ func checkUnprivileged(t *testing.T, root string) {
 		t.Fatal(err)
 	}
 	server := launch.Run(t, launch.Options{Binary: inRoot, Flags: []string{
-		"--data-dir=/volume/data", "--backup-dir=/volume/backups", "--backup-schedule=@every 1s",
+		"--data-dir=/volume/data", "--backup-to=/volume/backups", "--backup-schedule=@every 1s",
 	}})
 	endpoint := "--endpoints=" + server.Endpoint
 	run(t, root, "etcdctl", endpoint, "put", "greeting", "hello")

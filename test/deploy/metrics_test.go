@@ -161,7 +161,7 @@ func public() map[string][]string {
 // TestMetrics checks that a cluster member serves every metric and label that alerts and dashboards use.
 // It covers the files in deploy/, and the published alerts and dashboards for etcd.
 func TestMetrics(t *testing.T) {
-	flags := []string{"--metrics=extensive", "--backup-continuous=50ms", "--backup-dir=" + t.TempDir()}
+	flags := []string{"--metrics=extensive", "--backup-continuous=50ms", "--backup-to=" + t.TempDir()}
 	members := launch.RunCluster(t, 2, launch.Options{Flags: flags})
 	metrics, labels := served(t, members[0].Endpoint), names{}
 	await.Until(t, "the metrics that only the leader has, once it has a backup", func() bool {

@@ -44,7 +44,7 @@ type mishap struct {
 // newMishap starts the hosts. One host uses a directory, and more use Postgres.
 func newMishap(t *testing.T, hosts int, flags ...string) *mishap {
 	m := &mishap{t: t, metrics: "http://" + ports.Address(t), backups: t.TempDir()}
-	flags = append(flags, "--backup-continuous=1s", "--backup-dir="+m.backups)
+	flags = append(flags, "--backup-continuous=1s", "--backup-to="+m.backups)
 	if hosts > 1 {
 		m.db = pg.RunService(t)
 		flags = append(flags, "--datastore="+m.db.URL())

@@ -19,7 +19,7 @@ import (
 func TestFailedSnapshotOutlastsUnload(t *testing.T) {
 	t.Parallel()
 	place := t.TempDir()
-	m := newBare(t, "--backup-schedule=@every 1h", "--backup-dir="+place)
+	m := newBare(t, "--backup-schedule=@every 1h", "--backup-to="+place)
 	m.backups = place
 	m.create("red")
 	folder := m.folder("red")
@@ -68,7 +68,7 @@ func TestNoCompactionLastsUntilCompaction(t *testing.T) {
 func TestRivalOutlastsIdleTimeAndRestart(t *testing.T) {
 	t.Parallel()
 	place := t.TempDir()
-	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + place}
+	flags := []string{"--backup-continuous=100ms", "--backup-to=" + place}
 	m, rival := newBare(t, flags...), newBare(t, flags...)
 	m.backups = place
 	m.create("red")

@@ -76,7 +76,7 @@ type site struct {
 }
 
 func newSite(t *testing.T, count int, flags ...string) *site {
-	s := &site{Site: nt.NewSite(t, count, append(flags, "--backup-s3-bucket=bucket")...), t: t, dir: filepath.Join(t.TempDir(), "backup")}
+	s := &site{Site: nt.NewSite(t, count, append(flags, "--backup-to=s3://bucket")...), t: t, dir: filepath.Join(t.TempDir(), "backup")}
 	s.bucket = &bucket{Dir: backup.NewWriteDir(s.dir)}
 	s.Bucket = s.bucket
 	s.running = s.All()

@@ -22,7 +22,7 @@ type Destination struct {
 // Dir returns a directory, whatever its name looks like.
 func Dir(path string) Destination { return Destination{path: path} }
 
-// S3 returns a folder in a bucket of S3. It takes names that a URL cannot hold.
+// S3 returns a folder in a bucket of S3.
 func S3(bucket, prefix string) Destination {
 	return Destination{scheme: SchemeS3, bucket: bucket, path: prefix}
 }
@@ -35,6 +35,8 @@ var (
 	looksLikeURL = regexp.MustCompile(`^\s*([A-Za-z][A-Za-z0-9+.-]*://|[sS]3:)`)
 	// hasPort matches the address of a service. Ceph's tenant:bucket is a bucket's name.
 	hasPort = regexp.MustCompile(`:\d+$`)
+	// hasQuery matches options in a URL, as other programs take them. A question mark alone may be part of a prefix.
+	hasQuery = regexp.MustCompile(`\?.*=`)
 )
 
 // Parse reads a destination that will be written to, such as the value of --backup-to. It refuses what is probably a mistake.
@@ -44,14 +46,14 @@ func Parse(text string) (Destination, error) {
 	switch {
 	case err != nil, !d.InBucket() && looksLikeURL.MatchString(text):
 		return Destination{}, errForm
-	case d.InBucket() && (d.bucket == "" || hasPort.MatchString(d.bucket) || strings.Contains(text, "?")):
+	case d.InBucket() && (d.bucket == "" || hasPort.MatchString(d.bucket) || hasQuery.MatchString(text)):
 		return Destination{}, errForm
 	}
 	return d, nil
 }
 
 // ParseSource reads the name of something that exists: a destination, or a file in one. It refuses only a URL with a login, because
-// --backup-dir and --backup-s3-prefix can write to names that Parse refuses. A text without a known scheme is a path.
+// older releases could write to names that Parse refuses. A text without a known scheme is a path.
 func ParseSource(text string) (Destination, error) {
 	if !IsURL(text) {
 		return Dir(text), nil
@@ -177,7 +179,7 @@ func (d Destination) SameName(other Destination) bool {
 	return d.IsSet() && d.Absolute().String() == other.Absolute().String()
 }
 
-// Fields is a destination as the released options and the nameplate spell it. One of Dir, Bucket and URL is set.
+// Fields is a destination as the nameplate and the name of a host's receipts spell it. One of Dir, Bucket and URL is set.
 type Fields struct {
 	Dir string
 	// Bucket and Prefix are those of S3.

@@ -100,16 +100,11 @@ func (s *DestinationFlags) checkEmpty() error {
 }
 
 // complete puts the place into s.Server, and checks the options that go with it.
-func (s *DestinationFlags) complete() (err error) {
-	o, d := &s.Server, s.borrowed.bucket
-	if !d.IsSet() {
-		if d, err = destination.Parse(s.place); err != nil {
-			return err
-		}
-	}
-	o.SetBackupDestination(d)
+func (s *DestinationFlags) complete() error {
+	o := &s.Server
+	o.BackupTo = s.place
 	overridden := s.flags.Given(s.namingFlag()) && s.flags.InEnviron(s.namingFlag())
-	if overridden && !d.IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
+	if overridden && !o.BackupDestination().IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
 		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", "" // their variables are meant for the bucket of the overridden variable
 	}
 	return o.ValidateBackupTarget()
@@ -140,8 +135,8 @@ func (s *DestinationFlags) Open() (destination.Storage, error) {
 		return nil, command.AsUsage(err)
 	}
 	s.warnWithoutBucket()
-	o := s.Access(s.Server.BackupDestination().String())
-	return s.Server.BackupDestination().With(o.Access).OpenPatiently(o.Warn) // a URL cannot hold every name
+	o := s.Access(s.place)
+	return s.Server.BackupDestination().With(o.Access).OpenPatiently(o.Warn)
 }
 
 const orLocal = "On the machine of a running server, --local finds its backup"

@@ -18,8 +18,6 @@ type borrowed struct {
 	server *local.Server
 	// credentialsFile and caFile are the paths to open. The flags keep the real names, which remedies quote.
 	credentialsFile, caFile string
-	// bucket is the server's folder in a bucket, if the caller has named no place. Its prefix may be one that --backup-to refuses.
-	bucket destination.Destination
 	// writesDir is set if the command writes to the server's own directory.
 	writesDir bool
 	// getenv replaces the caller's variables for the bucket. It may be nil.
@@ -77,7 +75,6 @@ func (s *DestinationFlags) borrowPlace() error {
 		if err := s.borrowAccess(its.With(s.opening()), its, its.HasCredentials() || !server.LikeCaller()); err != nil {
 			return err
 		}
-		s.borrowed.bucket = its
 	case s.writes:
 		name, err = server.WritableDir(name)
 		s.borrowed.writesDir = true

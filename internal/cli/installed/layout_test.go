@@ -66,8 +66,8 @@ func TestOptions(t *testing.T) {
 	m.Unit["Environment"] += ` KEELSON_BACKUP_TO=/unit "KEELSON_BACKUP_SCHEDULE=0 2 * * *"`
 	write(t, place.EnvFile, "KEELSON_BACKUP_TO=/first\nKEELSON_BACKUP_TO=/last\n")
 	o, err := place.Options()
-	if err != nil || o.Name != fakesystemd.Hostname || o.DataDir != place.DataDir || o.BackupDir != "/last" || o.BackupSchedule != "0 2 * * *" {
-		t.Errorf("with variables: %q, %q, %q, %q, %v", o.Name, o.DataDir, o.BackupDir, o.BackupSchedule, err)
+	if err != nil || o.Name != fakesystemd.Hostname || o.DataDir != place.DataDir || o.BackupTo != "/last" || o.BackupSchedule != "0 2 * * *" {
+		t.Errorf("with variables: %q, %q, %q, %q, %v", o.Name, o.DataDir, o.BackupTo, o.BackupSchedule, err)
 	}
 
 	place, m = packagePlace(t)

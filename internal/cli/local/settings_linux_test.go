@@ -122,8 +122,7 @@ func TestBucketOfPod(t *testing.T) {
 	}
 }
 
-// A server of 0.6 may have a bucket and a prefix that a URL cannot hold.
-func TestBucketOfPodIsNoURL(t *testing.T) {
+func TestBucketOfPodWithOddPrefix(t *testing.T) {
 	bucket := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		region := strings.Split(r.Header.Get("Authorization"), "/")[2]
 		w.WriteHeader(http.StatusForbidden)
@@ -135,7 +134,7 @@ func TestBucketOfPodIsNoURL(t *testing.T) {
 			m := newPod(t)
 			m.environ = []string{"HOME=.", "AWS_EC2_METADATA_DISABLED=true"}
 			m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00AWS_ACCESS_KEY_ID=id\x00AWS_SECRET_ACCESS_KEY=s")
-			m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "tenant:b", Prefix: prefix, Endpoint: bucket.URL, Region: "north"}})
+			m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "backups", Prefix: prefix, Endpoint: bucket.URL, Region: "north"}})
 			// The flag keeps the test on this machine if the server's settings are lost.
 			m.once("backup list --local --backup-s3-endpoint "+bucket.URL, 1, "asked for "+prefix+"/continuous/ in north")
 		})

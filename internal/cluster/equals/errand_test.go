@@ -47,7 +47,7 @@ func TestKeeperDecidesAtTheQuota(t *testing.T) {
 			})
 			disk := t.TempDir()
 			if c.backup {
-				flags = append(flags, "--backup-continuous=1h", "--backup-dir="+disk+"/backups")
+				flags = append(flags, "--backup-continuous=1h", "--backup-to="+disk+"/backups")
 			}
 			keeper, _ := nt.StartEqual(t, url, flags...)
 			await.Until(t, "the first server is the keeper", keeper.Store().Group.InCharge)

@@ -29,8 +29,7 @@ var own = strings.Fields(`
 	raft-read-timeout raft-write-timeout compaction-batch-limit compaction-sleep-interval unsafe-no-fsync logger`)
 
 func TestEveryOptionIsClassified(t *testing.T) {
-	inBackupTo := []string{"backup-dir", "backup-s3-bucket", "backup-s3-prefix"}
-	known := slices.Concat(shared, own, inBackupTo, []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, StandbyCA, StandbyCert, StandbyKey})
+	known := slices.Concat(shared, own, []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, StandbyCA, StandbyCert, StandbyKey})
 	fields := fieldsOf(new(config.Options))
 	for key := range fields {
 		if !slices.Contains(known, key) {
@@ -104,6 +103,24 @@ func TestValuesArrive(t *testing.T) {
 	}
 }
 
+// testdata/sent.json is what a member of 0.6 has sent to a machine that joined. 0.5 sends the same.
+func TestSettingsOfAReleaseArrive(t *testing.T) {
+	data, err := os.ReadFile("testdata/sent.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := Decode(data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = "[{witness s3://backups/witness} {backup-to s3://backups/prod} {backup-continuous 5s} {backup-keep-for 30d} " +
+		"{backup-recipient [age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p]} {backup-s3-endpoint http://127.0.0.1:9000} " +
+		"{backup-s3-region us-east-1} {backup-s3-addressing path} {watch-progress-notify-interval 5s}]"
+	if got := fmt.Sprint(s.Values); got != want || !strings.Contains(string(s.Files[BucketCredentials]), "aws_access_key_id = id") {
+		t.Errorf("got the values %s and the files %q", got, s.Files)
+	}
+}
+
 func TestFilesArrive(t *testing.T) {
 	o := load(t)
 	o.BackupS3CredentialsFile, o.BackupS3CAFile = write(t, BucketCredentials), write(t, BucketCA)
@@ -119,9 +136,13 @@ func TestFilesArrive(t *testing.T) {
 	if got := fmt.Sprint(s.Values); got != "[{auth-token jwt,sign-method=RS256}]" {
 		t.Errorf("got the values %s", got)
 	}
-	o.BackupS3CredentialsFile = write(t, "[default]\ncredential_process = /opt/keys\n")
-	if got, ok := send(t, o, nil).Files[BucketCredentials]; ok {
-		t.Errorf("credentials that need the member's machine have travelled: %s", got)
+	const process = "[default]\ncredential_process = /opt/keys\n"
+	inUTF16 := "\xff\xfe" + strings.Join(strings.Split(process, ""), "\x00") + "\x00"
+	for _, credentials := range []string{process, inUTF16} {
+		o.BackupS3CredentialsFile = write(t, credentials)
+		if got, ok := send(t, o, nil).Files[BucketCredentials]; ok {
+			t.Errorf("credentials that need the member's machine have travelled: %q", got)
+		}
 	}
 	o.BackupIdentityFile += ".missing"
 	if _, err := Encode(o, os.Getenv); err == nil || !strings.Contains(err.Error(), BackupIdentity) {

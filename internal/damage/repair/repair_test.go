@@ -275,7 +275,7 @@ func TestLostMeta(t *testing.T) {
 // The continuous backup still has the lost entry. So it must not go on as if the store had that entry too.
 func TestBackupEqualsTheStoreAfterALoss(t *testing.T) {
 	place := t.TempDir()
-	s := newStore(t, "--backup-dir", place, "--backup-continuous=10ms")
+	s := newStore(t, "--backup-to", place, "--backup-continuous=10ms")
 	nt.AwaitBackup(t, place, 1)
 	s.put("key-one", "value")
 	s.put("key-two", "value")

@@ -137,7 +137,7 @@ func (h *Hosting) Flags(t Tenant) config.Options {
 	} else {
 		o.DatastoreName = t.Location
 	}
-	o.SetBackupDestination(o.BackupDestination().Sub(t.ID))
+	o.BackupTo = o.BackupDestination().Sub(t.ID).Setting()
 	o.QuotaBackendBytes = cmp.Or(t.Quota, o.QuotaBackendBytes)
 	return o
 }

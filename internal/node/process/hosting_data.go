@@ -86,7 +86,7 @@ func (h *Hosting) Index(ctx context.Context, t Tenant) (_ *mvcc.Index, err error
 // backupDirCheck is the time between two attempts of KeepBackupDir.
 const backupDirCheck = 5 * time.Second
 
-// KeepBackupDir creates --backup-dir whenever it is missing, until ctx ends. Each store creates only its own folder there, and reports
+// KeepBackupDir creates the directory of --backup-to whenever it is missing, until ctx ends. Each store creates only its own folder there, and reports
 // failures. As for a plain server, the parent is never created. The disk may hang, so do not wait for the end.
 func (h *Hosting) KeepBackupDir(ctx context.Context) {
 	dir := h.opts.BackupDestination().Dir()

@@ -14,7 +14,7 @@ func TestNameplateHasNoSecret(t *testing.T) {
 		{Datastore: "postgres://u:SECRET@db/k?sslpassword=SECRET"},
 		{Datastore: "host=db password=SECRET"},
 		{BackupS3Endpoint: "https://u:SECRET@s3"},
-		{BackupS3Bucket: "b", BackupS3Endpoint: "https://u:SECRET@s3"},
+		{BackupTo: "s3://b", BackupS3Endpoint: "https://u:SECRET@s3"},
 		{BackupTo: "s3://u:SECRET@b"},
 		{BackupIdentityFile: key},
 		{BackupRecipients: []string{key}},

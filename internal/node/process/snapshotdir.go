@@ -25,8 +25,7 @@ func (d snapshotDirs) choose(own string) string {
 		if err == nil {
 			return dir
 		}
-		// The default directory is better than making no snapshots. Also, the flag may be set by accident, through an
-		// ETCD_SNAPSHOT_DIR variable that was meant for another program.
+		// The default directory is better than making no snapshots.
 		d.logger.Warn("snapshots cannot be made in --snapshot-dir; the default directory is used", "error", err)
 	}
 	if d.member != "" {

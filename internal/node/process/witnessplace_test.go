@@ -39,7 +39,7 @@ func TestWitnessBesideBackups(t *testing.T) {
 		const name = "witness-v1/0000000000000001/pact/1"
 		for _, where := range []string{t.TempDir(), "s3://backups/p"} {
 			ctx, o := t.Context(), &config.Options{Witness: where, Machine: bubble.Machine(t)}
-			check(o.SetBackupPlace(where))
+			o.BackupTo = where
 			place, err := witnessOf(o, host)
 			check(err)
 			if _, err := place.Read(ctx, name); !errors.Is(err, fs.ErrNotExist) {
@@ -69,10 +69,10 @@ func TestWitnessBesideBackups(t *testing.T) {
 
 func TestWitnessWithoutS3Client(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "unmounted", "w")
-	if place, err := witnessOf(&config.Options{Witness: missing, BackupS3Bucket: "other"}, Host{}); err != nil || place.String() != missing {
+	if place, err := witnessOf(&config.Options{Witness: missing, BackupTo: "s3://other"}, Host{}); err != nil || place.String() != missing {
 		t.Errorf("a directory: got %v, %v", place, err)
 	}
-	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupDir: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "embed/s3") {
+	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupTo: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "embed/s3") {
 		t.Errorf("a bucket: got %v", err)
 	}
 }

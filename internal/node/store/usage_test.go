@@ -160,7 +160,7 @@ func TestUsageHidesOthers(t *testing.T) {
 }
 
 func TestUsageOfBackups(t *testing.T) {
-	conn := nt.PlainConn(t, nt.ServeNode(t, "--backup-dir="+t.TempDir(), "--backup-schedule=@every 1h", "--backup-continuous=10ms"))
+	conn := nt.PlainConn(t, nt.ServeNode(t, "--backup-to="+t.TempDir(), "--backup-schedule=@every 1h", "--backup-continuous=10ms"))
 	await.Until(t, "the state of both kinds of backup", func() bool {
 		o := overviewOf(t, conn)
 		return o.ScheduledBackup.GetIntervalMs() > 0 && o.ContinuousBackup.GetLastUnixMs() > 0 && o.ContinuousBackup.InCharge && !o.ContinuousBackup.Failing

@@ -67,11 +67,11 @@ func TestNilList(t *testing.T) {
 
 // A remedy is pasted into a shell, which must pass on each word as it was. Package top tests the words that only bash takes.
 func TestCommand(t *testing.T) {
-	const plain = "keelson backup accept --backup-dir=/srv/a_b.c --timeline=1-0a"
+	const plain = "keelson backup accept --backup-to=/srv/a_b.c --timeline=1-0a"
 	if got := Command(strings.Fields(plain)...); got != plain {
 		t.Errorf("got %s, want no quotes", got)
 	}
-	for _, word := range []string{"", "a b", "it's", `"a"`, "$HOME", "`echo`", "a;b", "*", "~", "#a", `a\b`, "--backup-dir=/ä (1)"} {
+	for _, word := range []string{"", "a b", "it's", `"a"`, "$HOME", "`echo`", "a;b", "*", "~", "#a", `a\b`, "--backup-to=/ä (1)"} {
 		words := []string{"printf", "<%s>", word}
 		got, err := exec.CommandContext(t.Context(), "sh", "-c", Command(words...)).Output()
 		if err != nil || string(got) != "<"+word+">" || words[2] != word {

@@ -78,7 +78,7 @@ func Start(spec Spec, opts Options) (_ *Process, err error) {
 		}
 	}
 	if spec.Backup {
-		args = append(args, "--backup-continuous="+BackupInterval.String(), "--backup-dir="+BackupDir(opts.Dir))
+		args = append(args, "--backup-continuous="+BackupInterval.String(), "--backup-to="+BackupDir(opts.Dir))
 	}
 	if opts.Pprof && spec.Pprof != "" {
 		args = append(args, spec.Pprof)

@@ -33,7 +33,7 @@ func TestBackupByVariables(t *testing.T) {
 	t.Cleanup(proxy.Close)
 	recipient, identityFile := agetest.Key(t)
 	for _, variable := range append(s3.Environ(),
-		"KEELSON_BACKUP_S3_BUCKET=backups", "KEELSON_BACKUP_S3_ENDPOINT="+proxy.URL, "KEELSON_BACKUP_CONTINUOUS=10ms", "KEELSON_BACKUP_SCHEDULE=@daily",
+		"KEELSON_BACKUP_TO=s3://backups", "KEELSON_BACKUP_S3_ENDPOINT="+proxy.URL, "KEELSON_BACKUP_CONTINUOUS=10ms", "KEELSON_BACKUP_SCHEDULE=@daily",
 		"KEELSON_BACKUP_S3_SSE=aws:kms", "KEELSON_BACKUP_S3_SSE_KMS_KEY_ID=alias/backups", "KEELSON_BACKUP_RECIPIENT="+recipient,
 	) {
 		name, value, _ := strings.Cut(variable, "=")

@@ -32,7 +32,7 @@ type Site struct {
 	Members
 	// Flags are given to every server.
 	Flags []string
-	// Bucket is what --backup-s3-bucket opens.
+	// Bucket is what a --backup-to with s3:// opens.
 	Bucket backup.Target
 	// Logs has the log of each server since its last start.
 	Logs []*testlog.Log

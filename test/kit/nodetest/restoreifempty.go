@@ -18,7 +18,7 @@ import (
 
 // RestoreIfEmptyFlags returns the flags of a server that keeps a continuous backup in a directory, and restores it after a loss.
 func RestoreIfEmptyFlags(place string) []string {
-	return []string{"--backup-dir=" + place, "--backup-continuous=10ms", "--restore-if-empty"}
+	return []string{"--backup-to=" + place, "--backup-continuous=10ms", "--restore-if-empty"}
 }
 
 // AwaitBackup waits until the directory has a whole moment at this revision or later. It returns the store of that moment.

@@ -51,7 +51,7 @@ func startStoreHost(t *testing.T, flags ...string) *storeHost {
 		Flags: append([]string{
 			"--admin-socket=" + h.socket(),
 			"--cert-file=" + files.StorageCert, "--key-file=" + files.StorageKey, "--trusted-ca-file=" + h.file("ca.crt"),
-			"--watch-progress-notify-interval=5s", "--backup-dir=" + h.file("backup"), "--backup-continuous=1s",
+			"--watch-progress-notify-interval=5s", "--backup-to=" + h.file("backup"), "--backup-continuous=1s",
 		}, flags...),
 	})
 	return h

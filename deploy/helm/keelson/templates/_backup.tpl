@@ -1,18 +1,5 @@
 {{/* This file has what the servers and the Job of a restore need to reach the backup. */}}
 
-{{/* keelson.placeFlags takes the root, and a prefix or folder. "" stands for this release's own. */}}
-{{- define "keelson.placeFlags" }}
-{{- $ := first . }}
-{{- $name := include "keelson.name" $ }}
-{{- $s3 := $.Values.backup.s3 }}
-{{- if $s3.bucket }}
-- {{ print "--backup-s3-bucket=" $s3.bucket | toJson }}
-- {{ print "--backup-s3-prefix=" (coalesce (last .) $s3.prefix (print $.Release.Namespace "/" $name)) | toJson }}
-{{- else }}
-- {{ print "--backup-dir=/backup/" (last . | default $name) | toJson }}
-{{- end }}
-{{- end }}
-
 {{/* keelson.place is the URL or the directory of a backup. It takes the root, and a prefix or folder. "" stands for this release's own. */}}
 {{- define "keelson.place" }}
 {{- $ := first . }}

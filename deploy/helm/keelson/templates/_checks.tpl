@@ -53,6 +53,8 @@
   "backup.interval" (ne .interval "5s") "backup.keepFor" (ne .keepFor "30d") "backup.recipients" .recipients "backup.identitySecret" $identity)) -}}
 {{- end -}}
 {{- include "keelson.refuse" (list "cannot be used with backup.s3.bucket: choose a claim or a bucket" (dict "backup.existingClaim" (and .existingClaim .s3.bucket))) -}}
+{{- include "keelson.refuse" (list "would be a query or a login in s3://BUCKET/PREFIX: copy the backup to a prefix without ? and @" (dict
+  "backup.s3.prefix" (regexMatch `\?.*=|^[^/]*:.*@` (print .s3.bucket "/" .s3.prefix)))) -}}
 {{- include "keelson.refuse" (list "needs backup.restoreIfEmpty" (dict "backup.identitySecret" (and $identity (not .restoreIfEmpty)))) -}}
 {{- include "keelson.refuse" (list "needs backup.identitySecret, or backup.restoreIfEmpty=false" (dict
   "backup.recipients" (and .recipients .restoreIfEmpty (not .identitySecret)))) -}}

@@ -38,7 +38,7 @@
 {{- if or .s3.bucket .existingClaim }}
 - --backup-continuous={{ .interval }}
 - --backup-keep-for={{ .keepFor }}
-{{- include "keelson.placeFlags" (list $ "") }}
+- {{ print "--backup-to=" (include "keelson.place" (list $ "")) | toJson }}
 {{- include "keelson.s3Flags" $ }}
 {{- include "keelson.identityFlag" $ }}
 {{- with .recipients }}

@@ -23,7 +23,7 @@ func (o options) backupFlags() []string {
 	if o.backup == 0 {
 		return nil
 	}
-	return []string{"--backup-continuous=" + o.backup.String(), "--backup-dir=" + filepath.Join(o.dir, "backup")}
+	return []string{"--backup-continuous=" + o.backup.String(), "--backup-to=" + filepath.Join(o.dir, "backup")}
 }
 
 // shipped stops the control plane, and returns the bytes that it has written and the bytes that the server has uploaded.
