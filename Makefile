@@ -61,12 +61,12 @@ run: build ## Serve etcd's API on 127.0.0.1:2379 over SQLite under ./default.etc
 		--listen-client-urls=http://127.0.0.1:$(PORT) --advertise-client-urls=http://127.0.0.1:$(PORT)
 
 .PHONY: lint
-lint: tools $(BIN)/staticcheck ## Check the main module: formats, vet, staticcheck and our own rules.
-	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint .
+lint: tools linters ## Check the main module: formats, vet, staticcheck, deadcode and our own rules.
+	STATICCHECK=$(BIN)/staticcheck DEADCODE=$(BIN)/deadcode GO=$(GO) test/tools/lint .
 
 .PHONY: lint-all
-lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules.
-	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint
+lint-all: tools linters ## Lint every module, including the test modules.
+	STATICCHECK=$(BIN)/staticcheck DEADCODE=$(BIN)/deadcode GO=$(GO) test/tools/lint
 
 # The generators for the .proto files, whose output is checked in. protoc comes from the system.
 PROTOC_GEN_GO      := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12

@@ -8,7 +8,7 @@ type ObjectLister interface {
 	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
 }
 
-// ListIn implements Target.List for a target outside this package. It finds the marks and the lineages that lie beside the backups.
+// ListIn implements Target.List for a bucket. It finds the marks and the lineages that lie beside the backups.
 func ListIn(ctx context.Context, t ObjectLister) ([]Backup, error) {
 	found, err := namesIn(ctx, t)
 	return found.backups(), err

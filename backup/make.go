@@ -139,14 +139,9 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 	return nil
 }
 
-// Preview returns what Make would do with a snapshot of this revision, if the target has the listed backups. It does not use the target,
-// so it knows of no locks.
-func (m *Maker) Preview(listed []Backup, revision int64) *Made {
-	return m.PreviewOf(context.Background(), listed, &Snapshot{Revision: revision})
-}
-
-// PreviewOf is like Preview. It uses only the snapshot's revision and lineage, and may read the lineages of other backups.
-func (m *Maker) PreviewOf(ctx context.Context, listed []Backup, s *Snapshot) *Made {
+// Preview returns what Make would do with a snapshot, if the target has the listed backups. It uses only the snapshot's revision and
+// lineage, and may read the lineages of other backups. It knows of no locks.
+func (m *Maker) Preview(ctx context.Context, listed []Backup, s *Snapshot) *Made {
 	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Encrypted: len(m.Recipients) > 0}}
 	if m.Keep == (Keep{}) {
 		return made

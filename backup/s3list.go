@@ -15,10 +15,7 @@ import (
 )
 
 // List implements Target.
-func (s *S3) List(ctx context.Context) ([]Backup, error) {
-	found, err := s.listNames(ctx)
-	return found.backups(), err
-}
+func (s *S3) List(ctx context.Context) ([]Backup, error) { return ListIn(ctx, s) }
 
 func (s *S3) listNames(ctx context.Context) (listing, error) {
 	var found listing

@@ -1,10 +1,10 @@
 # These targets build or install the programs that the suites need. The Makefile includes this file.
 
-.PHONY: staticcheck
-staticcheck: $(BIN)/staticcheck
+.PHONY: linters
+linters: $(BIN)/staticcheck $(BIN)/deadcode
 
-$(BIN)/staticcheck: test/tools/go.mod
-	cd test/tools && $(GO) build -o $@ honnef.co/go/tools/cmd/staticcheck
+$(BIN)/staticcheck $(BIN)/deadcode &: test/tools/go.mod
+	cd test/tools && $(GO) build -o $(BIN)/ tool
 
 # EXPORT compiles packages and their tests into Go's cache, and links nothing.
 EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'

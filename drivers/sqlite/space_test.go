@@ -355,11 +355,11 @@ func TestDefragmentWritesPagesOnce(t *testing.T) {
 	if err := errors.Join(l.Scrub(t.Context(), positions), l.Save(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	before := WALWritten()
+	before := written.Load()
 	if err := l.Defragment(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if written, moved := WALWritten()-before, uint64(rows-len(positions))*size; written > moved*5/4 {
+	if written, moved := written.Load()-before, uint64(rows-len(positions))*size; written > moved*5/4 {
 		t.Errorf("%d bytes were written to move %d", written, moved)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -120,7 +121,7 @@ func TestPreviewOfStores(t *testing.T) {
 	trust := catalog.Trust{Host: testcert.List(testcert.Root("host"))}
 	service := admin.New(admin.Options{Catalog: entries, Host: emptyHost{trust, entries}, Logger: slog.New(slog.DiscardHandler)})
 	g := grpc.NewServer()
-	service.Register(g)
+	adminpb.RegisterStoresServer(g, service)
 	go g.Serve(nt.Must[net.Listener](t)(net.Listen("unix", dir+"/admin.sock")))
 	defer g.Stop()
 	env := []string{"KEELSON_ADMIN_SOCKET=" + dir + "/admin.sock", "ETCDCTL_DIAL_TIMEOUT=1m"}

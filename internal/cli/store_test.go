@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -62,7 +63,7 @@ func serveStores(t *testing.T) (dir string) {
 		"admin.sock": grpc.NewServer(),
 		"tls.sock":   grpc.NewServer(grpc.Creds(credentials.NewServerTLSFromCert(&tls.Certificate{Certificate: [][]byte{own.Raw}, PrivateKey: own.Key}))),
 	} {
-		service.Register(g)
+		adminpb.RegisterStoresServer(g, service)
 		go g.Serve(nodetest.Must[net.Listener](t)(net.Listen("unix", filepath.Join(dir, name))))
 		t.Cleanup(g.Stop)
 	}

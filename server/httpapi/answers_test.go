@@ -17,7 +17,7 @@ import (
 
 // question holds a request, and the response that etcd 3.7.5 gives. peers_test.go checks the questions against a real etcd.
 type question struct {
-	url    string // "client", "metrics" or "peer"
+	url    string // "client" or "metrics"
 	method string
 	path   string
 	body   string
@@ -89,12 +89,6 @@ func questions() []question {
 		{"metrics", "GET", "/debug/vars", "", nil, 404, text, notFound},
 		{"metrics", "GET", "/v3/", "", nil, 404, text, notFound},
 
-		{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`},
-		{"peer", "GET", "/members", "", nil, 200, plain, "*"},
-		{"peer", "POST", "/members", "", nil, 405, text, notAllowed},
-		{"peer", "GET", "/health", "", nil, 404, text, notFound},
-		{"peer", "GET", "/", "", nil, 404, text, notFound},
-
 		{"client", "GET", "/health", "", full, 503, text, `{"health":"false","reason":"ALARM NOSPACE"}` + "\n"},
 		{"client", "GET", "/health?exclude=CORRUPT", "", full, 503, text, `{"health":"false","reason":"ALARM NOSPACE"}` + "\n"},
 		{"client", "GET", "/health?exclude=NOSPACE", "", full, 200, text, well},
@@ -156,7 +150,7 @@ func TestAnswersAreEtcds(t *testing.T) {
 
 func (s *server) ask(t *testing.T, q question) {
 	t.Helper()
-	handler := map[string]http.Handler{"client": s.api.Client(), "metrics": s.api.Metrics(), "peer": s.api.Peer()}[q.url]
+	handler := map[string]http.Handler{"client": s.api.Client(), "metrics": s.api.Metrics()}[q.url]
 	front := httptest.NewServer(handler)
 	defer front.Close()
 	q.expect(t, send(t, front.URL, q))
@@ -193,7 +187,7 @@ func TestUnhealthyAnswers(t *testing.T) {
 		{"reads hang", func(s *server) { s.hanging = true }, question{"client", "GET", "/livez", "", nil, 200, text, "ok\n"}},
 		{"learner", func(s *server) { s.learner = true }, question{"client", "GET", "/readyz/non_learner", "", nil, 503, text, "[-]non_learner failed: not supported for learner\n\n"}},
 		{"an alarm to come", func(s *server) { s.alarms = []pb.AlarmType{99} }, question{"client", "GET", "/health", "", nil, 503, text, `{"health":"false","reason":"ALARM UNKNOWN"}` + "\n"}},
-		{"versions not known", func(s *server) { s.unversioned = true }, question{"peer", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}`}},
+		{"versions not known", func(s *server) { s.unversioned = true }, question{"client", "GET", "/version", "", nil, 200, plain, `{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}`}},
 	} {
 		s := newServer(t, nil)
 		c.change(s)
@@ -201,7 +195,7 @@ func TestUnhealthyAnswers(t *testing.T) {
 	}
 }
 
-// server is a fake Health, Versions and Members.
+// server is a fake Health and Versions.
 type server struct {
 	api         *API
 	alarms      []pb.AlarmType
@@ -234,8 +228,3 @@ func (s *server) ClusterVersion() string {
 }
 
 func (s *server) StorageVersion() string { return s.ClusterVersion() }
-func (s *server) ClusterID() string      { return "cdf818194e3a8c32" }
-
-func (s *server) Members() []Member {
-	return []Member{{ID: 7, PeerURLs: []string{"http://127.0.0.1:2380"}, Name: "m1", ClientURLs: []string{"http://127.0.0.1:2379"}}}
-}

@@ -46,29 +46,10 @@ type Versions interface {
 	StorageVersion() string
 }
 
-// Members provides the data for /members on the peer URL.
-type Members interface {
-	// ClusterID returns the cluster ID in hexadecimal.
-	ClusterID() string
-	// Members returns all members, including learners.
-	Members() []Member
-}
-
-// Member is one entry in the response of the /members endpoint on the peer URL.
-type Member struct {
-	ID         uint64   `json:"id"`
-	PeerURLs   []string `json:"peerURLs"`
-	IsLearner  bool     `json:"isLearner,omitempty"`
-	Name       string   `json:"name,omitempty"`
-	ClientURLs []string `json:"clientURLs,omitempty"`
-}
-
 // Options configures the handlers. Health and Versions are required.
 type Options struct {
 	Health   Health
 	Versions Versions
-	// Members provides the data for /members on the peer URL. Nil disables the endpoint.
-	Members Members
 	// Metrics provides the data for /metrics. Nil disables the endpoint.
 	Metrics *prometheus.Registry
 	// ClientPage replaces Metrics as the data for /metrics on the client URLs, and MetricsPage on the metrics URLs. Optional.
@@ -134,16 +115,6 @@ func (a *API) Metrics() http.Handler {
 	return mux
 }
 
-// Peer returns the handler for /version and /members on peer URLs.
-func (a *API) Peer() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("/version", a.version)
-	if a.o.Members != nil {
-		mux.HandleFunc("/members", a.members)
-	}
-	return mux
-}
-
 func (a *API) observe(mux *http.ServeMux, page prometheus.Gatherer) {
 	a.health(mux)
 	if a.o.Metrics != nil {
@@ -180,15 +151,6 @@ func (a *API) version(w http.ResponseWriter, r *http.Request) {
 	body, _ := json.Marshal(vs) // marshaling strings cannot fail
 	w.Header().Set("Content-Type", "application/json")
 	w.Write(body)
-}
-
-func (a *API) members(w http.ResponseWriter, r *http.Request) {
-	if !isGet(w, r) {
-		return
-	}
-	w.Header().Set("X-Etcd-Cluster-ID", a.o.Members.ClusterID())
-	w.Header().Set("Content-Type", "application/json")
-	json.NewEncoder(w).Encode(a.o.Members.Members())
 }
 
 // vars serves expvar. As in etcd, only GET is allowed.

@@ -28,7 +28,7 @@ func newServer(t *testing.T, change func(*Options)) *server {
 	t.Helper()
 	s := &server{}
 	o := Options{
-		Health: s, Versions: s, Members: s, Metrics: prometheus.NewRegistry(), Gateway: newGateway(t),
+		Health: s, Versions: s, Metrics: prometheus.NewRegistry(), Gateway: newGateway(t),
 		Pprof: true, CheckTimeout: time.Millisecond, CORS: []string{"*"},
 	}
 	if change != nil {
@@ -234,24 +234,15 @@ func TestCertificateNames(t *testing.T) {
 }
 
 func TestDisabledEndpoints(t *testing.T) {
-	s := newServer(t, func(o *Options) { o.Metrics, o.Gateway, o.Members, o.Pprof = nil, nil, nil, false })
+	s := newServer(t, func(o *Options) { o.Metrics, o.Gateway, o.Pprof = nil, nil, false })
 	for path, handler := range map[string]http.Handler{
-		"/metrics": s.api.Client(), "/v3/kv/range": s.api.Client(), "/debug/pprof/": s.api.Client(), "/members": s.api.Peer(),
+		"/metrics": s.api.Client(), "/v3/kv/range": s.api.Client(), "/debug/pprof/": s.api.Client(),
 	} {
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 		if w.Code != 404 {
 			t.Errorf("%s: got status %d, want 404", path, w.Code)
 		}
-	}
-}
-
-func TestMembers(t *testing.T) {
-	w := httptest.NewRecorder()
-	newServer(t, nil).api.Peer().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/members", nil))
-	want := `[{"id":7,"peerURLs":["http://127.0.0.1:2380"],"name":"m1","clientURLs":["http://127.0.0.1:2379"]}]` + "\n"
-	if w.Body.String() != want || w.Header().Get("X-Etcd-Cluster-ID") != "cdf818194e3a8c32" {
-		t.Errorf("got header %v and body %s, want the cluster ID and the member m1", w.Header(), w.Body)
 	}
 }
 

@@ -26,7 +26,7 @@ func start(t *testing.T) map[string]string {
 		assert.OK(t, json.NewDecoder(resp.Body).Decode(&versions))
 		return versions.Storage == versions.Cluster && versions.Cluster == version.Cluster(versions.Server)+".0"
 	})
-	return map[string]string{"client": etcd.URL(), "metrics": metrics, "peer": etcd.PeerURL}
+	return map[string]string{"client": etcd.URL(), "metrics": metrics}
 }
 
 // TestEtcdSaysSo checks the table of answers against a real etcd.

@@ -6,24 +6,14 @@ import (
 	"fmt"
 )
 
-// NewClientTLS returns a function that provides the TLS configuration for dialing other members.
-// That function reloads changed files, and returns the last good configuration if a reload fails. Concurrent calls are safe.
+// ClientTLS is the TLS configuration for dialing other members. It is safe for concurrent use.
+type ClientTLS struct{ files *reloader }
+
+// LoadClientTLS reads the files. The result reloads them when they change, and keeps the last good configuration if that fails.
 //
 // CertFile and KeyFile are the optional client certificate. The server's certificate is checked against TrustedCAFile, the
 // revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.
 // If unverified is true, the server's certificate chain and host name are not verified. Self-signed certificates require that.
-func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
-	t, err := LoadClientTLS(o, unverified)
-	if err != nil {
-		return nil, err
-	}
-	return t.Config, nil
-}
-
-// ClientTLS is the TLS configuration for dialing other members. It is safe for concurrent use.
-type ClientTLS struct{ files *reloader }
-
-// LoadClientTLS is like NewClientTLS. Its result also reports on the files.
 func LoadClientTLS(o TLSOptions, unverified bool) (*ClientTLS, error) {
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		return nil, fmt.Errorf("%w[key: %v, cert: %v]", ErrNoKeyPair, o.KeyFile, o.CertFile)

@@ -15,12 +15,12 @@ func TestClientTLSFollowsFiles(t *testing.T) {
 	a.Revoke()
 	listeners := open(t, Options{TLS: a.tls(TLSOptions{CertFile: o.CertFile, KeyFile: o.KeyFile})}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
-	config, err := NewClientTLS(o, false)
+	client, err := LoadClientTLS(o, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	dial := func() error {
-		c, err := tls.Dial("tcp", listeners[0].Addr().String(), config())
+		c, err := tls.Dial("tcp", listeners[0].Addr().String(), client.Config())
 		if err == nil {
 			c.Close()
 		}

@@ -25,7 +25,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := a.tls(o)
-	client, err := NewClientTLS(o, false)
+	client, err := LoadClientTLS(o, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,13 +34,13 @@ func TestHalfWrittenFiles(t *testing.T) {
 	for _, path := range []string{o.CertFile, o.KeyFile, o.TrustedCAFile, o.CRLFile} {
 		whole := content(t, path)
 		log.Reset()
-		before, clientBefore := server.files.current(), client()
+		before, clientBefore := server.files.current(), client.Config()
 		for _, part := range [][]byte{nil, whole[:len(whole)/3], whole[:len(whole)-30]} {
 			if err := os.WriteFile(path, part, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			for range 3 {
-				if server.files.current() != before || client() != clientBefore {
+				if server.files.current() != before || client.Config() != clientBefore {
 					t.Errorf("%s: used with %d bytes of %d", path, len(part), len(whole))
 				}
 			}
@@ -51,7 +51,7 @@ func TestHalfWrittenFiles(t *testing.T) {
 		if err := os.WriteFile(path, append(whole, '\n'), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if server.files.current() == before || client() == clientBefore {
+		if server.files.current() == before || client.Config() == clientBefore {
 			t.Errorf("%s: not used when it was whole again", path)
 		}
 	}

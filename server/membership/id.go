@@ -9,13 +9,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
 )
 
 // ID identifies a member or a cluster. An ID is a hash, so it is almost never 0 (one chance in 2^64).
-type ID uint64
-
-// String returns the id as etcd writes it, in hexadecimal.
-func (id ID) String() string { return strconv.FormatUint(uint64(id), 16) }
+type ID = types.ID
 
 // Founder is a member of the initial cluster.
 type Founder struct {

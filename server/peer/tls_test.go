@@ -40,11 +40,11 @@ func serverTLS(t *testing.T, o listen.TLSOptions) *listen.TLS {
 
 func clientTLS(t *testing.T, o listen.TLSOptions, unverified bool) func() *tls.Config {
 	t.Helper()
-	c, err := listen.NewClientTLS(o, unverified)
+	c, err := listen.LoadClientTLS(o, unverified)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c
+	return c.Config
 }
 
 // Members connect only if each trusts the other's certificate.

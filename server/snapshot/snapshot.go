@@ -81,18 +81,9 @@ func (m *Maker) Open(ctx context.Context) (*etcdfile.Stream, error) {
 // ErrAltered means that a file differs from the data written to it.
 var ErrAltered = errors.New("snapshot: the file differs from what was written")
 
-// Take is like Open, but also reads the file back to verify it, and returns its last revision. The snapshot's sha256 is not enough:
+// Take is like Open, but also reads the file back to verify it, and returns its index. The snapshot's sha256 is not enough:
 // that hash is computed from the file on disk, and so would match a damaged file too.
-func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _ error) {
-	stream, state, err := m.TakeState(ctx)
-	if err != nil {
-		return nil, 0, err
-	}
-	return stream, state.Rev, nil
-}
-
-// TakeState is like Take, but returns the index of the snapshot.
-func (m *Maker) TakeState(ctx context.Context) (*etcdfile.Stream, *mvcc.Index, error) {
+func (m *Maker) Take(ctx context.Context) (*etcdfile.Stream, *mvcc.Index, error) {
 	f, err := m.makeUnlinked(ctx)
 	if err != nil {
 		return nil, nil, err

@@ -336,9 +336,9 @@ func TestTakeReadsBack(t *testing.T) {
 		}
 	}
 	m := maker(t.TempDir(), storeWithRows(t, 1000))
-	stream, revision, err := m.Take(t.Context())
-	if err != nil || revision != 1000 {
-		t.Fatalf("Take: got revision %d, error %v; want revision 1000", revision, err)
+	stream, state, err := m.Take(t.Context())
+	if err != nil || state.Rev != 1000 {
+		t.Fatalf("Take: got error %v; want revision 1000", err)
 	}
 	if err := stream.Close(); err != nil {
 		t.Error(err)

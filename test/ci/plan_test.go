@@ -30,7 +30,7 @@ test-d     | never    | 5  | 1 |         |
 // The target that VANISH names kills the shell that runs its step.
 const makefile = `
 .PHONY: test
-postgres staticcheck compile-own compile-others lint-all tools test test-a test-b test-c test-d:
+postgres linters compile-own compile-others lint-all tools test test-a test-b test-c test-d:
 	@echo "$(strip $@ $(SHARD) $(X))" >>calls
 	@[ "$(BREAK)" != $@ ]
 	@[ "$(VANISH)" != $@ ] || kill -9 $$(cut -d" " -f4 /proc/$$(cut -d" " -f4 /proc/$$PPID/stat)/stat)

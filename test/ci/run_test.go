@@ -13,7 +13,7 @@ func TestRunCompilesFirst(t *testing.T) {
 	r := newRepository(t)
 	r.must(".ci/run")
 	calls := strings.Split(strings.TrimSpace(r.must("cat calls")), "\n")
-	first := []string{"compile-others", "compile-own", "lint-all", "postgres", "staticcheck", "tools"}
+	first := []string{"compile-others", "compile-own", "lint-all", "linters", "postgres", "tools"}
 	then := []string{"test", "test-a 1/2", "test-a 2/2", "test-b 1", "test-c"}
 	if len(calls) < len(first) {
 		t.Fatalf("the calls were %q", calls)

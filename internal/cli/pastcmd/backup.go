@@ -146,7 +146,7 @@ func (c *backupCommand) preview(ctx context.Context, p *command.Program, place b
 		fmt.Fprintf(p.Stderr, "The server did not report its lineage, so a real backup may remove other snapshots than this preview names: %v\n", err)
 	}
 	state := backup.State{Cluster: cluster, Revision: revision, Lineage: lineage.Decode(overview.GetLineage())}
-	made := c.maker(place, cluster).PreviewOf(ctx, before, &backup.Snapshot{Revision: revision, Lineage: state.Lineage})
+	made := c.maker(place, cluster).Preview(ctx, before, &backup.Snapshot{Revision: revision, Lineage: state.Lineage})
 	if err := c.reportKept(p.Stderr, made, c.markBuried(ctx, place, before, state)); err != nil {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
@@ -93,9 +92,6 @@ type Service struct {
 
 // New returns the service. The host must call Sweep every few minutes.
 func New(o Options) *Service { return &Service{catalog: o.Catalog, host: o.Host, logger: o.Logger} }
-
-// Register adds the service to a server that only administrators can reach.
-func (s *Service) Register(g *grpc.Server) { adminpb.RegisterStoresServer(g, s) }
 
 // Ping implements keelson.v1.Stores.
 func (s *Service) Ping(context.Context, *adminpb.StorePingRequest) (*adminpb.StorePingResponse, error) {

@@ -96,7 +96,7 @@ func (b *scheduledBackups) runnerOptions() backup.Options {
 			}
 			defer release()
 			taken := b.machine.Now()
-			stream, state, err := snapshots.TakeState(ctx)
+			stream, state, err := snapshots.Take(ctx)
 			if err != nil {
 				return nil, err
 			}

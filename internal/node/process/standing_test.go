@@ -91,7 +91,7 @@ func TestEverybodyFindsTheSameLoss(t *testing.T) {
 
 		if c.snapshot.Cluster == c.store.Cluster && c.snapshot != c.store {
 			maker.Keep.Count, maker.Now = 1, func() time.Time { return time.Now().Add(time.Hour) }
-			found["the retention"] = maker.PreviewOf(ctx, snapshots, &backup.Snapshot{Revision: c.store.Revision, Lineage: c.store.Lineage}).Left != nil
+			found["the retention"] = maker.Preview(ctx, snapshots, &backup.Snapshot{Revision: c.store.Revision, Lineage: c.store.Lineage}).Left != nil
 		}
 		for who, got := range found {
 			if got != c.lacked {

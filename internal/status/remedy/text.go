@@ -16,8 +16,6 @@ type Paragraph struct {
 	Sentences string
 	// Command is a line for a shell, or "".
 	Command string
-	// Opens is set for the first paragraph of a way.
-	Opens bool
 }
 
 // Prose returns the sentences with their last punctuation mark, on one line that is safe to print.
@@ -35,7 +33,7 @@ func (p Plan) Paragraphs(here string) []Paragraph { return p.render(here, -1) }
 // render leaves out the command of one step of the first way, unless bare is -1.
 func (p Plan) render(here string, bare int) (all []Paragraph) {
 	for w, way := range p {
-		open := Paragraph{Opens: true}
+		var open Paragraph
 		add := func(sentence string) {
 			if open.Sentences != "" {
 				open.Sentences += ". "

@@ -77,20 +77,6 @@ func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// Remove atomically deletes a closed log.
-func Remove(o Options) error {
-	o = o.withDefaults()
-	gone := o.Dir + newSuffix
-	if err := removeAll(gone); err != nil {
-		return fmt.Errorf("remove a Raft log that was not finished: %w", classify(err))
-	}
-	if err := datadir.Rename(o.Dir, gone); err != nil {
-		return fmt.Errorf("move the Raft log away: %w", classify(err))
-	}
-	removeLeftover(o, gone)
-	return nil
-}
-
 // build creates and syncs a complete log in a temporary directory, whose name ends in newSuffix.
 func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	dir := o.Dir + newSuffix
