@@ -24,19 +24,6 @@
 // A backup is named keelson-CLUSTERID-UTCTIME-REVISION.db, or .db.age if it is encrypted. Its lineage is in a small file beside it,
 // whose name contains ".at-". That file is never encrypted, and a restore does not need it.
 //
-// # The endpoints of a bucket
-//
-// The first setting that is found counts, as in AWS's tools:
-//
-//   - S3: S3Options.Endpoint, AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, s3 in the profile's services section, the profile's endpoint_url,
-//     Amazon.
-//   - STS: AWS_ENDPOINT_URL_STS, AWS_ENDPOINT_URL, sts in the services section, the profile's endpoint_url, the bucket's endpoint.
-//     For a bucket at Amazon only the two settings for STS count, and the default is Amazon's STS.
-//   - Additional CAs: S3Options.CAFile, AWS_CA_BUNDLE, the profile's ca_bundle.
-//
-// AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true, or ignore_configured_endpoint_urls in the profile, turns off every endpoint except
-// S3Options.Endpoint.
-//
 // # Encryption
 //
 // The package has only public keys. So it verifies a new encrypted backup by comparing it with the bytes that it sent. Of another

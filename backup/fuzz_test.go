@@ -2,7 +2,6 @@ package backup
 
 import (
 	"math"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -29,24 +28,12 @@ func FuzzEndpoint(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		u, err := parseEndpoint(text)
+		u, err := ParseEndpoint(text)
 		if err != nil {
 			return
 		}
-		if again, err := parseEndpoint(u.String()); err != nil || *again != *u || u.User != nil || u.Path != "" {
+		if again, err := ParseEndpoint(u.String()); err != nil || *again != *u || u.User != nil || u.Path != "" {
 			t.Errorf("%q was read as %v, and then as %v with error %v", text, u, again, err)
-		}
-	})
-}
-
-// FuzzProfiles checks that a secret of one word without quotes is read unchanged, whatever stands before its profile.
-func FuzzProfiles(f *testing.F) {
-	f.Add("[profile a]\ns3 =\n  b = 'c' # d", "long#secret")
-	plain := regexp.MustCompile(`^[!#-&(-~]{2,}$`)
-	f.Fuzz(func(t *testing.T, before, secret string) {
-		all, err := parseProfiles(before + "\n[default]\nsecret = " + secret)
-		if got := all["default"]["secret"]; err == nil && plain.MatchString(secret) && got != secret {
-			t.Errorf("%q was read as %q", secret, got)
 		}
 	})
 }

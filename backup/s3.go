@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -29,35 +27,22 @@ type S3Options struct {
 	Bucket string
 	// Prefix is an optional folder in the bucket.
 	Prefix string
-	// Endpoint is the S3 server's URL. The defaults are, in order: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, the profile's
-	// services section, the profile's endpoint_url and Amazon's URL.
+	// Endpoint is the S3 server's URL. The default is Amazon's.
 	Endpoint string
 	// Addressing says where a URL has the bucket's name: "virtual" for the host, or "path". With "auto" or "", the endpoint decides.
 	Addressing string
-	// Region is the bucket's region. The defaults are, in order: AWS_REGION, AWS_DEFAULT_REGION and the region that the server reports.
+	// Region is the bucket's region. The default is the region that the server reports.
 	Region string
-	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default". It may name a role.
-	// If the field is empty, these sources are tried in order:
-	//  1. AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
-	//  2. the files in AWS_SHARED_CREDENTIALS_FILE and AWS_CONFIG_FILE. Unless there is a web identity, the defaults are
-	//     ~/.aws/credentials and ~/.aws/config
-	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE, at AWS_ENDPOINT_URL_STS, or from AWS_CONTAINER_CREDENTIALS_…
-	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
-	CredentialsFile string
+	// Credentials signs the requests.
+	Credentials CredentialSource
 	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every request.
-	// The defaults are, in order: AWS_CA_BUNDLE and the profile's ca_bundle.
 	CAFile string
 	// SSE asks the S3 server to encrypt each upload: "AES256" or "aws:kms". If it is empty, the bucket's default applies.
 	// SSEKMSKeyID optionally names the key for "aws:kms".
 	SSE, SSEKMSKeyID string
-	// Getenv looks up an environment variable. The default is os.Getenv.
-	Getenv func(name string) string
 	// Machine replaces the system's network and wall clock. Only tests set it.
 	Machine machine.Machine
 }
-
-// ErrNoCredentials means that no source of credentials is configured.
-var ErrNoCredentials = errors.New("backup: no credentials for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --backup-s3-credentials-file")
 
 // S3 is a bucket of backups.
 type S3 struct {
@@ -85,8 +70,8 @@ type S3 struct {
 // The bucket name must have 3 to 63 letters, digits or characters from ".-_:". This is the minio client's basic rule.
 // OpenS3 adds no stricter rule, because S3 servers differ in the names that they allow.
 func OpenS3(o S3Options) (*S3, error) {
-	if o.Getenv == nil {
-		o.Getenv = os.Getenv
+	if o.Credentials.Get == nil {
+		return nil, ErrNoCredentials
 	}
 	if err := s3utils.CheckValidBucketName(o.Bucket); err != nil {
 		return nil, fmt.Errorf("backup: bucket %q: %w", o.Bucket, err)
@@ -94,21 +79,17 @@ func OpenS3(o S3Options) (*S3, error) {
 	if o.Prefix = strings.Trim(o.Prefix, "/"); o.Prefix != "" {
 		o.Prefix += "/"
 	}
-	o.Region = cmp.Or(o.Region, o.Getenv("AWS_REGION"), o.Getenv("AWS_DEFAULT_REGION"))
-	o.Endpoint, o.CAFile = o.Service()
 	s := &S3{o: o, running: make(calls, maxCalls), failedPuts: map[string]bool{}}
 	err := s.chooseEndpoint()
 	if err != nil {
 		return nil, err
 	}
 	s.transport = (&trust{file: o.CAFile, secure: s.endpoint.Scheme == "https", network: o.Machine.Network}).transport
-	s.keys.find, s.keys.running = s.findSource, make(calls, maxCalls)
+	s.keys.from, s.keys.running = o.Credentials, make(calls, maxCalls)
 	if s.sse, err = serverSide(o); err != nil {
 		return nil, err
 	}
-	if _, err = s.findSource(); err == nil {
-		_, err = s.client()
-	}
+	_, err = s.client()
 	return s, err
 }
 

@@ -13,8 +13,9 @@ import (
 	"testing/iotest"
 	"time"
 
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
 	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/s3"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -34,8 +35,8 @@ func (f replies) RoundTrip(r *http.Request) (*http.Response, error) {
 func fakeBucket(t *testing.T, o S3Options, f http.RoundTripper) *S3 {
 	t.Helper()
 	o.Bucket, o.Endpoint = "backups", "https://store.test"
-	if o.Getenv == nil {
-		o.Region, o.Getenv = "here", env(s3.Environ()...)
+	if o.Credentials.Get == nil {
+		o.Region, o.Credentials = "here", testKeys
 	}
 	s, err := OpenS3(o)
 	assert.OK(t, err)
@@ -150,18 +151,14 @@ func TestS3CutRead(t *testing.T) {
 
 // TestS3RemembersRegionAndRole counts the requests. The role's credentials last an hour.
 func TestS3RemembersRegionAndRole(t *testing.T) {
-	const role = "http://127.0.0.1:1/role"
-	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", role) // minio reads the variables of the process
-	t.Setenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "")
-	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", "")
 	simtime.Test(t, func(t *testing.T) {
 		regions, roles := 0, 0
-		s := fakeBucket(t, S3Options{Getenv: env("AWS_CONTAINER_CREDENTIALS_FULL_URI=" + role)}, answers(func(r *http.Request) (int, string) {
-			switch {
-			case r.URL.String() == role:
-				roles++
-				return 200, `{"AccessKeyId":"ROLESKEY","SecretAccessKey":"secret","Expiration":"` + time.Now().Add(time.Hour).Format(time.RFC3339) + `"}`
-			case r.URL.Query().Has("location"):
+		role := sourceOf(func(context.Context) (credentials.Value, error) {
+			roles++
+			return forAnHour("ROLE"), nil
+		})
+		s := fakeBucket(t, S3Options{Credentials: role}, answers(func(r *http.Request) (int, string) {
+			if r.URL.Query().Has("location") {
 				regions++
 				return 200, "<LocationConstraint>there</LocationConstraint>"
 			}
@@ -205,7 +202,7 @@ func TestS3EncryptionHeaders(t *testing.T) {
 		}
 	}
 	for _, o := range []S3Options{{SSE: "kms"}, {SSEKMSKeyID: "k"}} {
-		o.Bucket, o.Endpoint, o.Getenv = "backups", "https://store.test", env(s3.Environ()...)
+		o.Bucket, o.Endpoint, o.Credentials = "backups", "https://store.test", testKeys
 		if _, err := OpenS3(o); err == nil {
 			t.Errorf("%+v was taken", o)
 		}

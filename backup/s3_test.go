@@ -16,21 +16,11 @@ import (
 	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
-// env returns a Getenv function for a list of name=value pairs.
-func env(list ...string) func(string) string {
-	return func(name string) string {
-		for _, e := range list {
-			if v, ok := strings.CutPrefix(e, name+"="); ok {
-				return v
-			}
-		}
-		return ""
-	}
-}
+var testKeys = StaticKeys(s3.AccessKey, s3.SecretKey, "")
 
 func bucketOf(t *testing.T, s *s3.Server, set func(*S3Options)) *S3 {
 	t.Helper()
-	o := S3Options{Bucket: "backups", Endpoint: s.URL(), Getenv: env(s3.Environ()...)}
+	o := S3Options{Bucket: "backups", Endpoint: s.URL(), Credentials: testKeys}
 	if set != nil {
 		set(&o)
 	}
@@ -54,7 +44,7 @@ func TestS3UnansweredUpload(t *testing.T) {
 		<-r.Context().Done()
 	}))
 	defer server.Close()
-	target, err := OpenS3(S3Options{Bucket: "backups", Region: "here", Endpoint: server.URL, Getenv: env(s3.Environ()...)})
+	target, err := OpenS3(S3Options{Bucket: "backups", Region: "here", Endpoint: server.URL, Credentials: testKeys})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,20 +70,21 @@ func TestOpenS3(t *testing.T) {
 	for endpoint, host := range map[string]string{
 		"": "s3.amazonaws.com", "store.test": "store.test", "store.test:9000": "store.test:9000", "http://store.test/": "store.test", "https://[::1]:9000": "[::1]:9000",
 	} {
-		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Getenv: env(s3.Environ()...)})
+		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Credentials: testKeys})
 		if err != nil || s.endpoint.Host != host || s.endpoint.Scheme == "https" != !strings.HasPrefix(endpoint, "http:") {
 			t.Errorf("endpoint %q: wrong host or scheme in %+v, or error %v", endpoint, s, err)
 		}
 	}
-	s, err := OpenS3(S3Options{Bucket: "backups", Prefix: "/a/b/", Getenv: env(append(s3.Environ(), "AWS_ENDPOINT_URL=http://store.test:1", "AWS_REGION=r")...)})
-	if err != nil || s.endpoint.Host != "store.test:1" || s.o.Region != "r" || s.String() != "s3://backups/a/b/" {
-		t.Errorf("OpenS3() = %+v, %v; want the environment's endpoint and region, and the prefix a/b/", s, err)
+	s, err := OpenS3(S3Options{Bucket: "backups", Prefix: "/a/b/", Credentials: testKeys})
+	if err != nil || s.String() != "s3://backups/a/b/" {
+		t.Errorf("OpenS3() = %+v, %v; want the prefix a/b/", s, err)
 	}
 	for _, o := range []S3Options{
 		{}, {Bucket: "a"}, {Bucket: "not one"}, {Bucket: "backups", Endpoint: "ftp://x"}, {Bucket: "backups", Endpoint: "http://x/path"},
 		{Bucket: "backups", Endpoint: "http://user:secret@x"}, {Bucket: "backups", Endpoint: "://"}, {Bucket: "backups", Endpoint: "http://"},
+		{Bucket: "backups", CAFile: t.TempDir() + "/none"}, {Bucket: "backups", CAFile: os.DevNull},
 	} {
-		o.Getenv = env(s3.Environ()...)
+		o.Credentials = testKeys
 		if s, err := OpenS3(o); err == nil || strings.Contains(err.Error(), "secret@") {
 			t.Errorf("OpenS3(%+v) = %+v, %v; want an error without the secret", o, s, err)
 		}
@@ -102,7 +93,7 @@ func TestOpenS3(t *testing.T) {
 
 func TestFailedDownloadLeavesNoFile(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
-	down, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "http://" + ports.Address(t), Getenv: env(s3.Environ()...)})
+	down, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "http://" + ports.Address(t), Credentials: testKeys})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,12 +6,8 @@ import (
 	"io/fs"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // answers is a fake http.RoundTripper. It opens no connections.
@@ -31,76 +27,6 @@ func through(s *S3, a answers) *S3 {
 	return s
 }
 
-// TestS3Role checks that the EC2 instance's IAM role is used for every form of Amazon endpoint.
-func TestS3Role(t *testing.T) {
-	for _, endpoint := range []string{
-		"", "https://s3.amazonaws.com", "https://s3.amazonaws.com/", "https://s3.eu-west-1.amazonaws.com", "https://s3.eu-west-1.amazonaws.com/", "s3.eu-west-1.amazonaws.com",
-		"HTTPS://S3.EU-WEST-1.AMAZONAWS.COM:443/", "https://s3.dualstack.eu-west-1.amazonaws.com", "https://s3-fips.us-east-1.amazonaws.com",
-		"https://s3-fips.dualstack.us-east-1.amazonaws.com", "https://s3.cn-north-1.amazonaws.com.cn", "https://bucket.vpce-1a2b3c4d-5e6f.s3.us-east-1.vpce.amazonaws.com",
-		"https://s3.eusc-de-east-1.amazonaws.eu", "http://s3.us-gov-west-1.amazonaws.com",
-	} {
-		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "eu-west-1", Getenv: env("AWS_SHARED_CREDENTIALS_FILE=/none")})
-		if err != nil {
-			t.Errorf("endpoint %q: OpenS3 failed: %v", endpoint, err)
-			continue
-		}
-		signed := ""
-		through(s, func(r *http.Request) (int, string) {
-			switch {
-			case r.URL.Host != "169.254.169.254":
-				signed = r.Header.Get("Authorization")
-				return http.StatusOK, `<ListBucketResult></ListBucketResult>`
-			case r.Method == http.MethodPut:
-				return http.StatusOK, "token"
-			case strings.HasSuffix(r.URL.Path, "/security-credentials/"):
-				return http.StatusOK, "role"
-			}
-			return http.StatusOK, `{"Code":"Success","AccessKeyId":"ROLESKEY","SecretAccessKey":"secret","Token":"t","Expiration":"2099-01-01T00:00:00Z"}`
-		})
-		if _, err := s.List(t.Context()); err != nil || !strings.Contains(signed, "Credential=ROLESKEY/") {
-			t.Errorf("endpoint %q: got signature %q and error %v, want a signature with the role's key", endpoint, signed, err)
-		}
-	}
-	for _, endpoint := range []string{"https://minio.example", "https://s3.amazonaws.com.example", "https://notamazonaws.com", "https://127.0.0.1:9000", "https://storage.googleapis.com"} {
-		if _, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Getenv: env()}); !errors.Is(err, ErrNoCredentials) {
-			t.Errorf("endpoint %q: got error %v, want ErrNoCredentials", endpoint, err)
-		}
-	}
-	if _, err := OpenS3(S3Options{Bucket: "backups", Getenv: env("AWS_EC2_METADATA_DISABLED=true")}); !errors.Is(err, ErrNoCredentials) {
-		t.Errorf("with AWS_EC2_METADATA_DISABLED: got %v, want ErrNoCredentials", err)
-	}
-}
-
-// TestS3MetadataEndpoint checks that the IAM role's credentials are requested only from AWS_EC2_METADATA_SERVICE_ENDPOINT.
-func TestS3MetadataEndpoint(t *testing.T) {
-	for _, endpoint := range []string{"http://127.0.0.1:1338", "http://127.0.0.1:1338/", "http://[fd00::254]"} {
-		s, err := OpenS3(S3Options{Bucket: "backups", Region: "eu-west-1", Getenv: env("AWS_EC2_METADATA_SERVICE_ENDPOINT=" + endpoint)})
-		if err != nil {
-			t.Errorf("metadata endpoint %q: OpenS3 failed: %v", endpoint, err)
-			continue
-		}
-		var asked []string
-		through(s, func(r *http.Request) (int, string) {
-			switch {
-			case strings.HasSuffix(r.URL.Host, "amazonaws.com"):
-				return http.StatusOK, `<ListBucketResult></ListBucketResult>`
-			case strings.HasSuffix(r.URL.Path, "/security-credentials/"):
-				asked = append(asked, r.URL.String())
-				return http.StatusOK, "role"
-			case r.Method == http.MethodPut:
-				asked = append(asked, r.URL.String())
-				return http.StatusOK, "token"
-			}
-			return http.StatusOK, `{"Code":"Success","AccessKeyId":"ROLESKEY","SecretAccessKey":"secret","Token":"t","Expiration":"2099-01-01T00:00:00Z"}`
-		})
-		at := strings.TrimSuffix(endpoint, "/") + "/latest/"
-		want := []string{at + "api/token", at + "meta-data/iam/security-credentials/"}
-		if _, err := s.List(t.Context()); err != nil || !slices.Equal(asked, want) {
-			t.Errorf("%q: asked %q, want %q, %v", endpoint, asked, want, err)
-		}
-	}
-}
-
 // TestS3Names checks bucket names that cannot be part of a host name. Such a name must appear unchanged in the URL's path.
 func TestS3Names(t *testing.T) {
 	for _, c := range []struct{ endpoint, bucket, url string }{
@@ -110,7 +36,7 @@ func TestS3Names(t *testing.T) {
 		{"https://minio.example", "Old.Bucket_1", "https://minio.example/Old.Bucket_1/"},
 		{"https://s3.us-east-1.amazonaws.com", "Old_Bucket", "https://s3.us-east-1.amazonaws.com/Old_Bucket/"},
 	} {
-		s, err := OpenS3(S3Options{Bucket: c.bucket, Endpoint: c.endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
+		s, err := OpenS3(S3Options{Bucket: c.bucket, Endpoint: c.endpoint, Region: "us-east-1", Credentials: testKeys})
 		if err != nil {
 			t.Errorf("%+v: OpenS3 failed: %v", c, err)
 			continue
@@ -131,7 +57,7 @@ func TestS3Names(t *testing.T) {
 // Google must not get the header, because the minio-go client would buffer the whole backup to compute the MD5.
 func TestS3MD5(t *testing.T) {
 	for endpoint, want := range map[string]bool{"https://s3.eu-west-1.amazonaws.com": true, "https://minio.example": true, "https://Storage.googleapis.com/": false} {
-		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
+		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: endpoint, Region: "us-east-1", Credentials: testKeys})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -149,7 +75,7 @@ func TestS3MD5(t *testing.T) {
 
 // TestS3RemoveMissing checks that Remove treats Google's NoSuchKey as success.
 func TestS3RemoveMissing(t *testing.T) {
-	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://storage.googleapis.com", Region: "us-east-1", Getenv: env(s3.Environ()...)})
+	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://storage.googleapis.com", Region: "us-east-1", Credentials: testKeys})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +87,7 @@ func TestS3RemoveMissing(t *testing.T) {
 
 // Only a refusal by the policy is an fs.ErrPermission. After that error a first backup goes on without encryption.
 func TestS3DeniedIsPermission(t *testing.T) {
-	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Getenv: env(s3.Environ()...)})
+	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Credentials: testKeys})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +107,7 @@ func TestS3DeniedIsPermission(t *testing.T) {
 
 // TestS3SweepUnsupported checks that Sweep succeeds if the S3 server does not implement the listing of incomplete uploads.
 func TestS3SweepUnsupported(t *testing.T) {
-	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Getenv: env(s3.Environ()...)})
+	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Credentials: testKeys})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,22 +117,6 @@ func TestS3SweepUnsupported(t *testing.T) {
 		})
 		if err := s.Sweep(t.Context(), 7); (err != nil) != fails {
 			t.Errorf("%s: Sweep returned %v, want an error only for AccessDenied", code, err)
-		}
-	}
-}
-
-// TestTokenService only compares URLs. It sends no request.
-func TestTokenService(t *testing.T) {
-	for _, c := range []struct{ endpoint, profileRegion, want string }{
-		{"", "", "https://sts.us-east-1.amazonaws.com"},
-		{"", "cn-north-1", "https://sts.cn-north-1.amazonaws.com.cn"},
-		{"s3.eu-west-1.amazonaws.com", "us-west-2", "https://sts.eu-west-1.amazonaws.com"},
-		{"http://store.test:9000", "us-west-2", "http://store.test:9000"},
-	} {
-		s := &S3{o: S3Options{Bucket: "backups", Endpoint: c.endpoint, Getenv: env()}}
-		assert.OK(t, s.chooseEndpoint())
-		if got, _ := s.tokenService(c.profileRegion); got != c.want {
-			t.Errorf("%+v: got %s", c, got)
 		}
 	}
 }

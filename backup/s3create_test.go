@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/s3"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -57,7 +56,7 @@ func TestS3CreateObject(t *testing.T) {
 
 // Google refuses its own headers in a request that has Amazon's.
 func TestS3CreateObjectAtGoogle(t *testing.T) {
-	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "storage.googleapis.com", Region: "auto", Getenv: env(s3.Environ()...)})
+	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "storage.googleapis.com", Region: "auto", Credentials: testKeys})
 	assert.OK(t, err)
 	var sent http.Header
 	s.transport = func() (http.RoundTripper, error) {

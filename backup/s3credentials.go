@@ -1,37 +1,44 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
+	"net/http"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// The names of two sources.
-const containerRole, machineRole = "the role of the container", "the role of the machine"
+// ErrNoCredentials means that no source of credentials is configured.
+var ErrNoCredentials = errors.New("backup: no credentials for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --backup-s3-credentials-file")
 
-// getter fetches credentials.
-type getter func(*credentials.CredContext) (credentials.Value, error)
-
-// source is a place that has credentials.
-type source struct {
-	name string
-	get  getter
-	// file is set for a file, which may be missing or empty while it is replaced.
-	file bool
+// CredentialSource is a place that has the credentials for a bucket.
+type CredentialSource struct {
+	// Name stands for the source in errors.
+	Name string
+	// Get is called for every request, unless its last result has an expiry. The client trusts the bucket's CAs.
+	// An error must not quote a secret.
+	Get func(ctx context.Context, client *http.Client) (credentials.Value, error)
+	// OfMachine is set if every user of the machine has this source.
+	OfMachine bool
 }
 
-func (s source) read(cc *credentials.CredContext) (credentials.Value, error) {
-	v, err := s.get(cc)
-	if err == nil && (v.AccessKeyID == "" || v.SecretAccessKey == "") {
-		err = errNoKeys
+// StaticKeys returns a source of keys that never change. The session token may be empty.
+func StaticKeys(id, secret, token string) CredentialSource {
+	return CredentialSource{Name: "AWS_ACCESS_KEY_ID", Get: func(context.Context, *http.Client) (credentials.Value, error) {
+		return credentials.Value{AccessKeyID: id, SecretAccessKey: secret, SessionToken: token}, nil
+	}}
+}
+
+func (s CredentialSource) read(ctx context.Context, client *http.Client) (credentials.Value, error) {
+	v, err := s.Get(ctx, client)
+	if err == nil && (v.AccessKeyID == "" || v.SecretAccessKey == "") { // minio would send unsigned requests
+		err = errors.New("it has returned no keys")
 	}
 	if err != nil {
-		return v, &sourceError{s.name, err}
+		return v, &sourceError{s.Name, err}
 	}
+	v.SignerType = credentials.SignatureV4
 	return v, nil
 }
 
@@ -43,96 +50,23 @@ type sourceError struct {
 
 func (e *sourceError) Error() string { return fmt.Sprintf("backup: %s: %v", e.name, e.err) }
 
-// findSource returns the first of the sources that S3Options.CredentialsFile lists. It sends no request.
-func (s *S3) findSource() (source, error) {
-	env := s.o.Getenv
-	if s.o.CredentialsFile != "" {
-		return s.profileSource(s.profileIn(s.o.CredentialsFile))
+// ExportCredentials returns the keys that s uses, as a credentials file with only the default profile. A service can use that file
+// without the caller's variables and home directory. The result is nil if the machine's role applies. Keys that expire are refused.
+func (s *S3) ExportCredentials(ctx context.Context) ([]byte, error) {
+	from := s.o.Credentials
+	if from.OfMachine {
+		return nil, nil
 	}
-	if keys, ok := s.variableSource(); ok {
-		return keys, nil
+	ctx, cancel := context.WithTimeout(ctx, sourceTime)
+	defer cancel()
+	v, err := from.read(ctx, http.DefaultClient)
+	if err != nil {
+		return nil, err
 	}
-	home := env("HOME")
-	if env("AWS_WEB_IDENTITY_TOKEN_FILE") != "" { // it comes before the usual files
-		home = ""
+	if v.SessionToken != "" || !v.Expiration.IsZero() {
+		return nil, fmt.Errorf("backup: %s: these credentials expire, and the server could not renew them: "+
+			"use keys without a session token, or give --backup-s3-credentials-file", from.Name)
 	}
-	p := s.profileIn(sharedFiles(env, home)...)
-	var passed error
-	if len(p.files) > 0 {
-		found, err := s.profileSource(p)
-		if err == nil {
-			return found, nil
-		}
-		passed = err
-	}
-	_, unassumed := s.roleOf(p)
-	if unassumed != nil && env("AWS_WEB_IDENTITY_TOKEN_FILE") == "" {
-		return source{}, passed // the role of a container or a machine must not stand in for another
-	}
-	role, ok := s.roleSource()
-	if !ok {
-		return source{}, errors.Join(ErrNoCredentials, passed)
-	}
-	get := role.get
-	role.get = func(cc *credentials.CredContext) (credentials.Value, error) {
-		v, err := get(cc)
-		if err != nil {
-			err = errors.Join(err, passed)
-		}
-		return v, err
-	}
-	if unassumed != nil || env("AWS_PROFILE") != "" {
-		return role.despite(passed), nil
-	}
-	return role, nil
-}
-
-// variableSource returns the keys in the environment.
-func (s *S3) variableSource() (source, bool) {
-	env := s.o.Getenv
-	id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY")
-	return source{name: "AWS_ACCESS_KEY_ID", get: credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")).GetWithContext}, id != "" && secret != ""
-}
-
-// despite returns a source that warns at each use that it stands in for a profile. A nil reason changes nothing.
-func (s source) despite(reason error) source {
-	get := s.get
-	s.get = func(cc *credentials.CredContext) (credentials.Value, error) {
-		v, err := get(cc)
-		if err == nil && reason != nil {
-			warn(cc.Context, fmt.Errorf("%s is used instead of what the profile asks for: %w", s.name, reason))
-		}
-		return v, err
-	}
-	return s
-}
-
-// sharedFiles returns the files of AWS's tools: those that variables name, or else the usual ones in home, which may be "".
-func sharedFiles(env func(string) string, home string) (files []string) {
-	for _, f := range [][2]string{{"AWS_SHARED_CREDENTIALS_FILE", "credentials"}, {"AWS_CONFIG_FILE", "config"}} {
-		usual := filepath.Join(home, ".aws", f[1])
-		if named := env(f[0]); named != "" {
-			files = append(files, named)
-		} else if _, err := os.Stat(usual); err == nil && home != "" {
-			files = append(files, usual)
-		}
-	}
-	return files
-}
-
-// roleSource returns the role of a pod, a container or a machine. minio reads their other variables itself.
-func (s *S3) roleSource() (source, bool) {
-	env := s.o.Getenv
-	var name, endpoint string
-	switch {
-	case env("AWS_WEB_IDENTITY_TOKEN_FILE") != "":
-		name, endpoint = "the role of AWS_WEB_IDENTITY_TOKEN_FILE", s.configuredSTS()
-	case env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" || env("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "":
-		name = containerRole
-	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
-		name, endpoint = machineRole, strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
-	default:
-		return source{}, false
-	}
-	return source{name: name, get: credentials.NewIAM(endpoint).GetWithContext}, true
+	// After a space, a secret that begins with # or ; would be a comment.
+	return fmt.Appendf(nil, "[default]\naws_access_key_id=%s\naws_secret_access_key=%s\n", v.AccessKeyID, v.SecretAccessKey), nil
 }

@@ -15,25 +15,9 @@ import (
 
 const amazon = "https://s3.amazonaws.com"
 
-// amazonDomains has one domain per AWS partition (group of regions). The domains cover regional, dualstack, FIPS and VPC endpoints.
-var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
-
-// isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
-func isAmazon(endpoint *url.URL) bool { return amazonDomain(endpoint) != "" }
-
-// amazonDomain returns the one of amazonDomains that an endpoint is in, or "".
-func amazonDomain(endpoint *url.URL) string {
-	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
-	for _, domain := range amazonDomains {
-		if strings.HasSuffix(host, "."+domain) {
-			return domain
-		}
-	}
-	return ""
-}
-
-// parseEndpoint parses the URL of an S3 server. The default scheme is https.
-func parseEndpoint(text string) (*url.URL, error) {
+// ParseEndpoint parses S3Options.Endpoint. The default scheme is https.
+func ParseEndpoint(text string) (*url.URL, error) {
+	text = cmp.Or(text, amazon)
 	if !strings.Contains(text, "://") {
 		text = "https://" + text
 	}
@@ -48,7 +32,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 // chooseEndpoint sets s.endpoint and s.lookup from the options.
 func (s *S3) chooseEndpoint() (err error) {
 	o := &s.o
-	if s.endpoint, err = parseEndpoint(cmp.Or(o.Endpoint, amazon)); err != nil {
+	if s.endpoint, err = ParseEndpoint(o.Endpoint); err != nil {
 		return err
 	}
 	if s3utils.IsS3ExpressBucket(o.Bucket) && s3utils.IsAmazonEndpoint(*s.endpoint) {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/s3"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -130,7 +129,7 @@ func TestDirectoryBucket(t *testing.T) {
 		{Bucket: bucket, Region: "us-east-1"}, {Bucket: bucket, Endpoint: zone + "us-east-1.amazonaws.com", Prefix: "prod/"},
 		{Bucket: "backups", Endpoint: "store.test", Region: "here", Prefix: "a/b/"},
 	} {
-		o.Getenv = env(s3.Environ()...)
+		o.Credentials = testKeys
 		s, err := OpenS3(o)
 		assert.OK(t, err)
 		through(s, func(r *http.Request) (int, string) {
@@ -162,7 +161,7 @@ func TestEndpointIsUsedAsGiven(t *testing.T) {
 		{"cos.test", "dns", ""},
 	} {
 		got := ""
-		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: c[0], Addressing: c[1], Region: "eu-west-1", Getenv: env(s3.Environ()...)})
+		s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: c[0], Addressing: c[1], Region: "eu-west-1", Credentials: testKeys})
 		if err == nil {
 			_, err = through(s, func(r *http.Request) (int, string) {
 				got = r.URL.Host + r.URL.Path

@@ -25,12 +25,11 @@ const (
 //
 // One renewal runs at a time, and it outlives the requests that wait for it. So a slow source delivers, however impatient they are.
 type keyring struct {
-	find    func() (source, error)
+	from    CredentialSource
 	running calls
 	doubted atomic.Bool // the bucket has refused the last credentials
 
 	mu      sync.Mutex
-	from    source // of last
 	last    credentials.Value
 	renew   time.Time
 	renewal *renewal // nil unless one runs
@@ -63,7 +62,7 @@ func (k *keyring) RetrieveWithCredContext(cc *credentials.CredContext) (credenti
 	}
 	if k.renewal == nil {
 		k.renewal = &renewal{began: time.Now(), done: make(chan struct{})}
-		go k.run(credentials.CredContext{Client: cc.Client, Endpoint: cc.Endpoint, Context: context.WithoutCancel(ctx)}, k.from)
+		go k.run(context.WithoutCancel(ctx), cc.Client)
 	}
 	r := k.renewal
 	// Refused credentials are usually useless, so the request waits for new ones. But a bucket may just forbid one kind of request.
@@ -92,17 +91,20 @@ func (k *keyring) valid() bool {
 }
 
 // run carries out k.renewal.
-func (k *keyring) run(cc credentials.CredContext, last source) {
-	ctx, cancel := context.WithTimeout(cc.Context, sourceTime)
+func (k *keyring) run(ctx context.Context, client *http.Client) {
+	ctx, cancel := context.WithTimeout(ctx, sourceTime)
 	defer cancel()
-	cc.Context = ctx
-	from, v, err := k.ask(&cc, last)
+	// A credential_process or a file system may hang, whatever the context says.
+	v, err := guarded(ctx, k.running, func(context.Context, *watchdog) (credentials.Value, error) { return k.from.read(ctx, client) })
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = &sourceError{k.from.Name, errors.New("it does not respond")}
+	}
 
 	k.mu.Lock()
 	r, stays := k.renewal, err != nil && k.valid()
 	k.renewal, k.hung = nil, ctx.Err() != nil
 	if err == nil {
-		k.from, k.last = from, v
+		k.last = v
 	}
 	switch expires := !k.last.Expiration.IsZero(); {
 	case expires && err == nil:
@@ -119,29 +121,4 @@ func (k *keyring) run(cc credentials.CredContext, last source) {
 	}
 	r.err = err
 	close(r.done)
-}
-
-// ask reads the source. A file stays the source once it has had credentials.
-func (k *keyring) ask(cc *credentials.CredContext, from source) (source, credentials.Value, error) {
-	type answer struct {
-		from  source
-		value credentials.Value
-	}
-	var name atomic.Value
-	name.Store("the source of credentials")
-	// A credential_process or a file system may hang, whatever the context says.
-	a, err := guarded(cc.Context, k.running, func(context.Context, *watchdog) (a answer, err error) {
-		if a.from = from; !from.file {
-			if a.from, err = k.find(); err != nil {
-				return a, err
-			}
-		}
-		name.Store(a.from.name)
-		a.value, err = a.from.read(cc)
-		return a, err
-	})
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = &sourceError{name.Load().(string), errors.New("it does not respond")}
-	}
-	return a.from, a.value, err
 }

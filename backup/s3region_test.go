@@ -6,8 +6,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/keelson-io/keelson/test/kit/s3"
 )
 
 // abroad is a bucket in eu-west-1 whose policy denies GetBucketLocation, and the object "denied".
@@ -55,13 +53,13 @@ func TestS3LearnsRegion(t *testing.T) {
 		if name == "CreateObject" { // minio follows this answer, but only for requests that it may repeat
 			b = &abroad{status: http.StatusBadRequest, code: "AuthorizationHeaderMalformed"}
 		}
-		s := fakeBucket(t, S3Options{Getenv: env(s3.Environ()...)}, b)
+		s := fakeBucket(t, S3Options{Credentials: testKeys}, b)
 		first := call(s)
 		denied := s.PutObject(ctx, "denied", data)
 		if second := call(s); first != nil || denied == nil || second != nil || b.misplaced != 1 {
 			t.Errorf("%s: got %v, then %v, with %d requests for another region", name, first, second, b.misplaced)
 		}
-		wrong := fakeBucket(t, S3Options{Region: "us-west-2", Getenv: env(s3.Environ()...)}, b)
+		wrong := fakeBucket(t, S3Options{Region: "us-west-2", Credentials: testKeys}, b)
 		if err := call(wrong); !strings.Contains(fmt.Sprint(err), `region "eu-west-1", not "us-west-2"`) {
 			t.Errorf("%s with a wrong region: got %v", name, err)
 		}

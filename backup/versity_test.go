@@ -181,8 +181,8 @@ func TestS3Refused(t *testing.T) {
 	server := versity(t)
 	for name, set := range map[string]func(*S3Options){
 		"NoSuchBucket":          func(o *S3Options) { o.Bucket = "another" },
-		"SignatureDoesNotMatch": func(o *S3Options) { o.Getenv = env("AWS_ACCESS_KEY_ID="+s3.AccessKey, "AWS_SECRET_ACCESS_KEY=wrong") },
-		"InvalidAccessKeyId":    func(o *S3Options) { o.Getenv = env("AWS_ACCESS_KEY_ID=nobody", "AWS_SECRET_ACCESS_KEY=wrong") },
+		"SignatureDoesNotMatch": func(o *S3Options) { o.Credentials = StaticKeys(s3.AccessKey, "wrong", "") },
+		"InvalidAccessKeyId":    func(o *S3Options) { o.Credentials = StaticKeys("nobody", "wrong", "") },
 	} {
 		target := bucketOf(t, server, set)
 		_, err := target.List(t.Context())
@@ -224,48 +224,6 @@ func TestS3Hangs(t *testing.T) {
 	cancel(over)
 	if err := <-ended; !errors.Is(err, over) {
 		t.Errorf("got error %v, want the cause of the cancellation", err)
-	}
-}
-
-// TestS3Credentials reads credentials from the environment and from a file that changes.
-func TestS3Credentials(t *testing.T) {
-	server := versity(t)
-	file := filepath.Join(t.TempDir(), "credentials")
-	keys := func(id, secret string) {
-		text := "[default]\naws_access_key_id = " + id + "\naws_secret_access_key = " + secret + "\n\n[none]\n"
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	keys("old", "old")
-	named := func(o *S3Options) { o.CredentialsFile, o.Getenv = file, env() }
-	target := bucketOf(t, server, named)
-	if _, err := target.List(t.Context()); err == nil {
-		t.Error("wrong keys were taken")
-	}
-	keys(s3.AccessKey, s3.SecretKey)
-	if _, err := target.List(t.Context()); err != nil {
-		t.Errorf("with other keys in the file: %v", err)
-	}
-	shared := "AWS_SHARED_CREDENTIALS_FILE=" + file
-	for _, e := range [][]string{{shared}, append(s3.Environ(), shared+"x")} {
-		if _, err := bucketOf(t, server, func(o *S3Options) { o.Getenv = env(e...) }).List(t.Context()); err != nil {
-			t.Errorf("environment %q: List failed: %v", e, err)
-		}
-	}
-	for name, o := range map[string]S3Options{
-		"none":     {Getenv: env()},
-		"half":     {Getenv: env("AWS_ACCESS_KEY_ID=" + s3.AccessKey)},
-		"no file":  {Getenv: env(s3.Environ()...), CredentialsFile: file + "x"},
-		"no keys":  {Getenv: env("AWS_PROFILE=none"), CredentialsFile: file},
-		"no such":  {Getenv: env("AWS_PROFILE=other"), CredentialsFile: file},
-		"no CA":    {Getenv: env(s3.Environ()...), CAFile: file + "x"},
-		"empty CA": {Getenv: env(s3.Environ()...), CAFile: file},
-	} {
-		o.Bucket, o.Endpoint = "backups", server.URL()
-		if _, err := OpenS3(o); err == nil || strings.Contains(err.Error(), s3.SecretKey) {
-			t.Errorf("%s: OpenS3 returned %v, want an error without the secret key", name, err)
-		}
 	}
 }
 

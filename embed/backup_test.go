@@ -46,4 +46,5 @@ func TestNoS3Client(t *testing.T) {
 	has := func(pkg, function string) bool { return bytes.Contains(program, append([]byte(pkg), function...)) }
 	assert.Equal(t, has("keelson/backup.", "(*Dir).PutObject"), true)
 	assert.Equal(t, has("minio-go/v7.", "(*Client).executeMethod"), false)
+	assert.Equal(t, has("github.com/aws/", "aws-sdk-go-v2/config."), false)
 }

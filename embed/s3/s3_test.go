@@ -39,7 +39,7 @@ func TestBucket(t *testing.T) {
 		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)
 	}
-	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: strict.URL})
+	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: strict.URL, Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
 	assert.OK(t, err)
 	flags := []string{"--backup-to=s3://backups", "--backup-s3-endpoint=" + strict.URL, "--backup-continuous=10ms", "--restore-if-empty"}
 	logger := new(testlog.Log).Logger()

@@ -38,9 +38,8 @@ func siteWithBucket(t *testing.T) (*nt.Site, *bucketWitness) {
 	l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: b}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
-	keys := map[string]string{"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
 	client, err := backup.OpenS3(backup.S3Options{
-		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Getenv: func(name string) string { return keys[name] },
+		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Credentials: backup.StaticKeys("id", "secret", ""),
 	})
 	assert.OK(t, err)
 	s := nt.NewSite(t, 2, "--witness=s3://witness")

@@ -58,8 +58,10 @@ func main() { embed.Start(context.Background(), embed.Config{}); app.New().Run(n
 		if err != nil {
 			t.Fatalf("go build: %v. The output ends with:\n%s", err, out[max(0, len(out)-2000):])
 		}
-		if got := strings.Contains(string(out), "backup.(*S3).send"); got != want {
-			t.Errorf("with the import %q, the S3 client is linked: %v", more, got)
+		for _, symbol := range []string{"backup.(*S3).send", "minio-go/v7.(*Client).executeMethod", "github.com/aws/"} {
+			if got := strings.Contains(string(out), symbol); got != want {
+				t.Errorf("with the import %q, %s is linked: %v", more, symbol, got)
+			}
 		}
 	}
 }

@@ -97,14 +97,7 @@ func bucketOf(t *testing.T, so s3.Options) place {
 	if err := server.MakeBucket(t.Context(), "backups"); err != nil {
 		t.Fatal(err)
 	}
-	o := backup.S3Options{Bucket: "backups", Prefix: "some/folder", Endpoint: server.URL(), Getenv: func(name string) string {
-		for _, e := range s3.Environ() {
-			if v, ok := strings.CutPrefix(e, name+"="); ok {
-				return v
-			}
-		}
-		return ""
-	}}
+	o := backup.S3Options{Bucket: "backups", Prefix: "some/folder", Endpoint: server.URL(), Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")}
 	target, err := backup.OpenS3(o)
 	if err != nil {
 		t.Fatal(err)

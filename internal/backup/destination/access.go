@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"cmp"
 	"os"
 	"slices"
 	"strings"
@@ -22,7 +21,7 @@ type Access struct {
 	OpenS3 Opener
 }
 
-// S3Settings has the values of the flags that begin with --backup-s3. backup.S3Options explains them.
+// S3Settings has the values of the flags that begin with --backup-s3. Package s3 and backup.S3Options explain them.
 type S3Settings struct {
 	Endpoint, Region, Addressing string
 	CredentialsFile, CAFile      string
@@ -47,7 +46,8 @@ func (d Destination) WithGetenv(getenv func(string) string) Destination {
 // Access returns the means to reach d.
 func (d Destination) Access() Access { return d.access }
 
-func (a Access) getenv(name string) string {
+// Variable returns the value of a variable, or "".
+func (a Access) Variable(name string) string {
 	if a.Getenv == nil {
 		return os.Getenv(name)
 	}
@@ -62,46 +62,35 @@ func FirstS3(all ...Destination) (Destination, bool) {
 	return Destination{}, false
 }
 
-// S3Options returns the options of an S3 client for d.
+// S3Options returns the options of an S3 client for d, without the credentials.
 func (d Destination) S3Options() backup.S3Options {
-	o := d.access.s3Options()
-	o.Bucket, o.Prefix = d.bucket, d.path
-	return o
-}
-
-func (a Access) s3Options() backup.S3Options {
-	s := a.S3
+	s := d.access.S3
 	return backup.S3Options{
-		Endpoint: s.Endpoint, Region: s.Region, Addressing: s.Addressing, CredentialsFile: s.CredentialsFile, CAFile: s.CAFile,
-		SSE: s.SSE, SSEKMSKeyID: s.SSEKMSKeyID, Getenv: a.Getenv, Machine: a.Machine,
+		Bucket: d.bucket, Prefix: d.path, Endpoint: s.Endpoint, Region: s.Region, Addressing: s.Addressing, CAFile: s.CAFile,
+		SSE: s.SSE, SSEKMSKeyID: s.SSEKMSKeyID, Machine: d.access.Machine,
 	}
 }
 
 // Pinned returns d with the endpoint, the CA file and the region that the variables and files of AWS name. Another user or machine
 // would not find them there.
 func (d Destination) Pinned() Destination {
-	return d.pinned(d.access)
+	if pin := schemes[d.scheme].Pin; pin != nil {
+		d.access.S3 = pin(d.access)
+	}
+	return d
 }
 
 // PinnedByVariables is like Pinned, but reads no file. It is for the settings of a server that must not choose what the caller reads.
 func (d Destination) PinnedByVariables() Destination {
-	return d.pinned(Access{
-		S3: S3Settings{Endpoint: d.access.S3.Endpoint, CAFile: d.access.S3.CAFile},
-		Getenv: func(name string) string {
-			if !strings.Contains(name, "ENDPOINT_URL") {
-				return ""
-			}
-			return d.access.getenv(name)
-		},
-	})
-}
-
-// pinned takes the endpoint and the CA file from service.
-func (d Destination) pinned(service Access) Destination {
-	if s := &d.access.S3; d.IsS3() {
-		s.Endpoint, s.CAFile = service.s3Options().Service()
-		s.Region = cmp.Or(s.Region, d.access.getenv("AWS_REGION"), d.access.getenv("AWS_DEFAULT_REGION"))
-	}
+	a := d.access
+	d.access.S3.CredentialsFile = ""
+	d = d.WithGetenv(func(name string) string {
+		if !strings.Contains(name, "ENDPOINT_URL") && !strings.HasSuffix(name, "_REGION") {
+			return ""
+		}
+		return a.Variable(name)
+	}).Pinned()
+	d.access.S3.CredentialsFile, d.access.Getenv = a.S3.CredentialsFile, a.Getenv
 	return d
 }
 

@@ -1,8 +1,6 @@
 package destination
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -86,10 +84,10 @@ func FuzzParse(f *testing.F) {
 // Remedies and --local have once cleaned the prefix, and so named a folder that the server does not write to.
 func TestPrintedFolderIsTheOpenedOne(t *testing.T) {
 	for _, prefix := range []string{"", "/", "p", "/p/", "a//b", "./a", "a/../b"} {
-		d := S3("bucket", prefix).With(Access{
-			S3: S3Settings{Endpoint: "http://127.0.0.1"}, Getenv: variables("AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=key"),
-		})
-		client, err := backup.OpenS3(d.S3Options()) // it sends no request
+		d := S3("bucket", prefix).With(Access{S3: S3Settings{Endpoint: "http://127.0.0.1"}})
+		o := d.S3Options()
+		o.Credentials = backup.StaticKeys("id", "key", "")
+		client, err := backup.OpenS3(o) // it sends no request
 		assert.OK(t, err)
 		assert.Equal(t, d.String(), client.String())
 		assert.Equal(t, d.File("x"), client.String()+"x")
@@ -142,18 +140,6 @@ func TestFlags(t *testing.T) {
 	} {
 		assert.Equal(t, strings.Join(c.flags, " "), c.want)
 	}
-}
-
-func TestPinned(t *testing.T) {
-	profile := filepath.Join(t.TempDir(), "config")
-	assert.OK(t, os.WriteFile(profile, []byte("[default]\nendpoint_url = https://profile\nca_bundle = /ca\n"), 0o600))
-	d := S3("b", "").With(Access{S3: S3Settings{CredentialsFile: profile}, Getenv: variables("AWS_DEFAULT_REGION=r")})
-	assert.Equal(t, d.Pinned().Access().S3, S3Settings{Endpoint: "https://profile", Region: "r", CredentialsFile: profile, CAFile: "/ca"})
-
-	d = d.WithGetenv(variables("AWS_CA_BUNDLE=/ca AWS_CONFIG_FILE=" + profile))
-	assert.Equal(t, d.PinnedByVariables().Access().S3, S3Settings{CredentialsFile: profile})
-	d = d.WithGetenv(variables("AWS_ENDPOINT_URL=https://variable"))
-	assert.Equal(t, d.PinnedByVariables().Access().S3.Endpoint, "https://variable")
 }
 
 func TestSameBucket(t *testing.T) {

@@ -18,8 +18,8 @@ func (d Destination) chosenEndpoint() string {
 	switch a := d.access; {
 	case !d.IsS3():
 		return ""
-	case a.getenv("AWS_PROFILE") == "":
-		return cmp.Or(a.S3.Endpoint, a.getenv("AWS_ENDPOINT_URL_S3"), a.getenv("AWS_ENDPOINT_URL"))
+	case a.Variable("AWS_PROFILE") == "":
+		return cmp.Or(a.S3.Endpoint, a.Variable("AWS_ENDPOINT_URL_S3"), a.Variable("AWS_ENDPOINT_URL"))
 	}
 	return d.Pinned().access.S3.Endpoint
 }
@@ -27,7 +27,7 @@ func (d Destination) chosenEndpoint() string {
 // HasCredentials reports whether d has a file of credentials for S3, or keys in its variables. Those in a home directory do not count.
 func (d Destination) HasCredentials() bool {
 	a := d.access
-	return d.IsS3() && (a.S3.CredentialsFile != "" || a.getenv("AWS_ACCESS_KEY_ID") != "" && a.getenv("AWS_SECRET_ACCESS_KEY") != "")
+	return d.IsS3() && (a.S3.CredentialsFile != "" || a.Variable("AWS_ACCESS_KEY_ID") != "" && a.Variable("AWS_SECRET_ACCESS_KEY") != "")
 }
 
 // Inherit returns d with a server's settings in the place of those that it lacks.
@@ -53,7 +53,7 @@ func (d Destination) Inherit(server Access) Destination {
 func (d Destination) SafeVariables() func(string) string {
 	values := map[string]string{}
 	for _, name := range schemes[d.scheme].Variables {
-		values[name] = d.access.getenv(name)
+		values[name] = d.access.Variable(name)
 	}
 	return func(name string) string { return values[name] }
 }

@@ -15,6 +15,8 @@ const SchemeS3 = "s3"
 type Scheme struct {
 	// Open must return a Storage. To serve as a witness, that needs the methods of witness.BucketClient too.
 	Open Opener
+	// Pin returns the settings of S3 with the defaults that the variables and files of AWS name. Only s3:// has it.
+	Pin func(Access) S3Settings
 	// Variables are those of a server that a command with --local may take over. None may name a file or a program.
 	Variables []string
 }

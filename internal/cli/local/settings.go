@@ -112,7 +112,7 @@ func (s *Server) RealNames(text string) string {
 }
 
 // indirectCredentials matches the settings of an AWS profile that run a program, or take credentials from outside the file.
-var indirectCredentials = regexp.MustCompile(`credential_process|credential_source|web_identity_token_file|sso_role_name`)
+var indirectCredentials = regexp.MustCompile(`credential_process|credential_source|web_identity_token_file|sso_role_name|login_session`)
 
 // BucketCredentials is File for the server's --backup-s3-credentials-file, under rule 6.
 func (s *Server) BucketCredentials() (string, error) {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	_ "github.com/keelson-io/keelson/internal/backup/destination/s3" // it reads the variables and files of AWS
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io/fs"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -28,12 +27,10 @@ func TestWitnessBesideBackups(t *testing.T) {
 		l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: simbucket.New("backups")}
 		go server.Serve(l)
 		defer server.Close()
-		keys := filepath.Join(t.TempDir(), "credentials")
-		check(os.WriteFile(keys, []byte(simbucket.Credentials), 0o600))
 		host := Host{OpenS3: func(d destination.Destination) (backup.Target, error) {
 			return backup.OpenS3(backup.S3Options{
 				Bucket: d.Bucket(), Prefix: d.Prefix(), Machine: d.Access().Machine,
-				Endpoint: "http://" + l.Addr().String(), CredentialsFile: keys, Getenv: func(string) string { return "" },
+				Endpoint: "http://" + l.Addr().String(), Credentials: backup.StaticKeys("id", "secret", ""),
 			})
 		}}
 		const name = "witness-v1/0000000000000001/pact/1"

@@ -39,7 +39,7 @@ func TestBackupByVariables(t *testing.T) {
 		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)
 	}
-	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: server.URL()})
+	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: server.URL(), Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
 	assert.OK(t, err)
 	start := func() *process {
 		return spawn(t, launch.Binary(t, "keelson"), "kine", "--endpoint="+kinetest.File(t).Endpoint())

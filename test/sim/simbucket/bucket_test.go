@@ -8,8 +8,6 @@ import (
 	"io/fs"
 	"math"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -26,11 +24,9 @@ func serve(t *testing.T) (*Bucket, *backup.S3) {
 	server := &http.Server{Handler: b}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
-	file := filepath.Join(t.TempDir(), "credentials")
-	assert.OK(t, os.WriteFile(file, []byte(Credentials), 0o600))
 	client, err := backup.OpenS3(backup.S3Options{
-		Bucket: "backups", Prefix: "p", Endpoint: "http://" + l.Addr().String(), CredentialsFile: file,
-		Getenv: func(string) string { return "" }, Machine: bubble.Machine(t),
+		Bucket: "backups", Prefix: "p", Endpoint: "http://" + l.Addr().String(),
+		Credentials: backup.StaticKeys("id", "secret", ""), Machine: bubble.Machine(t),
 	})
 	assert.OK(t, err)
 	return b, client
