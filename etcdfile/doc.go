@@ -30,8 +30,7 @@
 // A file may have a compaction that is scheduled but unfinished. etcd would finish it before serving clients, so [File.Rows] omits the
 // rows that this compaction would free.
 //
-// Open unpacks a gzip file to a temporary file. Open refuses other packed formats, and its error names the format and the command
-// that unpacks the file. Only packed.go knows these formats.
+// Open unpacks a gzip file to a temporary file. It knows no other packed format.
 //
 // Without a sha256, damage can go unnoticed, because bbolt has checksums only for its two meta pages. Open requires both pages
 // to be valid. bbolt would accept a file with only one valid meta page, and could then lose the last transaction.

@@ -37,7 +37,7 @@ type File struct {
 // Open always keeps the Meta and one bit per page in memory. For each tree level it also buffers one page with its overflow pages.
 // Open refuses the file if these buffers exceed 1 GiB.
 //
-// A gzip file is first unpacked to a temporary file in TMPDIR. Close frees that file. For other packed formats Open returns ErrPacked.
+// A gzip file is first unpacked to a temporary file in TMPDIR. Close frees that file.
 func Open(path string, opts Options) (*File, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -98,6 +98,10 @@ func (f *File) Meta() *Meta { return &f.meta }
 func (f *File) load(r io.ReaderAt, size int64, opts Options) (err error) {
 	if size == 0 {
 		return damaged("the file is empty")
+	}
+	// This comes first, or a file of another format would be blamed for its size or its sha256.
+	if _, err := readHeader(r, 0); errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("%w: expected a snapshot of etcd, plain or compressed with gzip", err)
 	}
 	if f.hashed, err = hashed(size); err != nil {
 		return err

@@ -1,11 +1,8 @@
 package etcdfile
 
 import (
-	"archive/tar"
-	"archive/zip"
 	"bytes"
 	"compress/gzip"
-	"encoding/base64"
 	"errors"
 	"io"
 	"os"
@@ -25,24 +22,6 @@ func gz(t *testing.T, b []byte) []byte {
 		t.Fatal(err)
 	}
 	return out.Bytes()
-}
-
-func archived(t *testing.T, b []byte) (tarred, zipped []byte) {
-	t.Helper()
-	var one, two bytes.Buffer
-	w := tar.NewWriter(&one)
-	z := zip.NewWriter(&two)
-	entry, err := z.Create("snapshot.db")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err1 := entry.Write(b)
-	err2 := w.WriteHeader(&tar.Header{Name: "snapshot.db", Mode: 0o600, Size: int64(len(b)), Format: tar.FormatUSTAR})
-	_, err3 := w.Write(b)
-	if err := errors.Join(err1, err2, err3, w.Close(), z.Close()); err != nil {
-		t.Fatal(err)
-	}
-	return one.Bytes(), two.Bytes()
 }
 
 // Open unpacks a gzip file regardless of its name, and leaves no temporary file.
@@ -77,32 +56,21 @@ func TestOpenGzip(t *testing.T) {
 	}
 }
 
-// The error for a packed file names the format and the command to unpack the file. A damaged file is reported as damaged.
+// The error for a file of another format says what was expected. That for a damaged gzip file names the damage.
 func TestOpenPacked(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	plain := snapshotBytes(t)
 	packed := gz(t, plain)
 	altered := bytes.Clone(packed)
 	altered[len(altered)/2] ^= 1
-	tarred, zipped := archived(t, plain)
-	encode := func(b []byte) []byte { return []byte(base64.StdEncoding.EncodeToString(b)) }
 	path := filepath.Join(t.TempDir(), "my file.db")
 	for name, c := range map[string]struct {
 		content []byte
 		want    error
 		words   string
 	}{
-		"zstd":              {[]byte("\x28\xb5\x2f\xfd…"), ErrPacked, "a zstd file: zstd -dc < '" + path + "' > snapshot.db"},
-		"xz":                {[]byte("\xfd7zXZ\x00…"), ErrPacked, "xz -dc <"},
-		"bzip2":             {[]byte("BZh91AY&SY"), ErrPacked, "bzip2 -dc <"},
-		"tar":               {tarred, ErrPacked, "a tar archive: tar -xf '"},
-		"tar in gzip":       {gz(t, tarred), ErrPacked, "that contains a tar archive: tar -xf '"},
-		"gzip in gzip":      {gz(t, packed), ErrPacked, "and then take snapshot.db"},
-		"zip":               {zipped, ErrPacked, "a zip archive: unzip '"},
-		"base64":            {encode(plain), ErrPacked, "a base64 copy: base64 -d <"},
-		"base64 of gzip":    {encode(packed), ErrPacked, "a base64 copy of a gzip file"},
-		"a store's message": {[]byte(`<?xml version="1.0"?><Error><Code>AccessDenied</Code></Error>`), ErrPacked, "download again"},
-		"SQLite":            {[]byte("SQLite format 3\x00…"), ErrPacked, "keelson migrate"},
+		"a short text":      {[]byte("<Error/>"), ErrDamaged, "expected a snapshot of etcd"},
+		"whole sectors":     {bytes.Repeat([]byte("tar "), 1024), ErrDamaged, "expected a snapshot of etcd"},
 		"cut gzip":          {packed[:len(packed)/2], ErrDamaged, "a gzip file that was cut off"},
 		"cut at its start":  {packed[:5], ErrDamaged, "cut off"},
 		"cut at its end":    {packed[:len(packed)-1], ErrDamaged, "cut off"},
@@ -125,8 +93,8 @@ func TestOpenPacked(t *testing.T) {
 }
 
 func TestUnpackLimit(t *testing.T) {
-	for size, want := range map[int]error{1000: nil, 1001: ErrPacked} {
-		if err := unpack(io.Discard, bytes.NewReader(make([]byte, size)), 1000); !errors.Is(err, want) {
+	for size, fits := range map[int]bool{1000: true, 1001: false} {
+		if err := unpack(io.Discard, bytes.NewReader(make([]byte, size)), 1000); (err == nil) != fits {
 			t.Errorf("unpack of %d bytes with a limit of 1000 returned %v", size, err)
 		}
 	}

@@ -141,7 +141,7 @@ func TestSnapshotGzip(t *testing.T) {
 		words   string
 	}{
 		{b.Bytes()[:b.Len()/2], "a gzip file that was cut off"},
-		{[]byte("\x28\xb5\x2f\xfd…"), "zstd -dc <"},
+		{[]byte("\x28\xb5\x2f\xfd…"), "expected a snapshot of etcd"},
 	} {
 		file := tempFile(t, c.content)
 		for _, args := range [][]string{{"snapshot", "status", file}, {"snapshot", "restore", file, "--data-dir", dir + "3"}, {"migrate", "--from", file, "--to", "dir:" + dir + "3"}} {

@@ -178,10 +178,7 @@ func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
 	}
 	defer cleanup() // an open file stays readable after its removal
 	f, err := openSnapshotFile(ctx, path, snapshotfile.Options{Options: o.Hash, Identities: o.Identities, TempDir: o.TempDir})
-	switch {
-	case err != nil && path != name && errors.Is(err, etcdfile.ErrPacked):
-		err = fmt.Errorf("%s: download the file and unpack it yourself; the fetched copy was removed: %w", name, err)
-	case err != nil && path != name:
+	if err != nil && path != name {
 		err = fmt.Errorf("%s: %w", name, err)
 	}
 	return f, err
