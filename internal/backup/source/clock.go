@@ -14,14 +14,14 @@ import (
 var errNoTime = errors.New("not a time")
 
 var (
-	// aroundClock splits a time into what is before the time of day, that time, and what follows it.
-	aroundClock = regexp.MustCompile(`(?i)^(.*?)(?:T| at | |^)(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?(?: ?[AP]M\b)?)(.*)$`)
-	dateAlone   = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)( [A-Za-z/_]+)?$`)
-	zoneSuffix  = regexp.MustCompile(`^([A-Z]{3,5}|[+-]\d+)?$`)
-	year        = regexp.MustCompile(`^\d{4}$`)
+	// timeParts splits a time into its day, its time of day and its zone. The first and the last may be empty.
+	timeParts  = regexp.MustCompile(`(?i)^(?:(\d{4}-\d\d-\d\d|today|yesterday)[T ])?(\d\d?:\d\d[\d:.]*) ?(|Z|[+-][\d:]+|[A-Z][\w/+-]{2,})$`)
+	dateAlone  = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)( [A-Za-z/_]+)?$`)
+	zoneSuffix = regexp.MustCompile(`^([A-Z]{3,5}|[+-]\d+)?$`)
 )
 
-// parseTime parses a time as people and date(1) write it. Without a zone, it is in the zone of now. Without a date, it is today.
+// parseTime parses a time such as 14:02, "yesterday 14:02", "2026-12-26 14:02:30 UTC", one of RFC 3339, or @SECONDS.
+// Without a zone, it is in the zone of now. Without a date, it is today.
 //
 // It refuses what it would have to guess: 01/02/2026, the abbreviation of a foreign zone, and a time that daylight saving skips or repeats.
 func parseTime(text string, now time.Time) (time.Time, error) {
@@ -32,24 +32,19 @@ func parseTime(text string, now time.Time) (time.Time, error) {
 		}
 		return time.Unix(int64(seconds), 0), nil
 	}
-	m := aroundClock.FindStringSubmatch(dateAlone.ReplaceAllString(text, "$1 00:00$2"))
+	m := timeParts.FindStringSubmatch(dateAlone.ReplaceAllString(text, "$1 00:00$2"))
 	if m == nil {
 		return time.Time{}, errNoTime
 	}
-	date, zone := m[1], strings.Fields(m[3])
-	if i := slices.IndexFunc(zone, year.MatchString); i >= 0 { // date(1) puts the year last
-		date += " " + zone[i]
-		zone = slices.Delete(zone, i, i+1)
-	}
-	place, abbreviation, err := parseZone(zone, now.Location())
+	place, abbreviation, err := parseZone(m[3], now.Location())
 	if err != nil {
 		return time.Time{}, err
 	}
-	day, err := parseDay(strings.ReplaceAll(date, ",", ""), now.In(place))
+	day, err := parseDay(m[1], now.In(place))
 	if err != nil {
 		return time.Time{}, err
 	}
-	clock, err := parseAny(strings.ToUpper(strings.ReplaceAll(m[2], " ", "")), "15:04:05", "15:04", "3:04:05PM", "3:04PM")
+	clock, err := parseAny(m[2], time.TimeOnly, "15:04")
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -74,26 +69,20 @@ func parseDay(text string, now time.Time) (time.Time, error) {
 	case "yesterday":
 		return time.Date(now.Year(), now.Month(), now.Day()-1, 0, 0, 0, 0, time.UTC), nil
 	}
-	return parseAny(text, time.DateOnly, "2006/01/02", "Mon Jan 2 2006", "Mon 2 Jan 2006", "Jan 2 2006", "2 Jan 2006")
+	return parseAny(text, time.DateOnly)
 }
 
-// parseZone parses the words after the time of day. For an abbreviation such as CET it returns the local zone, and inZone checks the two.
-func parseZone(words []string, local *time.Location) (place *time.Location, abbreviation string, err error) {
-	if len(words) == 0 {
-		return local, "", nil
-	}
-	// An abbreviation may follow an offset, as in Go's "+0100 CET".
-	if t, err := parseAny(words[0], "-07:00", "-0700", "-07"); err == nil && zoneSuffix.MatchString(strings.Join(words[1:], " ")) {
+// parseZone parses the word after the time of day. For an abbreviation such as CET it returns the local zone, and inZone checks the two.
+func parseZone(word string, local *time.Location) (place *time.Location, abbreviation string, err error) {
+	if t, err := parseAny(word, "-07:00", "-0700", "-07"); err == nil {
 		_, offset := t.Zone()
 		return time.FixedZone("", offset), "", nil
 	}
-	switch name := strings.ToUpper(words[0]); {
-	case len(words) > 1:
-		return nil, "", errNoTime
+	switch name := strings.ToUpper(word); {
 	case name == "Z", name == "UTC", name == "GMT":
 		return time.UTC, "", nil
 	case strings.Contains(name, "/"):
-		place, err = time.LoadLocation(words[0])
+		place, err = time.LoadLocation(word)
 		return place, "", err
 	default:
 		return local, name, nil

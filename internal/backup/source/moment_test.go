@@ -40,15 +40,13 @@ func TestTypedMoments(t *testing.T) {
 		"2026-12-26T14:00:20.000Z": {"15:00:20"}, // the server's clock may be a little ahead
 		"2026-12-26T12:00:00.000Z": {"2h", "2h ago", "2 hours ago", "120 min ago", " 2h\r"},
 		"2026-12-25T14:00:00.000Z": {"1d", "1 day ago"},
-		"2026-12-25T13:02:00.000Z": {"yesterday 14:02", "Yesterday at 14:02", "yesterday 13:02 UTC"},
+		"2026-12-25T13:02:00.000Z": {"yesterday 14:02", "Yesterday 14:02", "yesterday 13:02 UTC"},
 		"2026-12-26T13:02:00.000Z": {
-			"14:02", "today 14:02:00", "2:02pm", "13:02 utc", "13:02Z", "2026-12-26T14:02", "2026-12-26 13:02 UTC", "2026-12-26T13:02Z", "2026/12/26 14:02",
-			"2026-12-26 14:02:00 CET", "2026-12-26 08:02 America/New_York", "2026-12-26 14:02:00 +0100 CET", "@1798290120",
-			// The forms of date(1), in several locales and with -R, -Iminutes, -Ins and --rfc-3339.
-			"Sat Dec 26 14:02:00 CET 2026", "Sat Dec 26 01:02:00 PM UTC 2026", "Sat 26 Dec 2026 02:02:00\u202fPM CET", "Sat 26 Dec 13:02:00 GMT 2026",
-			"Sat Dec 26 16:02:00 +03 2026", "Sat, 26 Dec 2026 08:02:00 -0500", "2026-12-26T18:32+05:30", "2026-12-26T14:02:00,000000000+01:00", "2026-12-26 13:02:00+00:00",
+			"14:02", "today 14:02:00", "13:02 utc", "13:02Z", "2026-12-26T14:02", "2026-12-26 13:02 UTC", "2026-12-26T13:02Z",
+			"2026-12-26 14:02:00 CET", "2026-12-26 08:02 America/New_York", "2026-12-26 14:02:00 +0100", "@1798290120",
+			"2026-12-26 16:02:00 +03", "2026-12-26T18:32+05:30", "2026-12-26T13:02:00.000Z", "2026-12-26 13:02:00+00:00",
 		},
-		"2026-07-05T10:00:00.000Z": {"Sun Jul  5 12:00:00 CEST 2026", "2026-07-05 12:00"},
+		"2026-07-05T10:00:00.000Z": {"2026-07-05 12:00:00 CEST", "2026-07-05 12:00"},
 		"2026-12-25T23:00:00.000Z": {"2026-12-26"},
 		"2026-12-26T00:00:00.000Z": {"2026-12-26 UTC"},
 		"2026-10-25T00:30:00.000Z": {"2026-10-25 02:30 CEST"},
@@ -64,7 +62,9 @@ func TestTypedMoments(t *testing.T) {
 		"15:05":                        "in the future",
 		"2027-01-01":                   "in the future",
 		"2026-12-26T15:00:00Z":         "in the future",
-		"Sat Dec 26 08:02:00 EST 2026": "EST is not this machine's time zone",
+		"2026-12-26 08:02:00 EST":      "EST is not this machine's time zone",
+		"Sat Dec 26 14:02:00 CET 2026": "not a moment",
+		"2:02 PM":                      "not a moment",
 		"2026-07-05 12:00 CET":         "CET is not this machine's time zone",
 		"12:00 UTC+2":                  "an offset such as +01:00",
 		"2026-10-25 02:30":             "give 2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00",
@@ -85,8 +85,8 @@ func TestTypedMoments(t *testing.T) {
 // FuzzMoment checks that a moment is not in the future, and can be typed again as Keelson prints it.
 func FuzzMoment(f *testing.F) {
 	for _, text := range []string{
-		"42", "now", "latest", "2 hours ago", "1d12h", "14:02", "yesterday 2:02 PM", "2026-10-25 02:30", "2026-11-26T18:00:00.5Z", "@1700000000",
-		"Thu Nov 26 18:00:00 CET 2026", "2026-11-26 18:00:00 +0100 CET", "26 Nov 2026 at 9:00 Europe/Berlin", "0001-01-01T00:00:00Z",
+		"42", "now", "latest", "2 hours ago", "1d12h", "14:02", "yesterday 14:02 UTC", "2026-10-25 02:30", "2026-11-26T18:00:00.5Z", "@1700000000",
+		"2026-11-26 18:00:00 CET", "2026-11-26 18:00:00 +0100", "2026-11-26 9:00 Europe/Berlin", "0001-01-01T00:00:00Z",
 	} {
 		f.Add(text)
 	}

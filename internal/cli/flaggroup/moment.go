@@ -37,7 +37,7 @@ func EchoMoment(p *command.Program, flag string, m source.Moment) {
 }
 
 // restOfTime matches the second word of a time that was typed without quotes, as in "--since 2h ago".
-var restOfTime = regexp.MustCompile(`^(?i:ago|utc|\d{1,2}:\d\d(:\d\d)?|\d{1,2}(:\d\d)?[ap]m)$`)
+var restOfTime = regexp.MustCompile(`^(?i:ago|utc|\d{1,2}:\d\d(:\d\d)?|[\d:]*[ap]m)$`)
 
 // momentFlag matches the flags that take a moment.
 var momentFlag = regexp.MustCompile(`^--?(to|since|until)$`)
