@@ -1,7 +1,10 @@
 package audit
 
 import (
+	"strings"
 	"testing"
+
+	"github.com/moby/sys/mountinfo"
 
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -13,6 +16,18 @@ func TestDisk(t *testing.T) {
 		overlay = "1 0 0:40 / / rw\n2 1 8:1 /volumes/data /k/data rw\n"
 		same    = "backup_same_disk"
 	)
+	// Each line of a case has the first six fields of /proc/self/mountinfo.
+	table := func(lines, fstab string) mounts.Table {
+		var whole string
+		for line := range strings.Lines(lines) {
+			whole += strings.TrimSpace(line) + " - type source rw\n"
+		}
+		mounted, err := mountinfo.GetMountsFromReader(strings.NewReader(whole), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return mounts.NewTable(mounted, fstab)
+	}
 	for _, c := range []struct{ name, dir, data, before, mountinfo, fstab, want string }{
 		{name: "one disk", dir: "/k/b", mountinfo: root, want: same},
 		{name: "a disk of its own", dir: "/k/b", mountinfo: root + "2 1 8:17 / /k/b rw"},
@@ -38,9 +53,9 @@ func TestDisk(t *testing.T) {
 		if c.data != "" {
 			d.DataDirs[0] = c.data
 		}
-		d.judge(mounts.ParseTable(c.before, ""), c.dir)
+		d.judge(table(c.before, ""), c.dir)
 		got := ""
-		for _, found := range d.judge(mounts.ParseTable(c.mountinfo, c.fstab), c.dir) {
+		for _, found := range d.judge(table(c.mountinfo, c.fstab), c.dir) {
 			got = string(found.Name)
 			for _, step := range found.Plan.Steps() {
 				got = step.Target

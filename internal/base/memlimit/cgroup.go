@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // cgroupLimit returns the limit of rule ML1. A limit that the machine's memory cannot reach is none: version 1 writes "no limit" that way.
@@ -55,30 +57,23 @@ func memoryGroups(root fs.FS) (groups []group) {
 			own["cgroup"] = fields[2]
 		}
 	}
-	for line := range strings.Lines(read(root, "/proc/self/mountinfo")) {
-		before, after, _ := strings.Cut(line, " - ")
-		mount, system := strings.Fields(before), strings.Fields(after) // ID, parent, device, top, mount point; type, source, options
-		if len(mount) < 5 || len(system) < 3 {
-			continue
-		}
-		dir, known := own[system[0]]
-		version1 := system[0] == "cgroup"
-		if !known || version1 && !namesMemory(system[2]) {
+	mounts, _ := mountinfo.GetMountsFromReader(strings.NewReader(read(root, "/proc/self/mountinfo")), nil) // without them, no limit is known
+	for _, m := range mounts {
+		dir, known := own[m.FSType]
+		version1 := m.FSType == "cgroup"
+		if !known || version1 && !namesMemory(m.VFSOptions) {
 			continue
 		}
 		// A container often mounts only a part of the hierarchy. A path with ".." lies outside of the process's namespace.
-		below, inside := strings.CutPrefix(dir+"/", strings.TrimSuffix(unescape(mount[3]), "/")+"/")
+		below, inside := strings.CutPrefix(dir+"/", strings.TrimSuffix(m.Root, "/")+"/")
 		if inside && !strings.HasPrefix(below, "../") {
-			groups = append(groups, group{version1, unescape(mount[4]), path.Join("/", below)})
+			groups = append(groups, group{version1, m.Mountpoint, path.Join("/", below)})
 		}
 	}
 	return groups
 }
 
 func namesMemory(list string) bool { return slices.Contains(strings.Split(list, ","), "memory") }
-
-// unescape decodes a path in mountinfo.
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
 
 func machineMemory(root fs.FS) int64 {
 	if kB := field(root, "/proc/meminfo", "MemTotal:"); kB < unreachable>>10 {

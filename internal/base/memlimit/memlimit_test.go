@@ -51,7 +51,7 @@ func TestCgroupLimit(t *testing.T) {
 		"slice":              {tree(unified, "0::/a/b", "a/memory.max=400", "a/b/memory.max=500"), 400},
 		"high":               {tree(unified, "0::/a/b", "a/memory.high=300", "a/b/memory.max=500"), 300},
 		"colon":              {tree(unified, "0::/a:b", "a:b/memory.max=500"), 500},
-		"nonsense":           {tree(unified+"x - y\n", "x\n0::/a", "a/memory.max=-1", "a/memory.high=0", "memory.max=much"), none},
+		"nonsense":           {tree(unified, "x\n0::/a", "a/memory.max=-1", "a/memory.high=0", "memory.max=much"), none},
 		"above the machine":  {tree(unified, "0::/", "memory.max=2000000"), none},
 		"outside":            {tree(unified, "0::/../b", "memory.max=500", "b/memory.max=500"), none},
 		"space":              {tree(`30 25 0:26 / /sys/fs/cgroup/a\040b rw - cgroup2 none rw`, "0::/", "a b/memory.max=500"), 500},

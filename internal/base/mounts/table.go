@@ -2,6 +2,7 @@ package mounts
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // Mount is a line of /proc/self/mountinfo.
@@ -29,17 +32,15 @@ type Table struct {
 
 // ReadTable returns the table of this process. It is empty if the system does not tell.
 func ReadTable() Table {
-	info, _ := os.ReadFile("/proc/self/mountinfo")
+	mounted, _ := mountinfo.GetMounts(nil)
 	fstab, _ := os.ReadFile("/etc/fstab")
-	return ParseTable(string(info), string(fstab))
+	return NewTable(mounted, string(fstab))
 }
 
-// ParseTable reads the texts of /proc/self/mountinfo and /etc/fstab.
-func ParseTable(mountinfo, fstab string) (t Table) {
-	for line := range strings.Lines(mountinfo) {
-		if f := strings.Fields(line); len(f) > 4 {
-			t.Mounts = append(t.Mounts, Mount{Device: f[2], Root: unescape(f[3]), Point: unescape(f[4])})
-		}
+// NewTable returns the table for the kernel's mounts and the text of /etc/fstab.
+func NewTable(mounted []*mountinfo.Info, fstab string) (t Table) {
+	for _, m := range mounted {
+		t.Mounts = append(t.Mounts, Mount{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Root: m.Root, Point: m.Mountpoint})
 	}
 	for line := range strings.Lines(fstab) {
 		if f := strings.Fields(line); len(f) > 2 && !strings.HasPrefix(f[0], "#") && filepath.IsAbs(f[1]) {
@@ -49,7 +50,7 @@ func ParseTable(mountinfo, fstab string) (t Table) {
 	return t
 }
 
-// unescape replaces the octal escapes, such as \040 for a space.
+// unescape replaces the octal escapes of /etc/fstab, such as \040 for a space.
 func unescape(field string) string {
 	if text, err := strconv.Unquote(`"` + field + `"`); err == nil {
 		return text
