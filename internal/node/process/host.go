@@ -4,9 +4,9 @@ import (
 	"context"
 	"io/fs"
 	"log/slog"
-	"net"
-	"os"
 	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
@@ -50,24 +50,9 @@ type Host struct {
 
 // notifySupervisor reports readiness to systemd, if systemd started the server.
 func notifySupervisor(logger *slog.Logger) {
-	if err := tellSupervisor("READY=1"); err != nil {
+	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady); err != nil {
 		logger.Warn("could not tell systemd that the server is ready", "error", err)
 	}
-}
-
-// tellSupervisor sends a state in the format of sd_notify(3), if systemd started the server.
-func tellSupervisor(state string) error {
-	path := os.Getenv("NOTIFY_SOCKET")
-	if path == "" {
-		return nil
-	}
-	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	_, err = conn.Write([]byte(state))
-	return err
 }
 
 // schema returns the place of the store in the database of --datastore.

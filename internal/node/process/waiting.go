@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/coreos/go-systemd/v22/daemon"
+
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
@@ -66,7 +68,7 @@ func (w *waitReporter) publish(why waitReason) {
 		if w.readyAtOnce {
 			state += "\nREADY=1"
 		}
-		_ = tellSupervisor(state) // notifySupervisor logs a socket that does not work
+		_, _ = daemon.SdNotify(false, state) // notifySupervisor logs a socket that does not work
 	}
 }
 
@@ -84,7 +86,7 @@ func (w *waitReporter) ready(logger *slog.Logger) {
 		return
 	}
 	if w.begun || w.reason.Load() != nil {
-		_ = tellSupervisor("STATUS=") // clears what report has said
+		_, _ = daemon.SdNotify(false, "STATUS=") // clears what report has said
 	}
 	notifySupervisor(logger)
 }

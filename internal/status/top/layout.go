@@ -210,13 +210,7 @@ func (l layout) row(r row) []line {
 }
 
 // beginning returns as much of text as fits into width cells.
-func beginning(text string, width int) string {
-	end := 0
-	for g := displaywidth.StringGraphemes(text); g.Next() && g.Width() <= width; {
-		end, width = end+len(g.Value()), width-g.Width()
-	}
-	return text[:end]
-}
+func beginning(text string, width int) string { return displaywidth.TruncateString(text, width, "") }
 
 // shorten fits text into width cells. It cuts out the middle, because the end of a key says most.
 func shorten(text string, width int) string {
