@@ -103,7 +103,7 @@ func isPlainTokenOption(option string) bool {
 // usesMachine reports whether a credentials file of AWS may run a program, or read another file.
 func usesMachine(credentials []byte) bool {
 	lower := strings.ToLower(text.Decode(credentials))
-	return slices.ContainsFunc([]string{"credential_process", "web_identity_token_file", "sso_role_name"}, func(setting string) bool {
+	return slices.ContainsFunc([]string{"credential_process", "web_identity_token_file", "sso_role_name", "login_session"}, func(setting string) bool {
 		return strings.Contains(lower, setting)
 	})
 }
