@@ -116,18 +116,20 @@ test test-race-engine test-race-cluster test-race-slow test-race-servers mutants
 test: export TEST_QUICK = $(if $(filter-out 0,$(SLOW)),,1)
 
 .PHONY: test
-test: build postgres ## Test every product package, two seeds of the simulator, and etcd's recorded answers. Under seven minutes on two cores, after the build. SLOW=1 adds the slow tests.
-	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
+test: build postgres ## Test every product package, two seeds of the simulator, etcd's recorded answers, and the stores of all releases. Under seven minutes on two cores, after the build. SLOW=1 adds the slow tests.
+	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test releases-test
 	@[ -z "$$TEST_QUICK" ] || echo "The slow tests were left out. make test SLOW=1 runs them too, as CI does."
 
 # make test runs the first of the simulator's fixed seeds, and test-sim runs the rest.
 FIRST_SEEDS := 2
 
-.PHONY: product-tests corpus-test sim-test
+.PHONY: product-tests corpus-test sim-test releases-test
 product-tests:
 	product=$$(GO=$(GO) test/tools/packages all) && $(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $$product ./test/architecture
 corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
+releases-test:
+	$(GO) test $(TEST_FLAGS) $(OVERLAP) ./test/releases
 sim-test:
 	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -workers 1
 
@@ -158,7 +160,7 @@ mutants: tools ## Change conditions, boundaries and returned errors in the code 
 	GO=$(GO) $(GO) run ./test/mutants -tags $(TAGS) $(MUTANTS) $(MUTATED)
 
 .PHONY: bench
-bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 145 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components ## Benchmark keelson against etcd and kine. About 145 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -tags $(TAGS) -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench ./cmd/apiserver-bench
 	$(BUILD_CACHER_BENCH)

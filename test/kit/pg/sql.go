@@ -30,6 +30,11 @@ func (s *Server) queryURL(ctx context.Context, url, sql string) (string, error) 
 	return strings.TrimSuffix(out, "\n"), nil
 }
 
+// DumpSQL returns the statements that make a database again, without owners and privileges. QueryIn runs them.
+func (s *Server) DumpSQL(ctx context.Context, database string) (string, error) {
+	return run(ctx, s.workspace.command(s.dir, "pg_dump", "--no-owner", "--no-privileges", s.URL(database)))
+}
+
 // Await repeats a query until it returns want.
 func (s *Server) Await(ctx context.Context, sql, want string) error {
 	return await.Poll(ctx, fmt.Sprintf("%q to answer %q", sql, want), func(ctx context.Context) error {
