@@ -45,15 +45,19 @@ compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.
 compile-release: tools nfpm ## Build nfpm and the image's programs ahead of test-release.
 	GO=$(GO) deploy/tools/image --root
 
-# The released versions, oldest first. Every later version must open their stores.
-RELEASED := 20a2900 26e47f8 f08451f0 d69cb284 65f42a83 2a0a8647
+# The previous release. A cluster must roll from it to this version.
+RELEASED := 2a0a8647
 
 .PHONY: released
-released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
+released: $(BIN)/keelson-$(RELEASED) ## Build the previous release.
 
-# test-versions needs d69cb284, whatever RELEASED selects.
-$(patsubst %,$(BIN)/keelson-%,$(sort $(RELEASED) d69cb284)): $(BIN)/keelson-%:
-	test/tools/released $* $@
+$(BIN)/keelson-$(RELEASED):
+	test/tools/released $(RELEASED) $@
+
+.PHONY: release-stores
+release-stores: released $(BIN)/kine postgres ## Let the release in RELEASED write its stores and backups into test/releases/testdata, as in VERSION=0.7.
+	$(if $(VERSION),,$(error make release-stores needs the release's version, as in VERSION=0.7))
+	$(GO) test $(TEST_FLAGS) -run '^TestReleases$$' ./test/releases -write $(VERSION) -binary keelson-$(RELEASED)
 
 .PHONY: clock-server
 clock-server: tools ## Build keelson with a clock that tests can set: see test/kit/clock.

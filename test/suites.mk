@@ -50,7 +50,7 @@ BROWSER     := ^TestBrowser
 HOSTED := ^TestHosted
 
 # Other suites run these packages. make test runs TestCorpus on SQLite.
-ELSEWHERE := /test/(architecture|conditions|hosted|pgpool|sim)$$
+ELSEWHERE := /test/(architecture|conditions|hosted|pgpool|releases|sim)$$
 
 test-conformance: build sbom peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
 	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(OLD_SOURCES)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
@@ -60,11 +60,8 @@ test-conformance: build sbom peers postgres ## Compare the server and its comman
 test-old-tools: build peers old-tools ## Follow the operator's guide with etcdctl 3.4, 3.5 and 3.6.
 	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_TOOLS)' ./test/conformance/guide
 
-# The releases that have no --standby-of.
-BEFORE_STANDBY := 20a2900 26e47f8 f08451f0 d69cb284
-
-test-old-sources: build old-etcd released ## Run a standby of etcd 3.5 and 3.6, and cut over. A released Keelson as the source must refuse the cutover.
-	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_SOURCES)' ./test/conformance/standby -released '$(filter $(BEFORE_STANDBY),$(RELEASED))'
+test-old-sources: build old-etcd ## Run a standby of etcd 3.5 and 3.6, and cut over.
+	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_SOURCES)' ./test/conformance/standby
 
 test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
 	$(GO) test $(TEST_FLAGS) -v -run '$(MARIADB)' ./test/conformance/migrate
@@ -111,19 +108,9 @@ test-kine-cuts: build $(BIN)/kine ## Like test-kine-kills, but cut the power. Ne
 test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 50 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
-# CI tries the newest release, and one older release that the commit's hash chooses.
-OLDER_RELEASES = $(filter-out $(lastword $(RELEASED)),$(RELEASED))
-TWO_RELEASES   = $(word $(shell echo $$((0x$$(git rev-parse --short=7 HEAD) % $(words $(OLDER_RELEASES)) + 1))),$(OLDER_RELEASES)) $(lastword $(RELEASED))
-
 # -parallel: the tests of clusters wait more than they compute.
-test-versions: build released $(BIN)/keelson-d69cb284 $(BIN)/kine postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
-	cd test/crash && for version in $(if $(and $(ONLY_TWO),$(OLDER_RELEASES)),$(TWO_RELEASES),$(RELEASED)); do \
-		echo "with $$version:"; \
-		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
-		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
-		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' ./askine -released $(BIN)/keelson-$$version || exit; \
-	done
-	cd test/crash && $(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestReleasedFollowers$$' . -released $(BIN)/keelson-d69cb284
+test-versions: build released postgres ## Roll a cluster, a pair and servers on Postgres from the previous release to this version, under load, and check the history. Mix both versions in joins, recoveries and restores. VERSIONS takes flags.
+	cd test/crash && $(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' . ./shared -released $(BIN)/keelson-$(RELEASED) $(VERSIONS)
 
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
@@ -136,7 +123,7 @@ test-far: build postgres ## Cut the connections to a distant Postgres while seve
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestFar$$' ./shared -rounds 14 -histories 1 $(SHARED)
 
 # -parallel: the cases wait more than they compute.
-test-conditions: clock-server released postgres ## Bring about each condition, see it in status, top and the metric, and end it. Each new condition needs a case. Needs user namespaces.
+test-conditions: clock-server postgres ## Bring about each condition, see it in status, top and the metric, and end it. Each new condition needs a case. Needs user namespaces.
 	$(GO) test $(TEST_FLAGS) -parallel 6 ./test/conditions
 
 test-cluster: build clock-server ## Run short drills on clusters of real processes, with SIGSTOP, partitions and clock jumps. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".

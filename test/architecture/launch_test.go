@@ -29,7 +29,6 @@ var ownProcesses = map[string]string{
 	"conformance/snapshot/many_test.go": "commands whose memory is measured",
 	"crash/continuous/reader_test.go":   "keelson at",
 	"crash/lab/main.go":                 "the test itself, in namespaces",
-	"crash/versions_checksums_test.go":  "keelson downgrade",
 	"deploy/archive_test.go":            "containerd",
 	"kube/cluster/cluster.go":           "Kubernetes",
 	"kube/cluster/harness_test.go":      "keelson at, and the commands that it prints",

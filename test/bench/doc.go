@@ -8,7 +8,7 @@
 // The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
 // performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
 // also writes an excerpt of each table into two pages (see report.Excerpt). The main rows go to docs/reference/benchmarks.md, and the others
-// to RESULTS.md. "The page" means both. It has no floors, no released version and no null server, and it shows each figure once.
+// to RESULTS.md. "The page" means both. It has no floors and no null server, and it shows each figure once.
 // The text around its tables is written by hand.
 //
 // The binary's size and anonymous memory are reported, and have no floor.
@@ -31,7 +31,6 @@
 //	bench -root ../.. -table sqlite -only create-100,get-100 -keelson /tmp/new -against /tmp/old   two builds, in turns
 //	bench -root ../.. -table far-raft -only leader-10ms -keelson /tmp/new -also /tmp/old          two builds and etcd, in turns
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
-//	bench -root ../.. -table disk -servers before,keelson   against the released version
 //	bench -root ../.. -only create-100 -servers etcd,keelson
 //	bench -root ../.. -only list -servers keelson,keelson-postgres -profile /tmp/profiles
 //
@@ -43,7 +42,6 @@
 //   - A floor is marked ✓ if it is met, and ✗ if it is not. On a machine that shares its processors, the floors for 100 clients and for
 //     processor time are met narrowly, and a run can miss them.
 //   - "stores nothing" is the null server. It shows how much the client and gRPC cost.
-//   - -servers calls the released version "before", or "before-raft" in a cluster.
 //   - In a CPU profile of create-100, the commit loop with the index takes about 13 % of the server's time. Raft takes 9 %, SQLite 8 % and
 //     the garbage collector 5 %. Most of the rest is gRPC and the network.
 //   - One slow sync decides the longest put of the table "large". A disk can pause for 90 to 190 ms without Keelson, while another

@@ -115,7 +115,7 @@ func parse(args []string) (options, error) {
 	return o, nil
 }
 
-// replaceKeelson makes all Keelson servers except the released version use the executable at path. An empty path changes nothing.
+// replaceKeelson makes all Keelson servers use the executable at path. An empty path changes nothing.
 func (o *options) replaceKeelson(path string) error {
 	if path == "" {
 		return nil

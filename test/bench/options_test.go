@@ -39,7 +39,7 @@ func TestParse(t *testing.T) {
 		{[]string{"-only=list", "-table=postgres"}, "postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=get-8k,list-all"}, "objects: list-all get-8k on etcd keelson;"},
 		{[]string{"-only=leader-2ms", "-also=old"}, "far-raft: leader-2ms on etcd-raft other keelson-raft;"},
-		{[]string{"-only=failover"}, "raft: failover on etcd-raft before-raft keelson-raft;"},
+		{[]string{"-only=failover"}, "raft: failover on etcd-raft keelson-raft;"},
 		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd; objects: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
 	} {

@@ -56,16 +56,10 @@ func serveLater(t *testing.T, flags ...string) *server {
 }
 
 // cluster starts members, and waits until they serve.
-func cluster(t *testing.T, count int) []*server {
-	return clusterOf(t, slices.Repeat([]string{keelson}, count)...)
-}
-
-// clusterOf is like cluster, with a binary for each member.
-func clusterOf(t *testing.T, binaries ...string) (all []*server) {
+func cluster(t *testing.T, count int) (all []*server) {
 	var peers []string
-	for i, binary := range binaries {
+	for i := range count {
 		s := newServer(t)
-		s.Binary = binary
 		s.Name = fmt.Sprint("n", i)
 		all = append(all, s)
 		peers = append(peers, s.Name+"="+s.PeerURL)

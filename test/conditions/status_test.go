@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -120,36 +119,4 @@ func TestPostgres(t *testing.T) {
 	s.wantInReport("Start the database", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
 	assert.OK(t, db.Restart(await.Context(t)))
 	s.awaitStatus(status.sound)
-}
-
-func TestReleasedServer(t *testing.T) {
-	t.Parallel()
-	s := newServer(t)
-	s.Binary = "keelson-f08451f0"
-	s.start(smallQuota).ready().awaitStatus(status.sound)
-	s.wantScreen("older Keelson")
-	s.fill()
-	st := s.awaitStatus(func(st status) bool { return st.has(condition.NoSpace) })
-	s.awaitFindings(func(all []finding) bool {
-		return slices.Contains(all, finding{"no_space", condition.NoSpace, condition.Critical}) &&
-			slices.Contains(all, finding{"old_bytes", condition.OldBytes, condition.Warning})
-	})
-	paste(t, st.find(condition.NoSpace).Command)
-	s.put("k", 1)
-}
-
-func TestServersWithoutUsageService(t *testing.T) {
-	t.Parallel()
-	for _, release := range []string{"20a2900", "26e47f8"} {
-		s := newServer(t)
-		s.Binary = "keelson-" + release
-		s.start(smallQuota).ready().put("k", 1)
-		if st := s.awaitStatus(status.sound); st.Keys != nil || st.has(condition.NoBackup) {
-			t.Errorf("the status claims what %s cannot tell: %s", release, st.text)
-		}
-		s.wantScreen("older Keelson")
-		s.fill()
-		paste(t, s.awaitStatus(func(st status) bool { return st.has(condition.NoSpace) }).find(condition.NoSpace).Command)
-		s.put("k", 1)
-	}
 }

@@ -161,39 +161,8 @@ func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check fun
 	}
 }
 
-// TestVersionsRolling upgrades a cluster one member at a time, under load, and takes it back in the same way. A member of this version
-// fetches a copy from the old cluster, and an old member fetches one from the upgraded cluster.
-func TestVersionsRolling(t *testing.T) {
-	t.Parallel()
-	members := newCluster(t, "--strict-reconfig-check=false")
-	newer := members[0].Binary
-	for _, s := range members {
-		s.Binary = *released
-		assert.OK(t, s.Launch())
-	}
-	for _, s := range members {
-		awaitLine(t, s, launch.ReadyLine)
-	}
-	e := expected{}
-	e.write(t, members[0], 500, "old")
-	acks, check := keepWriting(t, members)
-	for trip, binary := range []string{newer, *released} {
-		j := join(t, members[0], fmt.Sprint("learner", trip), binary)
-		e.awaitCopy(t, j.server)
-		j.remove(t, members[0], 3)
-		for _, s := range members {
-			assert.OK(t, s.terminate())
-			s.switchTo(t, binary)
-			e.serve(t, s)
-			before := acks.Load()
-			await.Until(t, "more writes", func() bool { return acks.Load() > before+30 })
-		}
-	}
-	check()
-}
-
-// TestVersionsHeal changes a byte on one of three members. That member got the value in a copy, so its Raft log cannot help. Neither can
-// the member of the released version, if that is an early one. A later one can, so then the third member is stopped.
+// TestVersionsHeal changes a byte on one of three members. That member got the value in a copy, so its Raft log cannot help. Only the
+// member of the released version can, because the third is stopped.
 func TestVersionsHeal(t *testing.T) {
 	t.Parallel()
 	old, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
@@ -207,9 +176,7 @@ func TestVersionsHeal(t *testing.T) {
 		last.promote(t, old, voters)
 	}
 	assert.OK(t, last.terminate())
-	if !early() {
-		assert.OK(t, second.terminate())
-	}
+	assert.OK(t, second.terminate())
 	spoil(t, last.server)
 	if out, err := last.tool(t, "check").CombinedOutput(); err == nil {
 		t.Fatalf("keelson check does not notice the changed byte:\n%s", out)
@@ -219,8 +186,7 @@ func TestVersionsHeal(t *testing.T) {
 	assert.OK(t, checkStore(t.Context(), last.server))
 }
 
-// TestVersionsCopyOfDamage damages a value that nobody can heal. A member of the released version is refused a copy. A member of this
-// version joins, and knows that the value is damaged. Only an early version is refused: a later one joins in the same way.
+// TestVersionsCopyOfDamage damages a value that nobody can heal. A member of either version joins, and knows that the value is damaged.
 func TestVersionsCopyOfDamage(t *testing.T) {
 	t.Parallel()
 	s, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
@@ -234,11 +200,7 @@ func TestVersionsCopyOfDamage(t *testing.T) {
 	assert.OK(t, s.Start(t.Context()))
 
 	j = join(t, s, "old", *released)
-	if early() {
-		awaitLine(t, s, "would serve it as")
-	} else {
-		e.awaitDamagedCopy(t, j.server)
-	}
+	e.awaitDamagedCopy(t, j.server)
 	j.remove(t, s, 1)
 
 	e.awaitDamagedCopy(t, join(t, s, "new", "").server)

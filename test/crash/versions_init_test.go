@@ -26,10 +26,6 @@ import (
 
 // These tests have machines that "keelson init" and "keelson join" have set up, each in the directory of its server.
 
-func releasedHasInit(t *testing.T) bool {
-	return releasedHasFlag(t, "--pki-dir", "f08451f0", "d69cb284")
-}
-
 // setUp runs init or join with a binary, and starts the machine's server with the same one.
 func setUp(t *testing.T, binary, name string, args ...string) *server {
 	t.Helper()
@@ -127,12 +123,9 @@ func (h *holder) awaitWell(s *server, voters int) {
 }
 
 // TestVersionsInit upgrades three machines of the released init and join one by one. A machine of this version replaces one of them
-// meanwhile. At the end, one machine goes back.
+// meanwhile.
 func TestVersionsInit(t *testing.T) {
 	t.Parallel()
-	if !releasedHasInit(t) {
-		return
-	}
 	newer := launch.Binary(t, *serverName)
 	a := setUp(t, *released, "a", "init", "--backup-to="+t.TempDir())
 	b := setUp(t, *released, "b", "join", a.invite(t))
@@ -140,9 +133,9 @@ func TestVersionsInit(t *testing.T) {
 	h := newHolder(t, a, "old")
 	h.awaitWell(a, 3)
 	h.add("/before", a, b, c)
-	restart := func(s *server, binary string) {
+	upgrade := func(s *server) {
 		assert.OK(t, s.terminate())
-		s.Binary = binary
+		s.Binary = newer
 		assert.OK(t, s.Launch())
 	}
 
@@ -156,7 +149,7 @@ func TestVersionsInit(t *testing.T) {
 	assert.OK(t, a.Launch())
 	h.add("/one is new", a, b, c)
 
-	restart(b, newer)
+	upgrade(b)
 	h.add("/two are new", c, a, b)
 	h.awaitWell(b, 3)
 
@@ -166,23 +159,19 @@ func TestVersionsInit(t *testing.T) {
 	h.add("/one is replaced", b, a, c)
 	h.awaitWell(c, 3)
 
-	restart(c, newer)
+	upgrade(c)
 	h.add("/all are new", c, a, b)
 	h.awaitWell(c, 3)
 
 	fresh := newHolder(t, a, "new")
 	fresh.keys = h.keys
-	restart(a, *released)
-	fresh.add("/one is old again", a, b, c)
+	fresh.add("/a new client", a, b, c)
 	fresh.awaitWell(a, 3)
 }
 
 // TestVersionsInitRestore lets machines of both versions lose all data. They keep their keys, and restore the backup together.
 func TestVersionsInitRestore(t *testing.T) {
 	t.Parallel()
-	if !releasedHasInit(t) {
-		return
-	}
 	bothWays(t, func(t *testing.T, a, b string) {
 		place := t.TempDir()
 		first := setUp(t, a, "a", "init", "--backup-to="+place)

@@ -29,21 +29,6 @@ import (
 // raise is the least that a recovery or a restore adds to the revision.
 const raise = 1_000_000_000
 
-// releasedHasFlag reports whether the released server has a flag, which the early versions and the versions in lacking do not have.
-// It fails the test unless the binary's help agrees.
-func releasedHasFlag(t *testing.T, flag string, lacking ...string) bool {
-	t.Helper()
-	want := !early() && !slices.ContainsFunc(lacking, func(version string) bool { return strings.HasSuffix(*released, version) })
-	out := output(t, *released, "--help")
-	if has := strings.Contains(out, "\n  "+flag+" ") || strings.Contains(out, "\n  "+flag+"="); has != want {
-		t.Fatalf("%s has the flag %s: %v, want %v:\n%s", *released, flag, has, want, out)
-	}
-	if !want {
-		t.Logf("the released version has no flag %s, so it cannot be a member here", flag)
-	}
-	return want
-}
-
 // bothWays runs a test twice, in parallel. The binary a is the released version and b is this version, and then the reverse.
 func bothWays(t *testing.T, test func(t *testing.T, a, b string)) {
 	newer := launch.Binary(t, *serverName)
@@ -208,12 +193,9 @@ func (s *server) order(t *testing.T, binary string, args ...string) (state strin
 }
 
 // TestVersionsMixedPeers lets a first peer of version a found a cluster, and admit two servers of version b. It then loses its disk,
-// and joins through a leader of version b. Finally a member of version b is removed, and version a sets its data aside.
+// and joins through a leader of version b. Finally a member of version b is removed, and this version sets its data aside.
 func TestVersionsMixedPeers(t *testing.T) {
 	t.Parallel()
-	if !releasedHasFlag(t, "--peers") {
-		return
-	}
 	bothWays(t, func(t *testing.T, a, b string) {
 		members, e := newPeers(t, []string{a, b, b}), expected{}
 		first, last := members[0], members[2]
@@ -238,9 +220,9 @@ func TestVersionsMixedPeers(t *testing.T) {
 		last.awaitOutput(t, former)
 		e.add(t, first, "/without the last")
 
-		// No peer runs, so only the data directory can tell the other version of the removal.
+		// No peer runs, so only the data directory can tell this version of the removal.
 		killAll(t, members...)
-		last.Binary = a
+		last.Binary = launch.Binary(t, *serverName)
 		launchAll(t, last)
 		last.awaitOutput(t, former)
 		if strings.Contains(last.Output(), "the server begins again") {
@@ -256,21 +238,10 @@ func TestVersionsMixedPeers(t *testing.T) {
 }
 
 // TestVersionsMixedRecovery recovers a member of version a after lost quorum, with the commands of version b. An emptied server of
-// version b joins. Another returns with a write that the recovery lacks. It is superseded, and stays so with version a until the
+// version b joins. Another returns with a write that the recovery lacks. It is superseded, and stays so with this version until the
 // operator accepts the loss.
 func TestVersionsMixedRecovery(t *testing.T) {
 	t.Parallel()
-	if !releasedHasFlag(t, "--peers") {
-		return
-	}
-	lacks := strings.HasSuffix(*released, "f08451f0")
-	if help := output(t, *released, "member", "--help"); strings.Contains(help, " accept ") == lacks {
-		t.Fatalf("%s has the command member accept: %v, want %v:\n%s", *released, lacks, !lacks, help)
-	}
-	if lacks {
-		t.Log("the released version has no command member accept, and its members are never superseded")
-		return
-	}
 	bothWays(t, func(t *testing.T, a, b string) {
 		members, e := newPeers(t, []string{b, b, a}), expected{}
 		ahead, emptied, survivor := members[0], members[1], members[2]
@@ -293,9 +264,9 @@ func TestVersionsMixedRecovery(t *testing.T) {
 		launchAll(t, ahead)
 		ahead.awaitOutput(t, superseded)
 
-		// No peer runs, so only the data directory can tell the other version that it is superseded.
+		// No peer runs, so only the data directory can tell this version that it is superseded.
 		killAll(t, members...)
-		ahead.Binary = a
+		ahead.Binary = launch.Binary(t, *serverName)
 		launchAll(t, ahead)
 		ahead.awaitOutput(t, superseded)
 		wantText(t, output(t, b, "member", "accept", "--data-dir="+ahead.DataDir), "no peer has a leader")
@@ -315,9 +286,6 @@ func TestVersionsMixedRecovery(t *testing.T) {
 // first when its partner is killed. The partner has version b, and claims the second.
 func TestVersionsMixedPair(t *testing.T) {
 	t.Parallel()
-	if !releasedHasFlag(t, "--witness", "f08451f0") {
-		return
-	}
 	bothWays(t, func(t *testing.T, a, b string) {
 		// The election timeout is long, so that a busy machine causes no failover.
 		members, e := newPeers(t, []string{a, b}, "--witness="+t.TempDir(), "--election-timeout=5000"), expected{}
@@ -350,9 +318,6 @@ func TestVersionsMixedPair(t *testing.T) {
 // the released version, and must still give way to it, and then join.
 func TestVersionsRecoveryOfACopy(t *testing.T) {
 	t.Parallel()
-	if !releasedHasFlag(t, "--witness", "f08451f0") {
-		return
-	}
 	newer, image := launch.Binary(t, *serverName), t.TempDir()
 	members, e := newPeers(t, []string{newer, *released}, "--witness="+t.TempDir(), "--initial-size=1"), expected{}
 	first, partner := members[0], members[1]
@@ -391,9 +356,6 @@ func TestVersionsRecoveryOfACopy(t *testing.T) {
 // they are vacant, and restore its backup.
 func TestVersionsMixedRestore(t *testing.T) {
 	t.Parallel()
-	if !releasedHasFlag(t, "--restore-if-empty") {
-		return
-	}
 	bothWays(t, func(t *testing.T, a, b string) {
 		place := t.TempDir()
 		members, e := newCluster(t, "--backup-dir="+place, "--backup-continuous=10ms", "--restore-if-empty"), expected{}

@@ -4,14 +4,11 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/keelson-io/keelson/test/bench/server"
 )
 
 // Raft lists the loads for clusters of several members.
 func Raft() []Load {
 	const minute = time.Minute
-	long := map[string]string{server.BeforeRaft: "takes minutes, and no floor needs it"}
 	return []Load{
 		{Name: "create-100", Timeout: minute, run: create("create-100", 100, atLeader), Measures: []Measure{
 			{"create-100.rate", "write throughput (creates), 100 clients at the leader", PerSecond},
@@ -42,11 +39,11 @@ func Raft() []Load {
 			{"watch-10.events", "watch events delivered to 10 watchers of a prefix at a follower, with prev_kv", PerSecond},
 			{"watch-10.writes", "", PerSecond},
 		}},
-		{Name: "failover", Timeout: 5 * minute, run: failover, Without: long, Measures: []Measure{
+		{Name: "failover", Timeout: 5 * minute, run: failover, Measures: []Measure{
 			{"failover.gap", "failover time: pause in writes after kill -9 of the leader, median of 10 kills", Seconds},
 			{"failover.longest", "", Seconds},
 		}},
-		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Without: long, Measures: []Measure{
+		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Measures: []Measure{
 			{"memory.10k-largest", "resident memory after 10,000 creates, the largest member", Bytes},
 			{"memory.10k-anonymous", anonymousTitle, Bytes},
 			{"memory.10k-mean", "resident memory then, mean of the members", Bytes},

@@ -12,7 +12,7 @@ const farNote = " Here values have 2 kB. Except with 100 writers, requests come 
 
 func farRaftTable(bin string) Table {
 	t := Table{
-		Name: FarRaft, Marker: "bench-far-raft", Servers: server.FarRaftSpecs(bin), Loads: load.FarRaft(),
+		Name: FarRaft, Marker: "bench-far-raft", Servers: server.RaftSpecs(bin), Loads: load.FarRaft(),
 		Ours: server.KeelsonRaft, Reference: server.EtcdRaft,
 		Note: farNote + " A pair is compared with two members of etcd.",
 	}

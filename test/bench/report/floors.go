@@ -66,18 +66,12 @@ func moveFloors() []Floor {
 
 func diskFloors() []Floor {
 	floors := []Floor{
-		{Measure: "create-100.rate", Against: server.Before, Factor: 1.1},
-		{Measure: "delete-100.rate", Against: server.Before, Factor: 1.1},
-		{Measure: "create-1.rate", Against: server.Before, Factor: 1.05},
 		{Measure: "create-1.rate", Against: server.Etcd, Factor: 1.3},
 		{Measure: "written-slow.cpu", Factor: 1.1e-3},
 		{Measure: "written-slow.small", Factor: 5e3},
 		{Measure: "written-slow.put", Factor: 6e3},
 		{Measure: "written-1.put", Factor: 6.5e3},
 		{Measure: "written-100.put", Factor: 2.7e3},
-		{Measure: "written-100.used", Against: server.Before, Factor: 1, Margin: 16 << 20},
-		{Measure: "lifecycle.created", Against: server.Before, Factor: 1},
-		{Measure: "killed.serving", Against: server.Before, Factor: 1},
 	}
 	for i := range floors {
 		floors[i].Of = server.Keelson

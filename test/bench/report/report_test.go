@@ -47,7 +47,7 @@ func TestMarkdown(t *testing.T) {
 		"\n| write throughput (creates), 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
 			" ✓ ≥ 1.5 × etcd, ✓ ≥ 10 × kine 0.18.0, FULL: 19.38 (17.23–21.54) |\n",
 		"\n| p99 latency of these creates | 18.0 ms | 1.03 s | failed | 18.0 ms | — | 1.00 (1.00–1.00) | ✗ < etcd |\n",
-		"\n| read throughput (gets), 100 clients | — | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
+		"\n| read throughput (gets), 100 clients | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
 		"\nFloors met: 2. Not met: create-100.p99 against etcd. Not measured in this run: create-1.rate against etcd,",
 		"\nFailed in round 2: create-100 on kine: database is locked\n",
 	} {
@@ -119,7 +119,7 @@ func TestJudgeable(t *testing.T) {
 	if !r.Judgeable() {
 		t.Error("a failure of kine spoils the run")
 	}
-	for _, name := range []string{server.Etcd, server.Before, server.Keelson} {
+	for _, name := range []string{server.Etcd, server.Keelson} {
 		r.Failures[0].Server = name
 		if r.Judgeable() {
 			t.Errorf("a failure of %s does not spoil the run", name)
@@ -201,10 +201,10 @@ func TestRaftMarkdown(t *testing.T) {
 	}
 	got := r.Markdown()
 	for _, want := range []string{
-		"\n| | etcd 3.7.5 | Keelson 20a2900 | Keelson | Keelson ÷ etcd | floor |\n",
-		"\n| failover time: pause in writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
-		"\n| write throughput (creates), 1 client at the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
-		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | — | ? ≤ 1.6 × etcd |\n",
+		"\n| | etcd 3.7.5 | Keelson | Keelson ÷ etcd | floor |\n",
+		"\n| failover time: pause in writes after kill -9 of the leader, median of 10 kills | 1.12 s | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
+		"\n| write throughput (creates), 1 client at the leader | — | — | — | ? ≥ 1.1 × etcd |\n",
+		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | ? ≤ 1.6 × etcd |\n",
 		" Each is a cluster of three members",
 		"\nFloors met: 0. Not met: failover.gap against etcd-raft. Not measured in this run: create-100.rate against etcd-raft,",
 	} {

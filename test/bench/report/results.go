@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/load"
-	"github.com/keelson-io/keelson/test/bench/server"
 )
 
 // Values holds a server's figures for a measure, indexed by round. NaN marks a failed round.
@@ -123,11 +122,11 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 	return nil
 }
 
-// Judgeable reports whether every run succeeded for these servers: Keelson, the reference server, and the released version of Keelson in
-// standalone mode (server.Before). A failure of any other server is reported, but does not invalidate the results.
+// Judgeable reports whether every run succeeded for Keelson and the reference server. A failure of any other server is reported, but does
+// not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
-		return f.Server == r.Table.Ours || f.Server == r.Table.Reference || f.Server == server.Before ||
+		return f.Server == r.Table.Ours || f.Server == r.Table.Reference ||
 			slices.ContainsFunc(r.Table.Floors, func(fl Floor) bool { return fl.Of == f.Server })
 	})
 }

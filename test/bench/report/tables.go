@@ -209,7 +209,7 @@ func Tables(bin, self string) []Table {
 			},
 		},
 		{
-			Name: Objects, Marker: "bench-objects", Servers: server.ObjectSpecs(bin), Loads: load.Objects(), Floors: objectFloors(),
+			Name: Objects, Marker: "bench-objects", Servers: server.LargeSpecs(bin), Loads: load.Objects(), Floors: objectFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The store of 50,000 objects is filled once a round, and the server is restarted on it for each load.",
 			Excerpt: Excerpt{

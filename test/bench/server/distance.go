@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,11 +18,6 @@ import (
 
 // KinePostgresKept is the name of kine with 30 idle connections.
 const KinePostgresKept = "kine-postgres-30"
-
-// FarRaftSpecs lists the clusters that are measured across a network. Each load sets the round trip and the number of members.
-func FarRaftSpecs(bin string) []Spec {
-	return slices.DeleteFunc(RaftSpecs(bin), func(s Spec) bool { return s.Name == BeforeRaft })
-}
 
 // FarPostgresSpecs lists the servers that are measured with Postgres across a network.
 func FarPostgresSpecs(bin string) []Spec {

@@ -17,8 +17,7 @@ const (
 	Kine     = "kine"
 	Keelson  = "keelson"
 	Null     = "null"
-	Before   = "before" // the released version of Keelson
-	Other    = "other"  // the executable of the flag -against or -also
+	Other    = "other" // the executable of the flag -against or -also
 
 	KineMemory    = "kine-memory"
 	KeelsonMemory = "keelson-memory"
@@ -30,7 +29,6 @@ const (
 
 	EtcdRaft    = "etcd-raft"
 	KeelsonRaft = "keelson-raft"
-	BeforeRaft  = "before-raft"
 
 	KeelsonBackup  = "keelson-backup"
 	KeelsonRelaxed = "keelson-relaxed"
@@ -41,9 +39,6 @@ const (
 	KeelsonFromEtcd   = "keelson-from-etcd"
 	KeelsonToPostgres = "keelson-to-postgres"
 )
-
-// released is the Git commit of Keelson's released version. The target bench of the Makefile builds it.
-const released = "20a2900"
 
 // Spec says how one server is started.
 type Spec struct {
@@ -107,18 +102,9 @@ func Specs(bin, self string) []Spec {
 	}
 }
 
-// DiskSpecs lists the same servers as Specs, except that it leaves out kine and adds Keelson's released version.
+// DiskSpecs lists the same servers as Specs, except that it leaves out kine.
 func DiskSpecs(bin, self string) []Spec {
-	return withReleased(Before, slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull }))
-}
-
-// withReleased inserts Keelson's released version into specs, before the current version. The new Spec has the given name, and the
-// flags of the current version.
-func withReleased(name string, specs []Spec) []Spec {
-	i := slices.IndexFunc(specs, func(s Spec) bool { return filepath.Base(s.Binary) == "keelson" })
-	old := specs[i]
-	old.Name, old.Title, old.Binary = name, old.Title+" "+released, old.Binary+"-"+released
-	return slices.Insert(specs, i, old)
+	return slices.DeleteFunc(Specs(bin, self), func(s Spec) bool { return s.Name == Kine || s.Name == KineFull })
 }
 
 // etcdArgs returns the flags for etcd and Keelson. They set only names, addresses and paths.
@@ -139,15 +125,10 @@ const largeQuota = "--quota-backend-bytes=17179869184"
 // LargeSpecs lists the servers that are measured with several gigabytes of data. It raises their quota, because the default is too small.
 func LargeSpecs(bin string) []Spec {
 	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), largeQuota) }
-	return withReleased(Before, []Spec{
+	return []Spec{
 		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: args},
-	})
-}
-
-// ObjectSpecs lists the same servers as LargeSpecs, except for Keelson's released version.
-func ObjectSpecs(bin string) []Spec {
-	return slices.DeleteFunc(LargeSpecs(bin), func(s Spec) bool { return s.Name == Before })
+	}
 }
 
 // GrowthSpecs lists only Keelson, with the flags of LargeSpecs.
@@ -157,10 +138,10 @@ func GrowthSpecs(bin string) []Spec {
 
 // KubeSpecs lists the servers that are measured under a Kubernetes control plane. The program test/kube/cmd/kube-bench starts them.
 func KubeSpecs(bin string) []Spec {
-	return withReleased(Before, []Spec{
+	return []Spec{
 		{Name: Etcd, Title: "etcd 3.7.5", Binary: filepath.Join(bin, "etcd")},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson")},
-	})
+	}
 }
 
 // FlashSpecs lists the servers that are measured on a loop device. The program test/kube/cmd/flash-bench starts them.
@@ -269,8 +250,8 @@ const members = 3
 // RaftSpecs lists the servers that keep their data in a cluster of three members, in the order in which tables show them.
 func RaftSpecs(bin string) []Spec {
 	etcd, keelson := filepath.Join(bin, "etcd"), filepath.Join(bin, "keelson")
-	return withReleased(BeforeRaft, []Spec{
+	return []Spec{
 		{Name: EtcdRaft, Title: "etcd 3.7.5", Binary: etcd, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
 		{Name: KeelsonRaft, Title: "Keelson", Binary: keelson, Pprof: "--enable-pprof", Raft: true, Processes: members, args: etcdArgs},
-	})
+	}
 }

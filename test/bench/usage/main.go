@@ -1,7 +1,7 @@
 // Command usage measures what the counters of "keelson top" and 1,000 quotas cost, and how fast "keelson top --once" and "keelson size"
 // answer on a million keys. It needs the go command, to read the profiles.
 //
-//	go run ./usage -keelson ../../.build/bin/keelson -before ../../.build/bin/keelson-26e47f8
+//	go run ./usage -keelson ../../.build/bin/keelson -before OLD_BINARY
 //
 // The servers take turns, and all of them are profiled, so their rates can be compared. A share counts each sample whose stack has
 // a function or a file that matches. It leaves out the collection of that code's garbage, which shows only in the rates.

@@ -1,16 +1,12 @@
 package standby
 
 import (
-	"flag"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/launch"
 )
-
-var released = flag.String("released", "d69cb284", "the releases without --standby-of that TestOldSourceKeelson tries, separated by spaces")
 
 // checkUnusable checks that a standby copies nothing from the source, and that its status has the words.
 func checkUnusable(t *testing.T, source *server, words ...string) {
@@ -44,25 +40,4 @@ func TestKine(t *testing.T) {
 	endpoint := "--endpoint=sqlite://" + filepath.Join(t.TempDir(), "state.db")
 	kine := launch.Run(t, launch.Options{Binary: "kine", Syntax: launch.Kine, Flags: []string{endpoint}})
 	checkUnusable(t, connect(t, kine), "kine", "keelson migrate")
-}
-
-// A released Keelson does not honour the fence. Once it is upgraded, the same standby takes over.
-func TestOldSourceKeelson(t *testing.T) {
-	for version := range strings.FieldsSeq(*released) {
-		t.Run(version, func(t *testing.T) {
-			t.Parallel()
-			source := connect(t, launch.Run(t, launch.Options{Binary: "keelson-" + version}))
-			source.put("key", "")
-			standby := startStandby(t, source)
-			standby.checkRefused("earlier release", ignoreClients)
-			source.put("unfenced", "")
-
-			assert.OK(t, source.Stop())
-			source.Binary = "keelson"
-			source.start()
-			standby.awaitCutover(ignoreClients)
-			checkSameHistory(t, standby, source, 1)
-			assert.OK(t, source.fenced(limited(t)))
-		})
-	}
 }

@@ -1,4 +1,4 @@
-// Package askine tests "keelson kine" on SQLite against kills, power cuts and the released versions, with the real kine for the way back.
+// Package askine tests "keelson kine" on SQLite against kills and power cuts, with the real kine for the way back.
 //
 // A step is one change of kine's file or of the store beside it, such as a takeover or a clean stop. The test first runs a step to its
 // end, counts the system calls that change files, and then causes the fault. It repeats the step for some of those calls: a seccomp

@@ -4,7 +4,6 @@ package shared
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -41,33 +40,12 @@ func (k asKine) serve(binary, key string) (c *clientv3.Client, stop func()) {
 	return c, func() { assert.OK(k.t, p.Stop()) }
 }
 
-func (k asKine) run(binary string, args ...string) {
-	k.t.Helper()
-	if out, err := exec.CommandContext(await.Context(k.t), binary, args...).CombinedOutput(); err != nil {
-		k.t.Fatalf("%s %s: %v: %s", binary, args[0], err, out)
-	}
-}
-
-// TestVersionsAsKine makes a rolling upgrade of servers that have replaced kine, and then goes all the way back.
+// TestVersionsAsKine makes a rolling upgrade of servers that have replaced kine.
 func TestVersionsAsKine(t *testing.T) {
-	if strings.HasSuffix(*released, "20a2900") {
-		t.Skip("the first release has no command kine")
-	}
 	t.Parallel()
-	service := pg.RunService(t)
-	k := asKine{kinetest.Database{URL: service.Primary.URL("postgres")}, t}
+	k := asKine{kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")}, t}
 	current := launch.Binary(t, "keelson")
 	k.Fill(t, 3)
-	rows, err := k.Copy(t)
-	assert.OK(t, err)
-	wantReleased := func() {
-		t.Helper()
-		got, err := k.Copy(t)
-		assert.OK(t, err)
-		assert.Equal(t, got, rows)
-		k.Query(t, "UPDATE kine SET name = name WHERE false")
-	}
-
 	old, stopOld := k.serve(*released, "/before")
 	_, stopCurrent := k.serve(current, "/current")
 	k.WantNoCopy(t)
@@ -77,44 +55,4 @@ func TestVersionsAsKine(t *testing.T) {
 	k.WantNoCopy(t)
 	stopOld()
 	stopCurrent()
-
-	k.run(current, "downgrade", "--datastore="+k.URL)
-	_, stopOld = k.serve(*released, "/after")
-	stopOld()
-
-	// A dump from before the upgrade has a table named kine. To restore it in place, the operator first drops the view.
-	putBack := service.Dump()
-	_, stopCurrent = k.serve(current, "/undone")
-	stopCurrent()
-	k.Query(t, "DROP TABLE keelson_v2_kine CASCADE")
-	putBack()
-	_, stopCurrent = k.serve(current, "/undone")
-	stopCurrent()
-	k.WantNoCopy(t)
-
-	k.run(current, "downgrade", "--datastore="+k.URL)
-	k.run(*released, "kine", "release", "--endpoint="+k.URL)
-	wantReleased()
-
-	// Without a downgrade, the command of 0.6 removes the view. An older one leaves it, and this version then takes the table over again, or
-	// releases it.
-	for range 2 {
-		_, stopCurrent = k.serve(current, "/again")
-		stopCurrent()
-		k.run(*released, "kine", "release", "--endpoint="+k.URL)
-		if knowsView() {
-			wantReleased()
-		} else {
-			k.WantNoCopy(t)
-		}
-	}
-	if !knowsView() {
-		k.run(current, "kine", "release", "--endpoint="+k.URL)
-		wantReleased()
-	}
-}
-
-// knowsView reports whether the released version is 0.6 or later. Those seal kine's table with a view.
-func knowsView() bool {
-	return recent() && !strings.HasSuffix(*released, "d69cb284") && !strings.HasSuffix(*released, "65f42a83")
 }

@@ -9,26 +9,18 @@ import (
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
-// A released server refuses requests after a loss of writes, even if it does not know the mark. It goes on when the loss is accepted.
+// A released server refuses requests after a loss of writes that this version has noticed. It goes on when the loss is accepted.
 func TestVersionsWithLostWrites(t *testing.T) {
 	t.Parallel()
 	s := setback{t, pg.RunService(t)}
 	old := s.start(*released, s.db.URL())
 	witness := s.lose(s.db.Fork, func() { s.ok(old.Kill()) })
 	s.awaitRefusal(witness)
-	if recent() {
-		started := make(chan error, 1)
-		go func() { started <- old.Start(t.Context()) }()
-		s.awaitCondition(old, 1)
-		s.keelson("datastore", "accept", "--datastore="+s.db.URL())
-		s.ok(await.Value(t, "the start", started))
-	} else {
-		s.ok(old.Start(t.Context()))
-		if revision, err := s.put(old); err == nil {
-			t.Fatalf("the released server gave out the revision %d", revision)
-		}
-		s.keelson("datastore", "accept", "--datastore="+s.db.URL())
-	}
+	started := make(chan error, 1)
+	go func() { started <- old.Start(t.Context()) }()
+	s.awaitCondition(old, 1)
+	s.keelson("datastore", "accept", "--datastore="+s.db.URL())
+	s.ok(await.Value(t, "the start", started))
 	if got := []int64{s.mustPut(old), s.mustPut(witness)}; got[0] <= 5 || got[1] != got[0]+1 {
 		t.Errorf("the revisions are %v", got)
 	}
