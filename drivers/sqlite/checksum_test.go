@@ -128,12 +128,11 @@ func TestDamagedValueStaysSmall(t *testing.T) {
 				t.Error("a scan past the damage returns other entries")
 			}
 
-			// Neither a copy nor the way back makes the value sound.
+			// A copy does not make the value sound.
 			c, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
 			assert.OK(t, err)
 			assert.OK(t, l.Rows(t.Context(), 0, sampleEnd, c.Write), c.Finish(sampleMark, l.Bounds().End), l.Close())
 			wantRows(t, openDamaged(t, c.path), rows)
-			wantDamagedValues(t, Downgrade(t.Context(), Options{Path: path}), 100)
 
 			// A scrub ends the damage.
 			l = openDamaged(t, path)
@@ -278,7 +277,7 @@ func TestFill(t *testing.T) {
 	for _, older := range []bool{false, true} {
 		path, rows := sampleLog(t)
 		if older {
-			assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
+			toSchema2(t, path)
 		} else {
 			runSQL(t, path, "UPDATE log SET value = CAST('value 9;' AS BLOB) WHERE position = 1")
 		}

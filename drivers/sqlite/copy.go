@@ -32,7 +32,6 @@ type Copy struct {
 	file     *os.File // holds the flock
 	conn     *conn
 	inserter inserter
-	version  int64           // of the schema
 	written  *ledger.Builder // the positions of all rows
 
 	last     int64   // the position of the last row written
@@ -47,14 +46,14 @@ type Copy struct {
 // NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. If a file exists at that path, NewCopy treats it as an
 // abandoned copy and removes it, as RemoveCopy does. NewCopy returns ErrLocked if that file is open.
 func NewCopy(path string, opts Options) (*Copy, error) {
-	c, err := newCopy(path, opts, schemaVersion)
+	c, err := newCopy(path, opts)
 	if err != nil {
 		return nil, fmt.Errorf("make a copy at %s: %w", path, classify(err))
 	}
 	return c, nil
 }
 
-func newCopy(path string, opts Options, version int64) (*Copy, error) {
+func newCopy(path string, opts Options) (*Copy, error) {
 	opts.Path = path
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -70,7 +69,7 @@ func newCopy(path string, opts Options, version int64) (*Copy, error) {
 	if err := f.Close(); err != nil {
 		return nil, err
 	}
-	c := &Copy{path: path, version: version, written: new(ledger.Builder)}
+	c := &Copy{path: path, written: new(ledger.Builder)}
 	if c.file, err = lockFile(path, false); err != nil {
 		return nil, err // another copy now owns the path, so do not remove it
 	}
@@ -88,7 +87,7 @@ func (c *Copy) open(opts Options) error {
 	if err := c.conn.exec("PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF"); err != nil {
 		return err
 	}
-	if err := initialise(c.conn, opts, c.version); err != nil {
+	if err := initialise(c.conn, opts); err != nil {
 		return err
 	}
 	return c.inserter.prepare(c.conn)
@@ -164,14 +163,10 @@ func (c *Copy) write(r Row) error {
 		return fmt.Errorf("it does not ascend from %d", c.last)
 	case len(r.Meta) == 0:
 		return errors.New("the row has no meta")
-	case !r.metaSound(), r.Damaged && (!r.Checked || c.version < checkedVersion), !r.Damaged && !r.valueSound():
+	case !r.metaSound(), r.Damaged && !r.Checked, !r.Damaged && !r.valueSound():
 		return badRow(r.Position)
 	}
-	if c.version < checkedVersion {
-		r.Checked = false
-	} else {
-		r.seal()
-	}
+	r.seal()
 	var batch closing
 	if r.Closing != nil {
 		var err error
@@ -276,9 +271,6 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 }
 
 func (c *Copy) writeHead(scrubbed int64, end drivers.End) error {
-	if c.version < checkedVersion {
-		return c.conn.exec("UPDATE head SET scrubbed = ?1 WHERE id = 1", scrubbed)
-	}
 	if err := c.conn.exec("BEGIN"); err != nil {
 		return err
 	}

@@ -72,7 +72,7 @@ func makeLog(path string, o Options) error {
 	if err != nil {
 		return err
 	}
-	if err = initialise(c, o, schemaVersion); err == nil {
+	if err = initialise(c, o); err == nil {
 		// Switch to WAL mode last, so that the application ID is in the database file and not in its WAL.
 		err = c.exec("PRAGMA journal_mode=WAL")
 	}
@@ -80,21 +80,21 @@ func makeLog(path string, o Options) error {
 }
 
 // initialise writes the schema into an empty database.
-func initialise(c *conn, o Options, version int64) error {
+func initialise(c *conn, o Options) error {
 	if err := c.exec(fmt.Sprintf("PRAGMA page_size=%d; PRAGMA auto_vacuum=INCREMENTAL", o.PageSize)); err != nil {
 		return err
 	}
-	return migrate(c, version)
+	return migrate(c)
 }
 
-// removeLeftovers deletes the temporary files that remain after a crash during the creation or a Downgrade of a log. The caller has locked
+// removeLeftovers deletes the temporary files that remain after a crash during the creation of a log. The caller has locked
 // the database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
 // file may be deleted too.
 func removeLeftovers(path string) {
 	dir, prefix := filepath.Dir(path), filepath.Base(path)+tmpInfix
 	entries, _ := os.ReadDir(dir) // if this or a removal fails, the next Open tries again
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), prefix) || e.Name() == filepath.Base(path)+downgradeSuffix {
+		if strings.HasPrefix(e.Name(), prefix) {
 			_ = os.Remove(filepath.Join(dir, e.Name()))
 		}
 	}

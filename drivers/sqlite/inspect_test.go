@@ -17,7 +17,7 @@ func leaveWAL(t *testing.T, path string) *model {
 	t.Helper()
 	g := &model{}
 	made := filepath.Join(t.TempDir(), "log.db")
-	l, err := Open(t.Context(), Options{Path: made, Lazy: true})
+	l, err := Open(t.Context(), Options{Path: made, Lazy: true, PageSize: 1024})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,8 @@ func leaveWAL(t *testing.T, path string) *model {
 	for range 10 {
 		appendTo(func(b []Marked) error { return l.AppendAll(t.Context(), g.end, b) })
 	}
-	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: made, PageSize: 1024}))
+	assert.OK(t, l.Close())
+	toSchema2(t, made)
 	c, err := connect(connOptions{path: made, cache: 1 << 20, vfs: "unix-excl"})
 	if err != nil {
 		t.Fatal(err)

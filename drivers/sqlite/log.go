@@ -179,7 +179,7 @@ func (l *Log) open() error {
 	if err := checkOlder(c); err != nil {
 		return err
 	}
-	if err := migrate(c, schemaVersion); err != nil {
+	if err := migrate(c); err != nil {
 		return err
 	}
 	// Limit the memory that the WAL keeps. When SQLite resets the WAL, it truncates the WAL to at most this size.

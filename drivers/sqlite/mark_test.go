@@ -217,7 +217,8 @@ func schema1(t *testing.T) (path string, want *model) {
 		}
 		want.append(b)
 	}
-	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path}))
+	assert.OK(t, l.Close())
+	toSchema2(t, path)
 	runSQL(t, path, "PRAGMA user_version=1") // no batch has a Mark, so only this number differs from schema 2
 	return path, want
 }

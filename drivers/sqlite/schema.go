@@ -10,7 +10,7 @@ import (
 // applicationID identifies a Keelson database in the file header. It spells "Keel".
 const applicationID = 0x4b65656c
 
-// migrations[n] upgrades user_version n to n+1. A released migration must not change. The way back is Downgrade.
+// migrations[n] upgrades user_version n to n+1. A released migration must not change.
 //
 // The table "log" has one row per entry. The position is the rowid, so there is no separate index. The column "value" comes last, so
 // a scan without values skips that column's overflow pages. The column "batch" has the row's checksums, and in a batch's last row
@@ -61,24 +61,24 @@ const (
 // nextVersions are the numbers for later schemas. No single flipped bit makes one of them from 3 or 4.
 var nextVersions = []uint32{8, 9, 10}
 
-// migrate upgrades a database to the given version, in one transaction. The database must be empty, or must have passed checkSchema.
-func migrate(c *conn, to int64) error {
+// migrate upgrades a database to schemaVersion, in one transaction. The database must be empty, or must have passed checkSchema.
+func migrate(c *conn) error {
 	version, err := c.getInt("PRAGMA user_version")
-	if err != nil || version >= to {
+	if err != nil || version >= schemaVersion {
 		return err
 	}
 	if err := c.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
-	for ; version < to && err == nil; version++ {
+	for ; version < schemaVersion && err == nil; version++ {
 		if err = c.exec(migrations[version]); err == nil && version+1 == checkedVersion {
 			err = takeStock(c)
 		}
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("migration to schema %d: %w", to, err), c.rollback())
+		return errors.Join(fmt.Errorf("migration to schema %d: %w", schemaVersion, err), c.rollback())
 	}
-	if err := c.exec(fmt.Sprintf("PRAGMA application_id=%d; PRAGMA user_version=%d", applicationID, to)); err != nil {
+	if err := c.exec(fmt.Sprintf("PRAGMA application_id=%d; PRAGMA user_version=%d", applicationID, schemaVersion)); err != nil {
 		return err
 	}
 	return c.exec("COMMIT")

@@ -24,7 +24,7 @@ func Swap(path, copyPath string) error {
 	return nil
 }
 
-func swap(path, copyPath string) error {
+func swap(path, copyPath string) (err error) {
 	// Resolve a symbolic link first, because SQLite keeps the journal next to the link's target.
 	o := Options{Path: path}
 	if err := o.followLink(); err != nil {
@@ -39,11 +39,7 @@ func swap(path, copyPath string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(swapLocked(old, path, copyPath), old.Close())
-}
-
-// swapLocked swaps the files. The caller has locked the old one.
-func swapLocked(old *os.File, path, copyPath string) (err error) {
+	defer func() { err = errors.Join(err, old.Close()) }()
 	if err := cmp.Or(samePath(old, path), checkComplete(old, path)); err != nil {
 		return err
 	}

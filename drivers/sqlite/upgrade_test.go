@@ -4,32 +4,25 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-func TestDowngradeAndUpgrade(t *testing.T) {
+// toSchema2 gives a closed log the schema of releases 0.1 and 0.2. Package test/releases opens the files that those have really written.
+func toSchema2(t *testing.T, path string) {
+	t.Helper()
+	runSQL(t, path, `UPDATE log SET batch = CASE WHEN length(batch) > 8 THEN substr(batch, 9) END;
+ALTER TABLE head DROP unchecked; ALTER TABLE head DROP reached; ALTER TABLE head DROP digest; ALTER TABLE head DROP sum;
+DROP TABLE ledger; PRAGMA user_version=2`)
+}
+
+// The ledger protects the old rows at once, and the checksums follow.
+func TestUpgrade(t *testing.T) {
 	path, rows := sampleLog(t)
-	assert.OK(t, os.Chmod(path, 0o640))
-	assert.OK(t, os.WriteFile(path+downgradeSuffix, []byte("of a killed downgrade"), 0o600))
+	toSchema2(t, path)
 	l := openDamaged(t, path)
-	if _, err := os.Stat(path + downgradeSuffix); err == nil {
-		t.Error("Open has left an unfinished downgrade")
-	}
-	if err := Downgrade(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrLocked) {
-		t.Errorf("while the log is open: got %v, want ErrLocked", err)
-	}
-	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path}), Downgrade(t.Context(), Options{Path: path}))
-	files, _ := filepath.Glob(path + "*")
-	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o640 || version(t, path) != 2 || len(files) != 1 {
-		t.Fatalf("got schema %d in the files %q, with %v, %v", version(t, path), files, info.Mode(), err)
-	}
-	// The ledger protects the old rows at once, and the checksums follow.
-	l = openDamaged(t, path)
 	if got := l.Integrity().Unchecked; got != sampleEnd || l.state.Load().has(3, true) || !l.state.Load().has(4, false) {
 		t.Errorf("the rows up to %d are unchecked, or the ledger is wrong", got)
 	}
@@ -47,14 +40,15 @@ func TestDowngradeAndUpgrade(t *testing.T) {
 
 // Each step of adding checksums leaves a whole log, whatever is appended and scrubbed in between. The log hardly grows.
 func TestSealingInSteps(t *testing.T) {
-	l := openLog(t, Options{Lazy: true})
+	l := openLog(t, Options{Lazy: true, PageSize: 1024})
 	path, want := l.Path(), &model{}
 	for range 30 {
 		b := newBatch(100, make([]byte, 400))
 		assert.OK(t, l.Append(t.Context(), want.end, b))
 		want.append(b)
 	}
-	assert.OK(t, l.Close(), Downgrade(t.Context(), Options{Path: path, PageSize: 1024}))
+	assert.OK(t, l.Close())
+	toSchema2(t, path)
 	before, steps := fileSize(t, path), int64(0)
 	for unchecked := want.end.Position; unchecked > 0; steps++ {
 		l = openLog(t, Options{Path: path, Lazy: true})
@@ -74,7 +68,7 @@ func TestSealingInSteps(t *testing.T) {
 // A row that vanishes before it has checksums is noticed, and is not forgotten when the others get theirs.
 func TestSealingHidesNothing(t *testing.T) {
 	path, _ := sampleLog(t)
-	assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
+	toSchema2(t, path)
 	l := openDamaged(t, path)
 	assert.OK(t, l.transact(func(w *writer) error { return w.deleteOne.run(int64(41)) }))
 	if err := l.sealRun(t.Context()); !errors.Is(err, drivers.ErrCorrupt) {
@@ -87,7 +81,7 @@ func TestSealingHidesNothing(t *testing.T) {
 func TestUpgradeRefusesAnImpossibleScrubMark(t *testing.T) {
 	for _, mark := range []int64{-1, sampleEnd, math.MaxInt64} {
 		path, _ := sampleLog(t)
-		assert.OK(t, Downgrade(t.Context(), Options{Path: path}))
+		toSchema2(t, path)
 		runSQL(t, path, fmt.Sprintf("UPDATE head SET scrubbed = %d", mark))
 		l, err := Open(t.Context(), Options{Path: path})
 		if err == nil {

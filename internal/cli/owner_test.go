@@ -108,7 +108,6 @@ func TestRootMaintainsAStoreOfTheService(t *testing.T) {
 	asRoot(t, "check --data-dir "+dir, dir)
 	assert.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft")))
 	asRoot(t, "repair --apply --data-dir "+dir, dir, dir+"/member/raft")
-	asRoot(t, "downgrade --data-dir "+dir, dir)
 
 	dir = serviceDir(t)
 	asRoot(t, "snapshot restore "+own+"/mine.db --data-dir "+dir, dir)

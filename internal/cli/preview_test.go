@@ -139,13 +139,6 @@ func TestPreviewOfStores(t *testing.T) {
 	assert.Equal(t, hashFiles(t, dir), before)
 }
 
-func TestPreviewOfDowngrade(t *testing.T) {
-	dir := store(t, put("a", 2), put("b", 3))
-	before := hashFiles(t, dir)
-	wantPreview(t, nil, "downgrade --data-dir "+dir, "at revision 3")
-	assert.Equal(t, hashFiles(t, dir), before)
-}
-
 func TestPreviewOfBackup(t *testing.T) {
 	env := endpointEnviron(nt.ServeNode(t))
 	dir := filepath.Join(t.TempDir(), "place")

@@ -1,16 +1,13 @@
 package cli
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -142,7 +139,12 @@ func TestQuotasSurvive(t *testing.T) {
 	// No key changes after the quota, and yet the backup must get it.
 	await.Until(t, "the quota in the backup", func() bool {
 		restoredDir := filepath.Join(t.TempDir(), "data")
-		return restoreWith(t, place, "--data-dir", restoredDir).code == 0 && strings.Contains(run(t, nil, "downgrade", "--data-dir", restoredDir).stdout, `"/q/"`)
+		if restoreWith(t, place, "--data-dir", restoredDir).code != 0 {
+			return false
+		}
+		endpoint, end := serveDir(t, restoredDir)
+		defer end()
+		return strings.Contains(run(t, endpointEnviron(endpoint), "quota", "list").stdout, "/q/")
 	})
 	assert.OK(t, stop())
 	mustRun(t, nil, "check --data-dir "+dir, "repair --apply --data-dir "+dir, "backup verify --from "+place,
@@ -163,35 +165,4 @@ func TestQuotasSurvive(t *testing.T) {
 	}
 	wantOutput(t, nil, "migrate --from "+in("db")+" --to snapshot:"+in("etcd.db"), 1, "1 quota by prefix")
 	mustRun(t, nil, "migrate --yes --from "+in("db")+" --to snapshot:"+in("etcd.db"), "migrate --from "+in("etcd.db")+" --to snapshot:"+in("again.db"))
-	wantOutput(t, nil, "downgrade --data-dir "+dir, 0, "drops 1 quota", `"/q/": --keys 1`)
-	endpoint, end := serveDir(t, dir)
-	defer end()
-	wantOutput(t, endpointEnviron(endpoint), "quota list", 0, "no quotas")
-}
-
-// interrupter cancels a command at its first output.
-type interrupter struct {
-	io.Writer
-	cancel context.CancelFunc
-}
-
-func (w interrupter) Write(p []byte) (int, error) {
-	w.cancel()
-	return w.Writer.Write(p)
-}
-
-// The list is the only record of the quotas. If a downgrade dropped them first, an interruption could lose them without a word.
-func TestDowngradeListsQuotasFirst(t *testing.T) {
-	dir := t.TempDir()
-	endpoint, end := serveDir(t, dir)
-	mustRun(t, endpointEnviron(endpoint), "quota set /q/ --keys 1")
-	end()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var out strings.Builder
-	p := command.Program{Args: []string{"downgrade", "--data-dir", dir}, Stdout: interrupter{&out, cancel}, Stderr: io.Discard}
-	if code := Run(ctx, &p); code == 0 || !strings.Contains(out.String(), `"/q/": --keys 1`) {
-		t.Errorf("the interrupted downgrade: got exit code %d and %q", code, &out)
-	}
-	wantOutput(t, nil, "downgrade --data-dir "+dir, 0, `"/q/": --keys 1`)
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/binary"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -40,7 +41,6 @@ func TestCommandsWithRelaxedWrites(t *testing.T) {
 
 	assert.Equal(t, schemaOf(t, dir), 3)
 	assert.Equal(t, schemaOf(t, crashed), 4)
-	says("did not stop cleanly", "downgrade", "--data-dir="+crashed)
 	says("did not stop cleanly", "migrate", "--from="+crashed, "--to=dir:"+filepath.Join(t.TempDir(), "new"))
 	assert.Equal(t, run(t, nil, "check", "--data-dir="+crashed).code, 0)
 
@@ -52,4 +52,21 @@ func TestCommandsWithRelaxedWrites(t *testing.T) {
 	stop()
 	_, err = open("relaxed")
 	assert.Fails(t, err, "belongs to a cluster")
+}
+
+func databaseOf(t *testing.T, dataDir string) (path string, content []byte) {
+	t.Helper()
+	path = filepath.Join(dataDir, "member", "keelson.db")
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path, content
+}
+
+// schemaOf returns SQLite's user_version, from the header of the file.
+func schemaOf(t *testing.T, dataDir string) uint32 {
+	t.Helper()
+	_, content := databaseOf(t, dataDir)
+	return binary.BigEndian.Uint32(content[60:])
 }

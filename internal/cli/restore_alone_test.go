@@ -77,26 +77,6 @@ func TestRestoreAloneUsage(t *testing.T) {
 	expectOutput(t, 2, restore+" --name=b"+peers, "keelson restore --alone")
 }
 
-func TestDowngradeWarnsOfMember(t *testing.T) {
-	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		s, _ := lonePair(t, 0)
-		s.Stop(0)
-		downgrade := "downgrade --dry-run --data-dir=" + s.Dir[0]
-		expectOutput(t, 0, downgrade, "has taken over from n1")
-
-		s.Flags = nil
-		s.Start(0, 1)
-		s.AwaitCluster(0, 1)
-		s.Stop(0, 1)
-		if o := run(t, nil, "downgrade", "--dry-run", "--data-dir="+s.Dir[0]); o.code != 0 || o.stderr != "" {
-			t.Errorf("with two voters: got %+v", o)
-		}
-		assert.OK(t, os.WriteFile(filepath.Join(s.Dir[0], "member", "superseded"), nil, 0o600))
-		expectOutput(t, 0, downgrade, "is superseded")
-	})
-}
-
 func TestMemberOfAnEarlierRestoreDoesNotServe(t *testing.T) {
 	t.Parallel()
 	place, file, s := twoSnapshots(t), filepath.Join(t.TempDir(), "saved.db"), nt.NewSite(t, 2, "--witness="+t.TempDir())

@@ -35,7 +35,6 @@ func TestPastOfStandby(t *testing.T) {
 	runLine(t, 0, "2 keys", "top --endpoints=%s", member.Clients[0])
 	runLine(t, 1, "compact the source instead", "reclaim --up-to=3 --endpoints=%s", member.Clients[0])
 	assert.OK(t, stop())
-	runLine(t, 1, "this store is a standby", "downgrade --data-dir=%s", member.Dir[0])
 
 	// A restored copy is a store of its own.
 	restored := nt.NewMembers(t, 1)
@@ -73,7 +72,6 @@ func TestPastOfStandby(t *testing.T) {
 	assert.OK(t, stop())
 	runLine(t, 0, "", "backup verify --from=%s", place)
 	runLine(t, 0, "sound", "check --data-dir=%s", member.Dir[0])
-	runLine(t, 0, "ready for the older version", "downgrade --data-dir=%s", member.Dir[0])
 	for _, from := range []string{place, snapshot} {
 		restored = nt.NewMembers(t, 1)
 		runLine(t, 0, "3 keys", "restore --from=%s --data-dir=%s", from, restored.Dir[0])

@@ -189,7 +189,7 @@ func testStoreRestore(t *testing.T, flags ...string) {
 	red = h.show("red")
 	h.want(0, "", "backup verify %s %s", red.BackupFlags[0], secretFlag)
 	if onDisk {
-		for _, command := range []string{"check", "repair", "downgrade"} {
+		for _, command := range []string{"check", "repair"} {
 			h.want(1, "keelson store show NAME", "%s --data-dir %s", command, h.dir)
 		}
 		h.want(0, "", "check %s", red.DataFlags[0])

@@ -66,7 +66,6 @@ func table() []group {
 			datacmd.Repair,
 			healthcmd.Reclaim,
 			datacmd.Datastore, datacmd.DatastoreAccept,
-			datacmd.Downgrade,
 		}},
 		{"About", []*command.Command{cmdHelp, servecmd.Version, cmdCompletion}},
 	}

@@ -24,7 +24,7 @@ import (
 //	   effect of its chosen branches. Every quota that covers a key applies. internal/kube/exempt has the only exceptions.
 //	Q3 The check precedes the request's first change. So a refusal has no effect, and never restarts the batch.
 //	Q4 A quota changes neither a revision nor a hash.
-//	Q5 A KindQuota entry is never the last entry of a log. So it can always be scrubbed, as the way back to an older version requires.
+//	Q5 A barrier follows a KindQuota entry, which is thus never the last entry of a log. That is part of the stored format.
 
 // Limits of the quotas of one store.
 const (

@@ -1,12 +1,10 @@
 package flaggroup
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -39,14 +37,6 @@ func CompleteLocation(f *command.Flags, o *config.Options) error {
 		return command.AsUsage(err)
 	}
 	return nil
-}
-
-// CompleteStoppedLocation is CompleteLocation for a command that cannot share a database with running servers.
-func CompleteStoppedLocation(f *command.Flags, o *config.Options) error {
-	if err := RefuseRunning(f); err != nil && !errors.Is(err, local.ErrNoServer) {
-		return err
-	}
-	return CompleteLocation(f, o)
 }
 
 // DefineDestination defines the flags that say where a restore puts a store, and for which member.

@@ -43,7 +43,7 @@ func TestSettingsOfRunningServer(t *testing.T) {
 	m.once("restore --local --dry-run", 0, "1 key")
 	m.once("restore --local --data-dir copy", 0, "1 key")
 	m.once("backup --local", 0, ".age")
-	for _, line := range []string{"check", "repair", "downgrade", "restore", "snapshot restore file"} {
+	for _, line := range []string{"check", "repair", "restore", "snapshot restore file"} {
 		m.once(line+" --local", 1, "needs a stopped server", "--data-dir=/", "/current")
 	}
 	m.once("datastore accept --local", 1, "give --datastore")

@@ -183,9 +183,7 @@ func (s *setup) inspectDatastore(ctx context.Context) (exists bool, record *trus
 			return err
 		}
 		defer log.Close()
-		if _, err := datastore.StandbyEntries(ctx, log); errors.Is(err, datastore.ErrStandby) {
-			isStandby = true
-		} else if err != nil {
+		if isStandby, err = datastore.IsStandby(ctx, log); err != nil {
 			return err
 		}
 		text, err := datastore.LoadTrust(ctx, log)

@@ -147,7 +147,6 @@ func TestLocalFindsTheFilesOfAStoppedService(t *testing.T) {
 	for _, name := range []string{"check", "repair"} {
 		a.run(name, "--local").want(t, 0, "1 key")
 	}
-	a.run("downgrade", "--local", "--dry-run").want(t, 0, "This would convert")
 }
 
 func TestStatusSeesTheUnit(t *testing.T) {

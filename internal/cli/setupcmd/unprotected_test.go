@@ -75,7 +75,6 @@ func TestServerRefusesToDropClientCertificates(t *testing.T) {
 		m.unchanged(run).want(t, 1, "without client certificates", pki, "ETCD_CONFIG_FILE")
 	}
 
-	m.run("downgrade", "--data-dir", data).want(t, 0, "warning", pki, "by hand")
 	start(data, "https", cert, key, ca).want(t, 0, readyLine)
 
 	// A server on Postgres, or one that has lost its data, would begin an empty store there.

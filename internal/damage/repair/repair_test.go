@@ -2,6 +2,7 @@ package repair
 
 import (
 	"bytes"
+	"database/sql"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -56,7 +57,10 @@ func TestRaftLogOfStoppedServer(t *testing.T) {
 			s.edit(s.segment(), func(b []byte) []byte { clear(b[:4096]); return b })
 		}, false},
 		"without checksums": {func(s *store) {
-			assert.OK(s.T, sqlite.Downgrade(s.Context(), sqlite.Options{Path: s.database()}))
+			db := must(sql.Open("sqlite3", s.database()))
+			must(db.Exec(`UPDATE log SET batch = CASE WHEN length(batch) > 8 THEN substr(batch, 9) END; DROP TABLE ledger; PRAGMA user_version=2;
+ALTER TABLE head DROP unchecked; ALTER TABLE head DROP reached; ALTER TABLE head DROP digest; ALTER TABLE head DROP sum`))
+			assert.OK(s.T, db.Close())
 			s.ruin(s.segment(), "value-two")
 		}, false},
 		"lost": {func(s *store) { assert.OK(s.T, os.RemoveAll(s.raftDir())) }, true},

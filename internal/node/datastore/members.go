@@ -3,6 +3,7 @@ package datastore
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -11,7 +12,7 @@ import (
 
 // LoadMembers returns an index with only the members of a log.
 func LoadMembers(ctx context.Context, log drivers.Log) (*mvcc.Index, error) {
-	ix, _, err := loadKinds(ctx, log, mvcc.KindMember, mvcc.KindJoined)
+	ix, err := loadKinds(ctx, log, mvcc.KindMember, mvcc.KindJoined)
 	if err != nil {
 		return nil, fmt.Errorf("read who the members are: %w", err)
 	}
@@ -20,11 +21,37 @@ func LoadMembers(ctx context.Context, log drivers.Log) (*mvcc.Index, error) {
 
 // LoadTrust returns the record of the machines and certificates in a log, as mvcc.Index.Trust does.
 func LoadTrust(ctx context.Context, log drivers.Log) (string, error) {
-	ix, _, err := loadKinds(ctx, log, mvcc.KindBarrier)
+	ix, err := loadKinds(ctx, log, mvcc.KindBarrier)
 	if err != nil {
 		return "", fmt.Errorf("read the record of the certificates: %w", err)
 	}
 	return ix.Trust(), nil
+}
+
+// IsStandby reports whether the store in a log is a standby.
+func IsStandby(ctx context.Context, log drivers.Log) (bool, error) {
+	ix, err := loadKinds(ctx, log, mvcc.KindStandby, mvcc.KindBarrier)
+	if err != nil {
+		return false, fmt.Errorf("read the record of the standby: %w", err)
+	}
+	return ix.Standby().Active(), nil
+}
+
+// loadKinds returns an index with only the entries of the given kinds. After an error it is incomplete.
+func loadKinds(ctx context.Context, log drivers.Log, kinds ...uint8) (*mvcc.Index, error) {
+	b := mvcc.NewIndex().Edit(false)
+	err := log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
+		for i, e := range entries {
+			if !slices.Contains(kinds, e.Kind) {
+				continue
+			}
+			if err := b.Load(entries[i : i+1]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return b.Index(drivers.End{}), err
 }
 
 // Absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
@@ -42,23 +69,4 @@ func Absent(log *raft.Log, ix *mvcc.Index) (ids []uint64) {
 		return nil
 	}
 	return ids
-}
-
-// AbsentPartners returns the names of the other members that are Absent. A log without Raft has none.
-func AbsentPartners(ctx context.Context, log Log) (names []string, _ error) {
-	member, ok := log.(*raft.Log)
-	if !ok {
-		return nil, nil
-	}
-	ix, err := LoadMembers(ctx, member)
-	if err != nil {
-		return nil, err
-	}
-	self, _ := member.Identity()
-	for _, id := range Absent(member, ix) {
-		if id != self.Member {
-			names = append(names, ix.MemberByID(id).Name)
-		}
-	}
-	return names, nil
 }

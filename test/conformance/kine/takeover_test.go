@@ -110,21 +110,6 @@ func thereAndBack(t *testing.T, d kinetest.Database, endpoint string) {
 	}
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 
-	// After a downgrade kine can read, but not write. The next start of Keelson seals the table again.
-	store := "--datastore=" + d.URL
-	if d.File != "" {
-		store = "--data-dir=" + d.File + ".keelson"
-	}
-	spawn(t, launch.Binary(t, "keelson"), "downgrade", store).exits(0, "ready for the older version")
-	kine = spawn(t, launch.Binary(t, "kine"), args...)
-	_, err = kine.client().Put(await.Context(t), "/blocked", "v")
-	assert.Fails(t, err, "keelson kine release")
-	keelson = spawn(t, link(t), args...)
-	keelson.await(ready)
-	_, err = kine.client().Get(await.Context(t), "/r/last")
-	assert.Fails(t, err, "column")
-	kine.signal(syscall.SIGKILL)
-	keelson.signal(syscall.SIGTERM).exits(0, "")
 	release := spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0])
 
 	// The table has Keelson's writes, and no history.

@@ -57,7 +57,7 @@
 // the program could read a range before it is filled, and then read later frames. The copy would have a hole, which is an error (W7).
 //
 // W13. Only the last segment has a stop note (stop.go), and only while the log is closed. The note lies after the last frame. Open
-// durably cuts off those bytes before a new segment is made, in every Keelson version. So no crash and no downgrade leaves a note in an
+// durably cuts off those bytes before a new segment is made, in every Keelson version. So no crash leaves a note in an
 // earlier segment. Such a note proves that an old file was put among newer ones.
 //
 // W14. Open refuses the end of the log only if no crash can have left it (end.go). An invalid frame is damaged in four cases:

@@ -72,7 +72,7 @@ type Marks struct {
 }
 
 // ErrLaterFormat means that a later release has written the file.
-var ErrLaterFormat = errors.New("a later release of Keelson has written the file: start that release, or run its keelson downgrade")
+var ErrLaterFormat = errors.New("a later release of Keelson has written the file: start that release")
 
 // OpenKept is like OpenFile, for a caller that updates the file again and again. Its one connection stays open, because the last
 // connection that closes locks the file, and a backup tool without a busy timeout would then fail.
@@ -241,17 +241,6 @@ func (d *DB) Space(ctx context.Context) (used, free int64, err error) {
 // Disown makes an open file count as one that kine has written. A takeover then reads its rows as they are, whatever their checksum is.
 func (d *DB) Disown(ctx context.Context) error {
 	return d.transactAndCheckpoint(ctx, `UPDATE keelson_file SET top = 0`)
-}
-
-// Retire turns an open file into one that releases up to 0.5 take for their own: it is blocked, in the phase Owned, without side tables.
-func (d *DB) Retire(ctx context.Context) error {
-	statements := append(dropSideTables(), `DROP TABLE IF EXISTS keelson_file`)
-	if s, err := d.Status(ctx); err != nil {
-		return err
-	} else if s.Phase == Free {
-		statements = append(append(statements, blockSQL(SQLite)...), fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
-	}
-	return d.transactAndCheckpoint(ctx, statements...)
 }
 
 func dropSideTables() []string {

@@ -3,11 +3,8 @@ package kinetable
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // A "seal" keeps kine from starting and from reading. It renames the column "name", which each of kine's reads of keys needs. It changes
@@ -67,29 +64,6 @@ func (d *DB) Unseal(ctx context.Context) error {
 		return err
 	}
 	return d.transactAndCheckpoint(ctx, unsealSQL(d.dialect)...)
-}
-
-// UnsealSchema undoes Seal in one of the SealedSchemas.
-func (d *DB) UnsealSchema(ctx context.Context, schema string) error {
-	return d.transact(ctx, append([]string{`SET LOCAL search_path = ` + pgclient.Quote(schema)}, unsealSQL(Postgres)...)...)
-}
-
-// SealedSchemas lists the Postgres schemas that have a sealed table, whatever the search path is.
-func (d *DB) SealedSchemas(ctx context.Context) (schemas []string, err error) {
-	rows, err := d.db.QueryContext(ctx, `SELECT nspname FROM `+kineRelations+`
-		AND (EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = $1) OR `+isSealView+`)`, sealedName)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	for rows.Next() {
-		var schema string
-		if err := rows.Scan(&schema); err != nil {
-			return nil, err
-		}
-		schemas = append(schemas, schema)
-	}
-	return schemas, rows.Err()
 }
 
 // querier is a *sql.Tx or a *sql.DB.

@@ -1,5 +1,5 @@
 // Package statefile decides what kine's SQLite file means for the store beside it. [Decide] is the one place for that question: a start,
-// each update of the file, and the commands accept, drop and downgrade all act on its answer. The package has no I/O and no clock.
+// each update of the file, and the commands accept and drop all act on its answer. The package has no I/O and no clock.
 //
 // # Stamps
 //

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 )
 
-// This file has the commands accept, release, drop and downgrade for kine's SQLite file.
+// This file has the commands accept, release and drop for kine's SQLite file.
 
 // acceptFile makes the store win over whatever is in the place of the file.
 func (s *tableAndStore) acceptFile(ctx context.Context) error {
@@ -133,33 +133,6 @@ func (s *tableAndStore) turnOff(ctx context.Context, why kinetable.Off, revision
 		return err
 	}
 	return s.table.Drop(ctx)
-}
-
-// downgradeFile leaves the file and the store as a takeover by an earlier release does.
-func (s *tableAndStore) downgradeFile(ctx context.Context) error {
-	d, err := s.checkServed(ctx)
-	if err != nil {
-		return err
-	}
-	if d.Action == statefile.Replace || s.facts.File == statefile.Missing {
-		if err := s.replaceFile(ctx); err != nil {
-			return err
-		}
-	}
-	if err := s.forget(); err != nil {
-		return err
-	}
-	if s.facts.File == statefile.Kept {
-		if _, err := s.openForKine(ctx); err != nil {
-			return err
-		}
-	}
-	if s.marks.ID != 0 {
-		if err := s.table.Retire(ctx); err != nil {
-			return err
-		}
-	}
-	return s.table.Unseal(ctx)
 }
 
 // ExplainStart adds to the error of a server's start what kine's file offers now.

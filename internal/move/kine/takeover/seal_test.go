@@ -4,7 +4,6 @@ import (
 	"log/slog"
 	"testing"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -23,13 +22,10 @@ func wantSealed(t *testing.T, d kinetest.Database, want bool) {
 	d.Query(t, `SELECT COALESCE(MAX(id), 0) FROM kine`)
 }
 
-func unseal(t *testing.T, d kinetest.Database, store string) {
+// unseal leaves the table as releases before 0.5 do: it only refuses writes.
+func unseal(t *testing.T, d kinetest.Database) {
 	t.Helper()
-	if d.File == "" {
-		assert.OK(t, UnsealInDatabase(t.Context(), postgres.Options{URL: d.URL, Name: store}))
-	} else {
-		assert.OK(t, UnsealBeside(t.Context(), store+"/", options(d).Logger))
-	}
+	at(t, d, func(s *tableAndStore) error { return s.table.Unseal(t.Context()) })
 }
 
 func TestKineCannotRead(t *testing.T) {
@@ -37,8 +33,7 @@ func TestKineCannotRead(t *testing.T) {
 	kinetest.Each(t, func(t *testing.T, d kinetest.Database) {
 		wantSealed(t, takenOver(t, d), true)
 
-		// A downgrade leaves the table as an earlier release does.
-		unseal(t, d, run(t, d))
+		unseal(t, d)
 		wantSealed(t, d, false)
 		_, err := d.Try(t, insert)
 		assert.Fails(t, err, "keelson kine release")
@@ -68,7 +63,7 @@ func TestSealInPostgres(t *testing.T) {
 	public := takenOver(t, kinetest.Database{URL: pg.Run(t, pg.Options{}).URL("postgres")})
 	public.Query(t, "CREATE SCHEMA a")
 	d := takenOver(t, kinetest.Database{URL: public.URL + "&search_path=a"})
-	unseal(t, public, "keelson_a")
+	unseal(t, d)
 	wantSealed(t, d, false)
 	wantSealed(t, public, true)
 

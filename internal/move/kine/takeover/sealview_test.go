@@ -51,17 +51,17 @@ func TestCopyFailsUntilRelease(t *testing.T) {
 	assert.Equal(t, after, rows)
 }
 
-// A start completes each seal that an earlier release can leave, and a downgrade removes it.
+// A start completes each seal that an earlier release can leave, and Unseal removes it.
 func TestSealIsCompleted(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	d := filledInPostgres(t)
 	relations := d.Query(t, relationsOfKine)
-	store := run(t, d)
+	run(t, d)
 	for name, leave := range map[string]func(){
-		"0.2 to 0.4 only block": func() { unseal(t, d, store) },
+		"0.2 to 0.4 only block": func() { unseal(t, d) },
 		"0.5 renames the column": func() {
-			unseal(t, d, store)
+			unseal(t, d)
 			d.Query(t, sealOf05)
 		},
 		"the downgrade of 0.5 renames the view's column": func() { d.Query(t, "ALTER TABLE kine RENAME COLUMN name_sealed_by_keelson_v1 TO name") },
@@ -74,7 +74,7 @@ func TestSealIsCompleted(t *testing.T) {
 		wantOrigin(t, d, kinetable.Noted)
 
 		leave()
-		unseal(t, d, store)
+		unseal(t, d)
 		assert.Equal(t, d.Query(t, relationsOfKine), relations)
 		wantSealed(t, d, false)
 		wantOrigin(t, d, kinetable.Noted)
@@ -87,7 +87,7 @@ func TestSealKeepsTheVerdictOfTheNote(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	d := filledInPostgres(t)
-	store := run(t, d)
+	run(t, d)
 	for _, c := range []struct {
 		change string
 		want   kinetable.Origin
@@ -96,7 +96,7 @@ func TestSealKeepsTheVerdictOfTheNote(t *testing.T) {
 		{"UPDATE keelson_note_v1 SET kine_oid = 'kine'::regclass", kinetable.Unnoted},
 	} {
 		d.Query(t, c.change)
-		unseal(t, d, store)
+		unseal(t, d)
 		wantOrigin(t, d, c.want)
 		at(t, d, func(s *tableAndStore) error { return s.table.Seal(t.Context()) })
 		wantOrigin(t, d, c.want)

@@ -303,7 +303,6 @@ func TestCommandsKeepANewerFile(t *testing.T) {
 	t.Parallel()
 	d, _ := history(t, false)
 	inDir(t, d, "rm -r state.db.keelson; mv old.keelson state.db.keelson")
-	assert.Fails(t, UnsealBeside(t.Context(), d.File+Suffix, options(d).Logger), "has writes that the store lacks")
 	assert.Fails(t, Drop(t.Context(), options(d)), "has writes that the store lacks")
 }
 
@@ -358,17 +357,4 @@ func TestResetContinuesTheLineage(t *testing.T) {
 	before.stop()
 	inDir(t, d, "rm state.db")
 	assert.Equal(t, lineage.Compare(before.store.Index().Lineage(), serve(t, d).store.Index().Lineage()), lineage.Behind)
-}
-
-func TestDowngradeAndBack(t *testing.T) {
-	t.Parallel()
-	for _, killed := range []bool{false, true} {
-		d, _ := history(t, killed)
-		unseal(t, d, d.File+Suffix)
-		assert.Equal(t, d.Query(t, "SELECT phase, revision = (SELECT MAX(id) FROM kine) FROM keelson_takeover"), "2|1")
-		assert.Equal(t, d.Query(t, "SELECT name FROM kine WHERE id > 1 AND deleted = 0"), "/a|/b")
-		s := serve(t, d)
-		assert.Equal(t, s.keys(), "/a /b")
-		assert.Equal(t, s.store.Index().Compact, -1)
-	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // This file changes kine's file and the store's record, in the order that rule SF1 of package statefile needs.
@@ -79,14 +78,6 @@ func (s *tableAndStore) disownFile() error {
 	}
 	s.record.File.Inode = 0
 	return s.record.write(s.dataDir())
-}
-
-// forget makes the store one that knows nothing of kine's file.
-func (s *tableAndStore) forget() error {
-	if err := s.removeNote(); err != nil {
-		return err
-	}
-	return datadir.Remove(s.recordPath())
 }
 
 // writeAgain is replaceFile for a start or a running server, with a warning.
