@@ -30,12 +30,12 @@ const (
 	//   - $7, $8, $9: the entries.
 	//   - $10: the expected fence, a counter in the head row that rejects delayed writes (rule PG3).
 	//   - $11: the entries' checksums.
-	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value{, sums})
-SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value{, e.sums}
+	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value, sums)
+SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value, e.sums
 FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[]), unnest($11::bigint[])) WITH ORDINALITY AS e (kind, meta, value, sums, n)
 WHERE coalesce((SELECT max(position) FROM {schema}.log), 0) = $1
 AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS NOT DISTINCT FROM $2))
-AND EXISTS (SELECT FROM {head} WHERE h.id = 1 AND fence = $10)`
+AND EXISTS (SELECT FROM ` + headTable + ` WHERE h.id = 1 AND fence = $10)`
 )
 
 // These limits keep each INSERT small, so that it reaches the database quickly even on a slow network. If an INSERT took longer than
@@ -155,7 +155,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx, c)()
 	takeWarning(c)
-	first := append([]statement{{sql: beginSQL}, {sql: a.log.sql.Load().lock}}, a.part(0, fence)...)
+	first := append([]statement{{sql: beginSQL}, {sql: a.log.sql.lock}}, a.part(0, fence)...)
 	touched, err := pipeline(ctx, c, first, func(i int, row [][]byte) error {
 		if i == 1 {
 			cols := columns{row: row}
@@ -211,7 +211,7 @@ func (a *appender) insert(i int, fence int64) statement {
 		closing, closingBytes = int64(len(a.parts[i])), closingOf(a.batch)
 	}
 	e := entryParams(a.parts[i])
-	return statement{a.log.sql.Load().insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
+	return statement{a.log.sql.insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
 		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence), sumsParam(base, a.parts[i], closingBytes)}}
 }
 
@@ -334,7 +334,7 @@ func (t *turn) begin(ctx context.Context) error {
 	l.setUpSession(ctx, t.conn)
 	defer l.watchLockHolder(ctx, pc)()
 	q := l.newHeadQuery(true)
-	lock := []statement{{sql: beginSQL}, {sql: l.sql.Load().lock}}
+	lock := []statement{{sql: beginSQL}, {sql: l.sql.lock}}
 	if l.db != nil {
 		lock = append(lock, statement{sql: patientSQL}) // the append in a turn is not tried again in another lane
 	}

@@ -178,21 +178,16 @@ type retrier struct {
 	log   *Log
 	begun time.Time
 	wait  time.Duration
-	sql   *statements // the log's statements before the last attempt
-	lane  lane        // the lane for the next attempt
+	lane  lane // the lane for the next attempt
 }
 
 func (l *Log) newRetrier(in lane) *retrier {
-	return &retrier{log: l, begun: time.Now(), wait: firstWait, sql: l.sql.Load(), lane: in}
+	return &retrier{log: l, begun: time.Now(), wait: firstWait, lane: in}
 }
 
 // again reports whether the call should be retried after err. If so, the method waits before returning.
 func (t *retrier) again(ctx context.Context, err error) bool {
 	l := t.log
-	if l.outgrown(t.sql, err) {
-		t.sql = l.sql.Load()
-		return true
-	}
 	// A write to a read-only primary fails at once. That is no outage, and reads may be waiting behind it.
 	if ctx.Err() != nil || !isTransient(err) || code(err) == codeReadOnlyTransaction && l.readOnlyAt.Load() != nil {
 		return false

@@ -25,11 +25,12 @@
 // are private: no pooler shares them. Only then does the driver use LISTEN and prepared statements.
 // A statement's name is derived from its SQL text, so one name always means the same statement.
 //
-// PG7. In schema 2, every row above the head row's position "unchecked" has checksums, and the head row has a checksum of its own. In
-// schema 1 any row may lack checksums, and the ledger is not used. In both schemas, a checksum that exists is checked.
+// PG7. Every row above the head row's position "unchecked" has checksums, and the head row has a checksum of its own. A checksum that
+// exists is always checked.
 //
-// PG8. Older servers write no checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their
-// statements. This does not depend on the list of servers.
+// PG8. An open log has schema 2. Open migrates schema 1 in one transaction, or fails and changes nothing. Releases 0.1 and 0.2 write no
+// checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their statements. This does not
+// depend on the list of servers.
 //
 // PG15. The appends that are in flight use one session, and each is a transaction under the rules PG1 to PG4. Their responses are read in
 // order. After a response that was not read to its end, the connection is closed, and all later outcomes are unknown.

@@ -20,7 +20,7 @@ const (
 	laneWrites             // appends, turns and scrubs
 	laneWaits              // writes that have met a lock
 	laneLoads              // Open and Load
-	laneChores             // defragmentation, checks, upgrades, and logs that are open for inspection
+	laneChores             // defragmentation, checks, the backfill, and logs that are open for inspection
 	laneClaims             // the transactions that reserve the names of drafts
 	laneCount
 )

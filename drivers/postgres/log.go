@@ -35,7 +35,7 @@ type Log struct {
 	quoted string // the schema's name, quoted for SQL
 	// onPanic is the handler of the context that was passed to Open, or nil.
 	onPanic func(error)
-	sql     atomic.Pointer[statements]
+	sql     *statements
 	// self identifies this process in notifications.
 	self drivers.BatchID
 
@@ -92,11 +92,11 @@ type Log struct {
 	closing   sync.RWMutex   // keeps new calls from racing with Close
 }
 
-// Open opens the log named by Options.Name, and creates it if needed. Open starts only the pool's goroutines: call Run for the
-// background work.
+// Open opens the log named by Options.Name, and creates or migrates it if needed. Open starts only the pool's goroutines: call Run for
+// the background work.
 //
-// Errors: drivers.ErrReadOnly (a standby, missing privileges), ErrForeign, ErrNewer, ErrCorrupt, or a connection error. No
-// error contains a password.
+// Errors: drivers.ErrReadOnly (a standby, missing privileges), ErrForeign, ErrNewer, ErrCorrupt, ErrLocked (servers run on schema 1),
+// or a connection error. No error contains a password.
 func Open(ctx context.Context, opts Options) (*Log, error) {
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -128,8 +128,8 @@ func newLog(opts Options) *Log {
 	} else {
 		l.share(opts.Database)
 	}
-	l.sql.Store(l.newStatements(withoutSums))
-	l.head.Store(&head{version: 1})
+	l.sql = l.newStatements()
+	l.head.Store(new(head))
 	_, _ = rand.Read(l.self[:]) // never fails
 	return l
 }

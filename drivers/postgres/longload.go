@@ -24,7 +24,7 @@ func (s *slice) readAsOf(ctx context.Context, c *pgconn.PgConn, l *Log, then *vi
 		}
 		now := s.view
 		overtaken := fmt.Errorf("%w: the log was compacted while it was read for more than %v: try again", drivers.ErrScrubbed, l.opts.snapshotTime)
-		if now.version != then.version || !now.ledger.Has(then.last.Position) {
+		if !now.ledger.Has(then.last.Position) {
 			return overtaken
 		}
 		for at := s.opts.After; at < min(s.next, max(now.mark, then.mark)); at = then.ledger.Next(at) {

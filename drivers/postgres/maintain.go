@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -22,20 +23,18 @@ const (
 	backfillAgain = time.Hour
 )
 
-// maintain extends the tables, adds missing checksums, and notes the log's end in the head row, until ctx ends.
+// maintain adds missing checksums, and notes the log's end in the head row, until ctx ends.
 func (l *Log) maintain(ctx context.Context) {
 	var resume time.Time
-	for noted, tried := time.Now(), time.Now(); ctx.Err() == nil; wait.Sleep(ctx, l.opts.settle/8) {
-		switch {
-		case !l.sql.Load().sums && time.Since(tried) >= l.opts.settle:
-			tried = time.Now()
-			l.upgradeFailed(ctx, l.housekeep(ctx, l.extend))
-		case l.head.Load().unchecked > 0 && time.Now().After(resume):
+	for noted := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, l.opts.maintainEvery) {
+		if l.head.Load().unchecked > 0 && time.Now().After(resume) {
 			err := l.backfill(ctx)
 			if _, damaged := errors.AsType[*drivers.DamagedValues](err); damaged {
 				resume = time.Now().Add(backfillAgain)
 			}
-			l.upgradeFailed(ctx, err)
+			if err != nil && l.usable(ctx) == nil && l.warningDue("backfill", err.Error()) {
+				l.logger.Warn("the log's checksums cannot be added, trying again later", "schema", l.opts.Name, "error", err)
+			}
 		}
 		if time.Since(noted) >= noteEvery {
 			noted = time.Now()
@@ -47,6 +46,24 @@ func (l *Log) maintain(ctx context.Context) {
 	l.noteEnd(last)
 }
 
+// housekeep runs fn once, on a connection.
+func (l *Log) housekeep(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
+	return l.once(ctx, laneChores, fn)
+}
+
+// once is like housekeep, in the given lane.
+func (l *Log) once(ctx context.Context, in lane, fn func(context.Context, *pgconn.PgConn) error) error {
+	if err := l.begin(ctx); err != nil {
+		return err
+	}
+	defer l.end()
+	c, err := l.acquire(ctx, in)
+	if err != nil {
+		return err
+	}
+	return l.withConn(ctx, c, fn)
+}
+
 // replaceHeadSQL replaces the head row $1 with $2, if the log has the position that $2 says it has reached.
 var replaceHeadSQL = "UPDATE {schema}.head SET " + setHeadSQL("$2") + " WHERE ARRAY[" + stateColumns + "] = $1" +
 	" AND ($2)[5] <= (SELECT max(position) FROM {schema}.log)"
@@ -54,7 +71,7 @@ var replaceHeadSQL = "UPDATE {schema}.head SET " + setHeadSQL("$2") + " WHERE AR
 // noteEnd records the log's end in the head row, so that the loss of the last rows is noticed even while no server runs. It ignores
 // errors, because the older note stays true.
 func (l *Log) noteEnd(ctx context.Context) {
-	if h := l.head.Load(); h.version == 1 || max(h.reached, l.tenancy.noted.Load()) >= l.cache.position() {
+	if max(l.head.Load().reached, l.tenancy.noted.Load()) >= l.cache.position() {
 		return
 	}
 	_ = l.once(ctx, laneWrites, func(answer context.Context, c *pgconn.PgConn) error {
@@ -62,7 +79,7 @@ func (l *Log) noteEnd(ctx context.Context) {
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		v, err := l.readView(answer, c, &viewQuery{above: nowhere})
-		if err != nil || v.version == 1 {
+		if err != nil {
 			return err
 		}
 		if v.reached == v.last.Position {
@@ -118,7 +135,7 @@ func (l *Log) backfill(ctx context.Context) error {
 		began := time.Now()
 		switch err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); {
 		case errors.Is(err, errLater), code(err) == codeLockNotAvailable:
-			wait.Sleep(ctx, l.opts.settle/8) // stay in the loop, which counts the dead rows
+			wait.Sleep(ctx, l.opts.maintainEvery) // stay in the loop, which counts the dead rows
 			continue
 		case err != nil:
 			return err
@@ -149,8 +166,21 @@ type backfillStep struct {
 	next       int64
 }
 
+// errLater means that another server is in a step of the backfill.
+var errLater = fmt.Errorf("%w: the log is busy", errRefused)
+
+// beginBackfill begins the transaction of a step. Appends queue up behind a step that waits for a lock, so that wait is short.
+func (l *Log) beginBackfill(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, fmt.Sprintf("%s; %s; SET LOCAL lock_timeout = '250ms'; SELECT pg_try_advisory_xact_lock(%d, hashtext(%s))::text",
+		beginSQL, tuneSQL, upgradeLock, quoteLiteral(l.opts.Name)))
+	if err == nil && row[0] != "true" {
+		err = errLater
+	}
+	return err
+}
+
 func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error {
-	if err := l.beginUpgrade(ctx, c); err != nil {
+	if err := l.beginBackfill(ctx, c); err != nil {
 		return err
 	}
 	v, err := l.readView(ctx, c, &viewQuery{above: nowhere})
@@ -190,7 +220,7 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 	// Lock the head row before the other rows, as a scrub does. If it has changed, the next step finds these rows checked.
 	touched, err := pipeline(ctx, c, []statement{
 		{sql: asyncCommitSQL},
-		{sql: l.sql.Load().lock},
+		{sql: l.sql.lock},
 		{l.q(addSumsSQL), []param{int8ArrayParam(positions), int8ArrayParam(sums)}},
 		{l.q(replaceHeadSQL), []param{v.param(), next.sealed().param()}},
 		{sql: commitSQL},
@@ -210,7 +240,7 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 // returns only that row, and readable is false.
 func (l *Log) readUnchecked(ctx context.Context, c *pgconn.PgConn, upTo int64) (rows []row, readable bool, err error) {
 	read := func(sql string, most int64) error {
-		s := statement{l.q(withSums.Replace(sql)), []param{int8Param(upTo), int8Param(most), int8Param(sliceBytes)}}
+		s := statement{l.q(sql), []param{int8Param(upTo), int8Param(most), int8Param(sliceBytes)}}
 		return query(ctx, c, s, func(values [][]byte) error {
 			rows = append(rows, decodeRow(values))
 			return nil

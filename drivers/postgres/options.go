@@ -12,7 +12,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
@@ -75,8 +74,8 @@ type Options struct {
 
 	// dial replaces the default dialer in tests.
 	dial pgconn.DialFunc
-	// settle is how long all servers must have supported schema 2 before Upgrade switches to it. Tests shorten it.
-	settle time.Duration
+	// maintainEvery is how often Run looks for rows without checksums. Tests shorten it.
+	maintainEvery time.Duration
 	// snapshotTime is how long a Load in a Database keeps its snapshot. Tests shorten it.
 	snapshotTime time.Duration
 }
@@ -98,7 +97,7 @@ func (o Options) withDefaults() Options {
 	o.Answer = cmp.Or(o.Answer, 15*time.Second)
 	o.PollListening = cmp.Or(o.PollListening, time.Second)
 	o.PollAlone = cmp.Or(o.PollAlone, 50*time.Millisecond)
-	o.settle = cmp.Or(o.settle, drivers.PresenceTTL)
+	o.maintainEvery = cmp.Or(o.maintainEvery, 2*time.Second)
 	o.snapshotTime = cmp.Or(o.snapshotTime, 30*time.Second)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o

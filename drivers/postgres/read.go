@@ -219,7 +219,7 @@ func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) (err error) 
 	if s.opts.Values {
 		v, rows, err = l.readSlice(ctx, c, &q, s.opts.After)
 	} else {
-		q.statements = []statement{{l.sql.Load().metas, []param{int8Param(s.opts.After), int8Param(upTo), int8Param(most)}}}
+		q.statements = []statement{{l.sql.metas, []param{int8Param(s.opts.After), int8Param(upTo), int8Param(most)}}}
 		q.rows = func(_ int, values [][]byte) error {
 			rows = append(rows, decodeRow(values))
 			return nil
@@ -256,7 +256,7 @@ func (s *slice) accept(l *Log, v *view, rows []row) error {
 		switch {
 		case r.Position <= last:
 			return l.corrupt("log", "its index returns position %d after %d", r.Position, last)
-		case !v.lists(r.Position):
+		case !v.ledger.Has(r.Position):
 			if s.report != nil {
 				s.report(fmt.Sprintf("table %s.log: the row at position %d was scrubbed, but exists: delete it", l.opts.Name, r.Position))
 			}
@@ -332,11 +332,9 @@ func (l *Log) load(ctx context.Context, s slice, fn func([]drivers.Entry) error)
 		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 	}
 	defer f.close()
-	if v.version > 1 {
-		s.ledger = v.ledger
-		if l.db != nil && l.frozen == nil {
-			defer time.AfterFunc(l.opts.snapshotTime, f.close).Stop()
-		}
+	s.ledger = v.ledger
+	if l.db != nil && l.frozen == nil {
+		defer time.AfterFunc(l.opts.snapshotTime, f.close).Stop()
 	}
 	for s.opts.UpTo = v.last.Position; s.opts.After < s.opts.UpTo; s.opts.After = s.next {
 		err := f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return s.read(ctx, c, l) })
@@ -355,31 +353,24 @@ func (l *Log) load(ctx context.Context, s slice, fn func([]drivers.Entry) error)
 	return v.bounds(), nil
 }
 
-// beginLoad begins a snapshot, and reads its view with the whole ledger. The caller must close the snapshot.
+// beginLoad begins a snapshot, and reads its view with the whole ledger. On success the caller must close the snapshot.
 func (l *Log) beginLoad(ctx context.Context) (f *snapshotTx, v *view, err error) {
 	defer func() { // also after a panic, because other logs may need the connection
 		if f != nil && v == nil {
 			f.close()
 		}
 	}()
-	for {
-		sql := l.sql.Load()
-		if f, err = l.snapshot(ctx, laneLoads); err != nil {
-			return nil, nil, err
-		}
-		if err = l.readTimeline(ctx, f); err == nil {
-			err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) (err error) {
-				v, err = l.readView(ctx, c, &viewQuery{above: everywhere})
-				return err
-			})
-		}
-		if err == nil {
-			return f, v, nil
-		}
-		if f.close(); !l.outgrown(sql, err) {
-			return nil, nil, err
-		}
+	if f, err = l.snapshot(ctx, laneLoads); err != nil {
+		return nil, nil, err
 	}
+	if err := l.readTimeline(ctx, f); err != nil {
+		return f, nil, err
+	}
+	err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) (err error) {
+		v, err = l.readView(ctx, c, &viewQuery{above: everywhere})
+		return err
+	})
+	return f, v, err
 }
 
 // Size implements drivers.Sizer. inUse is estimated from Postgres' counts of live and dead rows. These counts do not show the space

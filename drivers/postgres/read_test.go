@@ -44,20 +44,12 @@ func (c counted) Read(b []byte) (int, error) {
 func TestScanOfHoles(t *testing.T) {
 	slow.Test(t)
 	o := oldPlace(t)
-	first, err := Open(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer first.Close()
 	// Insert rows at 1 and 2, then 50,000 rows from 10 million on, and one row at 60 million.
 	const dense, rows, last = 10_000_000, 50_000, 60_000_000
-	_, err = sharedServer(t).Query(t.Context(), first.q(`INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
+	sql(t, o, `INSERT INTO {s}.log (position, kind, batch, written, server, meta, value)
 SELECT p, 1, gen_random_uuid(), now(), 1, convert_to(repeat('m', 50), 'UTF8'), '' FROM (
 SELECT generate_series(1, 2) p UNION ALL SELECT generate_series(10000000, 10049999) UNION ALL SELECT 60000000) rows;
-UPDATE {schema}.head SET scrubbed = 60000000`))
-	if err != nil {
-		t.Fatal(err)
-	}
+UPDATE {s}.head SET scrubbed = 60000000`)
 	var bytes atomic.Int64
 	o.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		c, err := new(net.Dialer).DialContext(ctx, network, address)

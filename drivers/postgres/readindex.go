@@ -61,7 +61,7 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
 	head := len(statements)
-	statements = append(statements, statement{sql: l.sql.Load().head})
+	statements = append(statements, statement{sql: l.sql.head})
 	q.follows, q.rows, q.view = q.known.Position == 0 && !q.unreadable, collector{last: q.known.Position}, view{}
 	var rows []row
 	_, err := pipeline(ctx, c, statements, func(i int, values [][]byte) error {
@@ -93,11 +93,11 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 }
 
 func (l *Log) checkStatement(at drivers.End) statement {
-	return statement{l.sql.Load().check, []param{int8Param(at.Position)}}
+	return statement{l.sql.check, []param{int8Param(at.Position)}}
 }
 
 func (l *Log) sliceStatement(after int64) statement {
-	return statement{l.sql.Load().slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
+	return statement{l.sql.slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
 }
 
 // publish stores the result in the cache, and wakes the waiting Follow calls.
@@ -197,7 +197,7 @@ func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx, c)()
 	doubt := l.unresolved.Load()
 	takeWarning(c)
-	_, err := pipeline(ctx, c, []statement{{sql: beginUpkeepSQL}, {sql: l.sql.Load().fence}, {sql: commitSQL}}, nil)
+	_, err := pipeline(ctx, c, []statement{{sql: beginUpkeepSQL}, {sql: l.sql.fence}, {sql: commitSQL}}, nil)
 	if err != nil {
 		return fmt.Errorf("find the outcome of a write: %w", err)
 	}

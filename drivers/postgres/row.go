@@ -10,7 +10,7 @@ import (
 )
 
 // rowColumns lists the columns that decodeRow reads. The column "value" may follow them.
-const rowColumns = "position, kind, batch, written, server, meta, {sums}"
+const rowColumns = "position, kind, batch, written, server, meta, sums"
 
 // row is a row of the table "log". Only a head can tell whether it is sound, because old rows may lack checksums.
 type row struct {

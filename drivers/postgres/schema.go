@@ -56,7 +56,7 @@ CREATE UNLOGGED TABLE {schema}.servers (
 COMMENT ON TABLE {schema}.log IS 'Keelson: the log of an etcd v3 server';
 INSERT INTO {schema}.head (id, version, scrubbed, fence) VALUES (1, 1, 0, 0)`
 
-// schemaVersion is the version of a new log. This code also reads and writes version 1.
+// schemaVersion is the version of every open log.
 const schemaVersion = 2
 
 func newerSchema(version int) error {
@@ -71,9 +71,9 @@ const (
 	codeInsufficientPrivilege = "42501"
 )
 
-// prepare creates or extends the tables. It also checks the privileges, and warns if commits are not durable.
+// prepare creates or migrates the tables. It also checks the privileges, and warns if commits are not durable.
 func (l *Log) prepare(ctx context.Context) error {
-	return l.exchangeIn(ctx, laneLoads, func(ctx context.Context, c *pgconn.PgConn) error {
+	err := l.exchangeIn(ctx, laneLoads, func(ctx context.Context, c *pgconn.PgConn) error {
 		if l.db == nil { // OpenDatabase has examined the server
 			if err := l.examineServer(ctx, c); err != nil {
 				return err
@@ -92,17 +92,12 @@ func (l *Log) prepare(ctx context.Context) error {
 				return fmt.Errorf("create the tables: %w", l.withGrant(ctx, c, err))
 			}
 		}
-		extended, _, err := l.layout(ctx, c)
-		switch {
-		case err != nil:
-			return err
-		case extended:
-			l.useSums()
-		case !l.opts.ReadOnly:
-			l.upgradeFailed(ctx, l.extend(ctx, c))
-		}
-		return l.examineRights(ctx, c)
+		return l.upgrade(ctx, c)
 	})
+	if err != nil {
+		return err
+	}
+	return l.exchangeIn(ctx, laneLoads, l.examineRights) // a migration may have used up the time of the first exchange
 }
 
 // minServerVersion is the oldest Postgres version with all features that the driver uses.
@@ -184,7 +179,7 @@ func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
 	if err := run(ctx, c, l.q(schema1SQL)); err != nil {
 		return err
 	}
-	if err := l.alter(ctx, c, extendLogSQL+"; "+extendHeadSQL); err != nil {
+	if err := l.extend(ctx, c); err != nil {
 		return err
 	}
 	if err := l.setSchema2(ctx, c, head{}); err != nil {
@@ -218,11 +213,8 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 	if l.opts.ReadOnly {
 		return nil
 	}
-	ledger := "true"
-	if l.sql.Load().sums {
-		ledger = "(SELECT bool_and(has_table_privilege('{schema}.ledger', p)) FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) p)"
-	}
-	row, err := queryRow(ctx, c, l.q(`SELECT (`+ledger+` AND has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
+	row, err := queryRow(ctx, c, l.q(`SELECT ((SELECT bool_and(has_table_privilege('{schema}.ledger', p)) FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) p)
+	AND has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
 	AND has_table_privilege(r.head, 'SELECT') AND has_table_privilege(r.head, 'UPDATE')
 	AND has_table_privilege(r.servers, 'SELECT') AND has_table_privilege(r.servers, 'INSERT') AND has_table_privilege(r.servers, 'UPDATE') AND has_table_privilege(r.servers, 'DELETE'))::text,
 	current_user FROM (SELECT '{schema}.log'::regclass::oid AS log, '{schema}.head'::regclass::oid AS head, '{schema}.servers'::regclass::oid AS servers) r`))

@@ -13,7 +13,7 @@ import (
 )
 
 // scrubSQL deletes the rows at the positions $1, using primary keys. $2 is the highest of these positions. The statement also
-// replaces the head row with $8, and stores the ledger's changed pages, $9 and $10.
+// replaces the head row with $8, and stores the ledger's changed pages, $9 and $10. It deletes the pages that have no data.
 //
 // The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
@@ -23,26 +23,23 @@ import (
 //   - The head row is still $7, from which $8 and the pages were computed.
 //
 // scrubSQL returns whether it scrubbed, the number of deleted rows, the last position and the timeline.
-const scrubSQL = `WITH mark AS (
-	UPDATE {schema}.head SET {set head} WHERE fence = $3 AND ARRAY[{state}] = $7
+var scrubSQL = `WITH mark AS (
+	UPDATE {schema}.head SET ` + setHeadSQL("$8") + ` WHERE fence = $3 AND ARRAY[` + stateColumns + `] = $7
 	AND greatest($2, ($8)[5] - 1) < (SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1)
 	AND ($4 = 0 OR $4 <= scrubbed OR EXISTS (SELECT FROM {schema}.log WHERE position = $4 AND batch = $5))
 	AND $6 = {timeline} RETURNING 1
 ), gone AS (
 	DELETE FROM {schema}.log WHERE position = ANY ($1) AND EXISTS (SELECT FROM mark) RETURNING 1
-){store pages}
-SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone),
-	(SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1), {timeline}`
-
-// storePagesSQL is a part of scrubSQL. It deletes the pages that have no data.
-const storePagesSQL = `, pages AS (
+), pages AS (
 	SELECT * FROM unnest($9::bigint[], $10::bytea[]) AS p (number, data) WHERE EXISTS (SELECT FROM mark)
 ), emptied AS (
 	DELETE FROM {schema}.ledger WHERE number = ANY (ARRAY(SELECT number FROM pages WHERE octet_length(data) = 0))
 ), stored AS (
 	INSERT INTO {schema}.ledger (number, data) SELECT * FROM pages WHERE octet_length(data) > 0
 	ON CONFLICT (number) DO UPDATE SET data = excluded.data
-)`
+)
+SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone),
+	(SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1), {timeline}`
 
 // Scrub implements drivers.Log. It locks the head row, so appends wait until the scrub ends.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
@@ -107,9 +104,6 @@ var errStale = errors.New("the head row has changed")
 func (v *view) without(positions []int64) (head, *ledger.Ledger, []ledger.Page) {
 	h := v.head
 	h.mark = max(h.mark, positions[len(positions)-1])
-	if h.version == 1 {
-		return h, nil, nil
-	}
 	now, pages := v.ledger.Without(positions)
 	h.digest, h.reached = int64(now.Digest()), v.last.Position
 	return h.sealed(), now, pages
@@ -134,19 +128,18 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	}
 	var done, found, end int64
 	var on string
-	sql := l.sql.Load()
-	scrub := statement{sql.scrub, append([]param{
+	scrub := statement{l.sql.scrub, append([]param{
 		int8ArrayParam(positions), int8Param(limit), int8Param(fence), int8Param(known.Position), uuidParam(known.Batch), textParam(timeline),
 		v.param(), next.param(),
 	}, pageParams(pages)...)}
 	if timeline != "" {
-		scrub.sql = sql.scrubOn
+		scrub.sql = l.sql.scrubOn
 	}
 	if l.db != nil {
 		defer l.watchLockHolder(ctx, c)() // the log's append may be waiting for this call's place
 	}
 	takeWarning(c)
-	_, err = pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: sql.lock}, scrub, {sql: commitSQL}}, func(i int, row [][]byte) error {
+	_, err = pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: l.sql.lock}, scrub, {sql: commitSQL}}, func(i int, row [][]byte) error {
 		cols := columns{row: row}
 		if i == 1 {
 			found, locked = cols.int8(), cols.head()

@@ -21,7 +21,7 @@ func TestSearchPath(t *testing.T) {
 		_, draft := NewDraft(ctx, o)
 		_, exists := Exists(ctx, o)
 		_, hosted := OpenDatabase(ctx, o)
-		for _, err := range []error{openAndClose(ctx, o), openAndClose(ctx, inspecting), draft, exists, hosted, Downgrade(ctx, o)} {
+		for _, err := range []error{openAndClose(ctx, o), openAndClose(ctx, inspecting), draft, exists, hosted} {
 			assert.Fails(t, err, "--datastore-name")
 		}
 		o.Name = "named"

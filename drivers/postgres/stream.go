@@ -218,7 +218,7 @@ func (s *stream) setUp(ctx context.Context) (err error) {
 
 // body returns an append's statements between BEGIN and COMMIT. If its first INSERT adds no row, neither do the others (rule PG2).
 func (s *stream) body(a *appender) []statement {
-	statements := []statement{{sql: s.session.tuneWrite()}, {sql: s.log.sql.Load().lock}}
+	statements := []statement{{sql: s.session.tuneWrite()}, {sql: s.log.sql.lock}}
 	fence := s.log.fence.Load()
 	for i := range a.parts {
 		statements = append(statements, a.insert(i, fence))

@@ -264,7 +264,7 @@ func streamSuccess(t *testing.T, r *streamRig) {
 	inParts(batches[2])
 	s := r.submitAll(end(t, r), batches)
 	if r.via.pool == 0 {
-		assert.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && (!r.via.hosted || r.via.large))
+		assert.Equal(t, r.currentStream().names[r.sql.insert] != "", r.privateSessions.Load() && (!r.via.hosted || r.via.large))
 	}
 	assert.OK(t, errors.Join(s.wait()...))
 	assert.Equal(t, r.settle(s), len(batches))

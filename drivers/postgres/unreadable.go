@@ -70,7 +70,7 @@ func (l *Log) readSlice(ctx context.Context, c *pgconn.PgConn, q *viewQuery, aft
 		return v, rows, err
 	}
 	err = inSnapshot(ctx, c, func() error {
-		if err := read(statement{l.sql.Load().metas, []param{int8Param(after), int8Param(nowhere), int8Param(singlyRows)}}); err != nil {
+		if err := read(statement{l.sql.metas, []param{int8Param(after), int8Param(nowhere), int8Param(singlyRows)}}); err != nil {
 			return err
 		}
 		for i, size := 0, 0; i < len(rows) && size < sliceBytes; i++ {

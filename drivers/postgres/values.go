@@ -69,7 +69,7 @@ type valuesQuery struct {
 func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 	l := q.log
 	known := view{head: *l.head.Load(), ledger: l.ledger.Load()}
-	if known.version == 1 || known.ledger != nil {
+	if known.ledger != nil {
 		clear(q.values)
 		ok, err := attempt(ctx, c, func() error { return query(ctx, c, q.statement(), q.add) })
 		if err != nil || ok && q.allSound(&known) {
@@ -90,7 +90,7 @@ func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 	}
 	for i, p := range q.positions {
 		got := &q.values[i]
-		if p > v.last.Position || !v.ledger.Has(p) && !(got.found && v.lists(p)) {
+		if p > v.last.Position || !v.ledger.Has(p) {
 			return drivers.ErrScrubbed
 		}
 		got.damaged = !got.sound(v.head, p)
@@ -99,7 +99,7 @@ func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 }
 
 func (q valuesQuery) statement() statement {
-	return statement{q.log.sql.Load().values, []param{int8ArrayParam(q.positions)}}
+	return statement{q.log.sql.values, []param{int8ArrayParam(q.positions)}}
 }
 
 func (v *value) sound(h head, position int64) bool {
@@ -108,7 +108,7 @@ func (v *value) sound(h head, position int64) bool {
 
 func (q valuesQuery) allSound(v *view) bool {
 	for i, p := range q.positions {
-		if !q.values[i].sound(v.head, p) || !v.lists(p) {
+		if !q.values[i].sound(v.head, p) || !v.ledger.Has(p) {
 			return false
 		}
 	}

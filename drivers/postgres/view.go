@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
 )
 
-// head is the head row without the fence. In schema 1, all fields but version and mark are 0.
+// head is the head row without the fence.
 type head struct {
 	version   int64
 	mark      int64 // the scrub mark
@@ -23,14 +23,11 @@ type head struct {
 
 // sealed returns h with the seal that its other fields need.
 func (h head) sealed() head {
-	if h.version == 1 {
-		return head{version: 1, mark: h.mark}
-	}
 	h.seal = int64(checksum.Numbers(h.version, h.mark, h.digest, h.unchecked, h.reached))
 	return h
 }
 
-// param encodes h as an array, in the order of the placeholder {state}.
+// param encodes h as an array, in the order of stateColumns.
 func (h head) param() param {
 	return int8ArrayParam([]int64{h.version, h.mark, h.digest, h.unchecked, h.reached, h.seal})
 }
@@ -40,19 +37,19 @@ func (c *columns) head() head {
 }
 
 // exempt reports whether the row at a position may lack checksums.
-func (h head) exempt(position int64) bool { return h.version == 1 || position <= h.unchecked }
+func (h head) exempt(position int64) bool { return position <= h.unchecked }
 
 // sound reports whether a row is what was written, apart from its value.
 func (h head) sound(r *row) bool { return !r.badMeta && (r.checked || h.exempt(r.Position)) }
 
 const (
 	// headSQL reads the head row and the last row, using primary keys.
-	headSQL = `SELECT {state}, h.fence, l.* FROM {head}
+	headSQL = `SELECT ` + stateColumns + `, h.fence, l.* FROM ` + headTable + `
 LEFT JOIN LATERAL (SELECT ` + rowColumns + ` FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
 
 	// ledgerSQL reads the ledger if the scrub mark is above $1, unless the mark is $2 and the digest is $3.
 	ledgerSQL = `SELECT number, data FROM {schema}.ledger
-WHERE EXISTS (SELECT FROM {head} WHERE h.id = 1 AND scrubbed > $1 AND (scrubbed, digest) <> ($2, $3)) ORDER BY number`
+WHERE EXISTS (SELECT FROM ` + headTable + ` WHERE h.id = 1 AND scrubbed > $1 AND (scrubbed, digest) <> ($2, $3)) ORDER BY number`
 
 	// beginReadSQL and endReadSQL enclose statements that must see one state of the log.
 	beginReadSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
@@ -64,7 +61,7 @@ type view struct {
 	head
 	fence int64
 	last  row // the last row, without its value; its position is 0 in an empty log
-	// ledger is valid for the positions that the view was read for. In schema 1 it has none at or below the mark.
+	// ledger is valid for the positions that the view was read for.
 	ledger *ledger.Ledger
 }
 
@@ -82,15 +79,12 @@ func (v *view) bounds() drivers.Bounds {
 	return drivers.Bounds{End: drivers.End{Position: v.last.Position, Batch: v.last.batch}, Scrubbed: v.mark}
 }
 
-// lists reports whether a row at this position belongs to the log.
-func (v *view) lists(position int64) bool { return v.version == 1 || v.ledger.Has(position) }
-
 // verify returns an error if the head row or the end of the log is damaged.
 func (l *Log) verify(v *view) error {
 	switch end := v.last.Position; {
 	case v.version > schemaVersion && v.head == v.sealed():
 		return newerSchema(int(v.version))
-	case v.version < 1 || v.head != v.sealed():
+	case v.version != schemaVersion || v.head != v.sealed():
 		return l.corrupt("head", "the row is missing, or is not what was written")
 	case end < v.reached:
 		return l.corrupt("log", "the rows from position %d to at least %d have vanished", end+1, v.reached)
@@ -122,14 +116,13 @@ const (
 
 // readView runs q. If c is in a transaction, that must see one state of the head row and the ledger.
 func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*view, error) {
-	sql := l.sql.Load()
-	statements := append(slices.Clone(q.statements), statement{sql: sql.head})
-	if sql.sums && q.above != nowhere {
+	statements := append(slices.Clone(q.statements), statement{sql: l.sql.head})
+	if q.above != nowhere {
 		mark, digest := int64(-1), int64(0)
 		if q.known != nil {
 			mark, digest = q.known.Mark(), int64(q.known.Digest())
 		}
-		statements = append(statements, statement{sql.ledger, []param{int8Param(q.above), int8Param(mark), int8Param(digest)}})
+		statements = append(statements, statement{l.sql.ledger, []param{int8Param(q.above), int8Param(mark), int8Param(digest)}})
 	}
 	first := 0
 	if !inTransaction(c) {
@@ -154,7 +147,7 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 	switch {
 	case err != nil:
 		return nil, err
-	case v.version == 1 || v.mark <= q.above:
+	case v.mark <= q.above:
 		v.ledger = new(ledger.Builder).Ledger(v.mark)
 	case q.known != nil && q.known.Mark() == v.mark && int64(q.known.Digest()) == v.digest:
 		v.ledger = q.known
@@ -168,10 +161,7 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 	return v, nil
 }
 
-// Integrity implements drivers.Checksummed. In schema 1 any row may lack checksums, because an older server may append.
+// Integrity implements drivers.Checksummed.
 func (l *Log) Integrity() drivers.Integrity {
-	if h := l.head.Load(); h.version > 1 {
-		return drivers.Integrity{Unchecked: h.unchecked, Healed: l.healed.Load()}
-	}
-	return drivers.Integrity{Unchecked: l.cache.position()}
+	return drivers.Integrity{Unchecked: l.head.Load().unchecked, Healed: l.healed.Load()}
 }

@@ -49,7 +49,6 @@ type Remote interface {
 	Shrink(ctx context.Context) error
 	WouldShrink(size, used int64) bool
 	Rewrite(ctx context.Context) error
-	Upgrade(ctx context.Context, supports func(drivers.Server) bool)
 }
 
 // Options configures a Group. All fields are required.
@@ -189,11 +188,6 @@ func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(cont
 		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
 		spawn(e.keepMarked)
 		spawn(e.followHome)
-		spawn(func(ctx context.Context) error {
-			e.db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
-			<-ctx.Done()
-			return nil
-		})
 	}
 	return true
 }

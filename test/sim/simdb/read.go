@@ -222,6 +222,3 @@ func (l *Log) CheckTables(ctx context.Context) (fault string, _ error) {
 	_, err := l.Now(ctx)
 	return "", err
 }
-
-// Upgrade implements equals.Remote. There is only one schema.
-func (l *Log) Upgrade(context.Context, func(drivers.Server) bool) {}
