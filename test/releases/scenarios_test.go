@@ -261,10 +261,16 @@ func openKinePostgres(s *site) {
 }
 
 func backedUp(s *site, name string, flags ...string) *launch.Server {
-	return s.server(name, append(flags, "--backup-continuous=10ms", "--backup-dir="+s.path("backup"), keepBackups, "--backup-recipient="+s.load("recipient"))...)
+	return s.server(name, append(flags, "--backup-continuous=10ms", s.backupAt("--backup-to"), keepBackups, "--backup-recipient="+s.load("recipient"))...)
 }
 
-const backupFlags = "--backup-dir backup --backup-identity-file identity"
+// backupAt returns a flag that names the backup. The first release with a continuous backup has only one flag for that.
+func (s *site) backupAt(flag string) string {
+	if *write == "0.3" {
+		flag = "--backup-dir"
+	}
+	return flag + "=" + s.path("backup")
+}
 
 // writeBackup leaves a stopped server, and an encrypted continuous backup. That has a base with content, and merged objects.
 func writeBackup(s *site) {
@@ -281,7 +287,7 @@ func writeBackup(s *site) {
 
 	v = s.start(backedUp(s, "server"))
 	c := s.client(v)
-	s.insist("backup verify %s", backupFlags)
+	s.insist("backup verify %s --backup-identity-file identity", s.backupAt("--from"))
 	s.change(c, "merged")
 	s.note("merged", c)
 	await.Until(s, "a merged object", func() bool {
@@ -297,12 +303,12 @@ func writeBackup(s *site) {
 
 func openBackup(s *site) {
 	restore := func(name string) {
-		s.keelson("restore %s --to %d --data-dir %s", backupFlags, s.revision(name), name)
+		s.keelson("restore %s --backup-identity-file identity --to %d --data-dir %s", s.backupAt("--from"), s.revision(name), name)
 		v := s.start(s.server(name))
 		s.wantContent(name, s.client(v))
 		s.kill(v)
 	}
-	s.keelson("backup verify %s", backupFlags)
+	s.keelson("backup verify %s --backup-identity-file identity", s.backupAt("--from"))
 	restore("base")
 	restore("merged")
 
@@ -319,7 +325,7 @@ func openBackup(s *site) {
 
 func host(s *site, flags []string) *launch.Server {
 	v := s.server("host", append(flags, "--cert-file=host.crt", "--key-file=host.key", "--trusted-ca-file=red/ca.crt",
-		"--backup-continuous=10ms", "--backup-dir="+s.path("backup"), keepBackups)...)
+		"--backup-continuous=10ms", s.backupAt("--backup-to"), keepBackups)...)
 	v.Syntax, v.Secure = launch.Host, true
 	return s.start(v)
 }
