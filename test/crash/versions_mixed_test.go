@@ -358,7 +358,7 @@ func TestVersionsMixedRestore(t *testing.T) {
 	t.Parallel()
 	bothWays(t, func(t *testing.T, a, b string) {
 		place := t.TempDir()
-		members, e := newCluster(t, "--backup-dir="+place, "--backup-continuous=10ms", "--restore-if-empty"), expected{}
+		members, e := newCluster(t, "--backup-to="+place, "--backup-continuous=10ms", "--restore-if-empty"), expected{}
 		for _, s := range members {
 			s.Binary = a
 		}
