@@ -34,6 +34,7 @@ func TestFileNamesTheKey(t *testing.T) {
 		"experimental-initial-corrupt-check: x":               "experimental-initial-corrupt-check: expected true or false, without quotes, but found text",
 		"peer-transport-security:\n\tauto-tls: true":          `line 2: found character that cannot start any token: '\t'`,
 		"# é\r\npeer-transport-security:\r\n\tauto-tls: true": `line 3: found character that cannot start any token: '\t'`,
+		"name:\u00a0m1\nwal-dir: a":                           "replace it with a space",
 		"name:\u00a0m1":                                       "with a space after each colon",
 		"```yaml\nname: m1\n```":                              "line 1: found character that cannot start any token: '`'",
 		"name: \xe9t\xe9\n":                                   "invalid trailing UTF-8 octet (value: 116)",
