@@ -47,7 +47,7 @@ func TestMarkdown(t *testing.T) {
 		"\n| write throughput (creates), 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
 			" ✓ ≥ 1.5 × etcd, ✓ ≥ 10 × kine 0.18.0, FULL: 19.38 (17.23–21.54) |\n",
 		"\n| p99 latency of these creates | 18.0 ms | 1.03 s | failed | 18.0 ms | — | 1.00 (1.00–1.00) | ✗ < etcd |\n",
-		"\n| read throughput (gets), 100 clients | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
+		"\n| read throughput (gets), 100 clients | — | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
 		"\nFloors met: 2. Not met: create-100.p99 against etcd. Not measured in this run: create-1.rate against etcd,",
 		"\nFailed in round 2: create-100 on kine: database is locked\n",
 	} {
