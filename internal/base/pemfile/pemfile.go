@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -35,12 +34,6 @@ type File struct {
 
 // derSequence is the first byte of every certificate, key and revocation list in DER.
 const derSequence = 0x30
-
-// The markers around a block. They also match where pem.Decode would overlook them: after spaces or a lone carriage return.
-var (
-	beginMarker = regexp.MustCompile(`(^|[\r\n])[ \t]*-----BEGIN `)
-	endMarker   = regexp.MustCompile(`(^|[\r\n])[ \t]*-----END `)
-)
 
 // Read reads a file. It refuses one that is readable only in part, because the rest may revoke a client or vouch for one.
 // The methods of File check whether the content is of the right kind.
@@ -68,13 +61,24 @@ func ReadAs(path, name string) (*File, error) {
 		}
 	}
 	// pem.Decode skips a damaged block. It leaves a marker without a block, or the start of a marker at the end of the file.
-	markers := max(len(beginMarker.FindAllString(content, -1)), len(endMarker.FindAllString(content, -1)))
+	markers := max(countLines(content, "-----BEGIN "), countLines(content, "-----END "))
 	lastLine := content[strings.LastIndexByte(content, '\n')+1:]
 	cutInMarker := !f.empty && f.raw == nil && strings.HasPrefix("-----BEGIN ", lastLine)
 	if cutInMarker || markers > len(f.blocks) {
 		return nil, fmt.Errorf("%s: %w", name, ErrDamaged)
 	}
 	return f, nil
+}
+
+// countLines counts the lines that begin with a marker, also where pem.Decode overlooks it: after spaces or a lone carriage return.
+// A regular expression is too slow for a bundle of CAs, which the S3 client reads for every request.
+func countLines(content, marker string) (n int) {
+	for line := range strings.Lines(strings.ReplaceAll(content, "\r", "\n")) {
+		if strings.HasPrefix(strings.TrimSpace(line), marker) {
+			n++
+		}
+	}
+	return n
 }
 
 // Same reports whether both files had the same content when they were read. Both may be nil.
