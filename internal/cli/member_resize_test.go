@@ -120,7 +120,7 @@ func TestResize(t *testing.T) {
 				"missing: 1 server that the leader's --peers does not list. Extend --peers on all servers, and start the new ones\n", ""},
 		},
 		"somebody else": {[]any{leaving("d"), &sizepb.ClusterSize{Wanted: 4, Voters: 4}}, "Resize Size", output{1, "", "changed the wanted size to 4"}},
-		"older server":  {nil, "", output{1, "", "Upgrade all servers first"}},
+		"etcd":          {nil, "", output{1, "", "has no wanted size"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -89,7 +89,7 @@ func TestPreviewIsNoOrder(t *testing.T) {
 		dir := t.TempDir()
 		assert.OK(t, os.Mkdir(filepath.Join(dir, "member"), 0o700))
 		args = "member " + args + " --dry-run --data-dir " + dir
-		wantOutput(t, nil, args+" --timeout 1ms", 1, "older version")
+		wantOutput(t, nil, args+" --timeout 1ms", 1, datadir.ErrNoServer.Error())
 		done := make(chan output, 1)
 		go func() { done <- run(t, nil, strings.Fields(args+" --timeout 5m")...) }()
 		var taken datadir.Order

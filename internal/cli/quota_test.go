@@ -104,7 +104,7 @@ func TestQuotaRights(t *testing.T) {
 func TestQuotaInCluster(t *testing.T) {
 	slow.Test(t)
 	m := nt.NewMembers(t, 3)
-	_, stops := m.Start(t, nt.SteadyLeader)
+	m.Start(t, nt.SteadyLeader)
 	for i, client := range m.Clients {
 		env, prefix := endpointEnviron(client), fmt.Sprint("/", i, "/")
 		mustRun(t, env, "quota set "+prefix+" --keys 1", "put "+prefix+"a 1")
@@ -119,14 +119,6 @@ func TestQuotaInCluster(t *testing.T) {
 	}
 	wantOutput(t, env, "put /slow/a 1", 1, `write rate exceeded: the prefix "/slow/"`)
 	mustRun(t, env, "put /fast/a 1", "del /slow/a", "quota remove /slow/")
-	stops[2]()
-	await.Until(t, "the refusal", func() bool {
-		got := run(t, env, "quota", "set", "/", "--keys=1")
-		if got.code == 0 {
-			t.Fatal("the first quota was set while a member was down")
-		}
-		return strings.Contains(got.stderr, "only while all servers respond")
-	})
 }
 
 func TestQuotasSurvive(t *testing.T) {

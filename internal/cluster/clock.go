@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// clockKey is the metadata in which two members tell each other their time, on a call of MemberList. Older versions ignore it.
+	// clockKey is the metadata in which two members tell each other their time, on a call of MemberList.
 	clockKey = "keelson-clock"
 	// clockGrace bounds the wait for the other members after the first has answered.
 	clockGrace = 200 * time.Millisecond

@@ -130,6 +130,10 @@ func useSmallCaches(o *raft.Options) {
 // Open carries out a step that opens the log: start.Found, Join, Open or Recover. The caller must have claimed the directories, and
 // must call Close.
 func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents) (*Cluster, error) {
+	// This check comes first, so that the operator can go on with any release. A member that it misses is refused later, by package peer.
+	if err := o.Dialing.CheckVersions(ctx, o.Flags.ownURLs(), o.Flags.otherURLs()); err != nil {
+		return nil, err
+	}
 	r := &replica{
 		flags: o.Flags, logger: o.Logger, counted: o.Metrics, conditions: o.Conditions, dialing: o.Dialing,
 		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, hadPact: dir.Has(datadir.Pact),

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
@@ -138,6 +139,22 @@ func (f *Flags) ownURLs() []string {
 		return []string{url}
 	}
 	return f.AdvertisePeerURLs.Strings()
+}
+
+// otherURLs returns the peer URLs of the other members, as far as the flags have them.
+func (f *Flags) otherURLs() (urls []string) {
+	for _, p := range f.Peers() {
+		if p.Name != f.Name {
+			urls = append(urls, p.URL)
+		}
+	}
+	founders, _ := f.asConfig().Founders() // the caller has checked them
+	for name, theirs := range founders {
+		if name != f.Name {
+			urls = append(urls, theirs.Strings()...)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(urls)))
 }
 
 // Settings returns the flags that decide a start.

@@ -93,7 +93,7 @@ func (c *Cluster) Adopt(ctx context.Context) (err error) {
 
 // warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see datadir.Dirs.FindRaftDir).
 func (c *Cluster) warnUnusedWALDir() {
-	c.logger.Warn("the Raft log is kept in the data directory, because this store has never used --wal-dir. Remove the flag: with it, an older Keelson does not find the log", "wal-dir", c.flags.WALDir)
+	c.logger.Warn("the Raft log is kept in the data directory, because this store has never used --wal-dir. Remove the flag", "wal-dir", c.flags.WALDir)
 }
 
 // loadFounders takes the initial members from the flags, and returns this server's ID among them.

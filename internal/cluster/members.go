@@ -222,33 +222,3 @@ func (c *Cluster) publish(ctx context.Context) error {
 
 // errNotLeading is returned to a member that mistakes this server for the leader.
 var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
-
-// WithoutAuth implements store.Roster.
-func (c *Cluster) WithoutAuth(ctx context.Context) ([]string, error) {
-	return c.membersWithout(ctx, c.connections().AsksForPasswords, "authentication can be enabled only while all members respond, but member %x does not: %s")
-}
-
-// WithoutQuotas implements store.Roster.
-func (c *Cluster) WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error) {
-	enforces := c.connections().EnforcesQuotas
-	if like.Exact {
-		enforces = c.connections().EnforcesExactQuotas
-	}
-	return c.membersWithout(ctx, enforces, "member %x: %s")
-}
-
-// membersWithout names the other members that lack a feature. The format gets the ID of a member that does not answer, and the cause.
-func (c *Cluster) membersWithout(ctx context.Context, has func(context.Context, uint64) (bool, error), format string) (old []string, _ error) {
-	for _, m := range c.store.Index().Members() {
-		if m.ID == c.Self().Member {
-			continue
-		}
-		switch can, err := has(ctx, m.ID); {
-		case err != nil:
-			return nil, fmt.Errorf(format, m.ID, status.Convert(err).Message())
-		case !can:
-			old = append(old, fmt.Sprintf("member %x", m.ID))
-		}
-	}
-	return old, nil
-}

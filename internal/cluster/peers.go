@@ -90,7 +90,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	id := c.Self()
 	guard := peer.NewGuard(peer.GuardOptions{
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin,
-		Removed: c.refusesCaller, HadEntries: c.hasPublished, Published: c.noteStranger,
+		Removed: c.refusesCaller, TooOld: c.connections().TooOld, HadEntries: c.hasPublished, Published: c.noteStranger,
 		Count: c.peerCounter, Logger: c.logger,
 		Seen: c.connections().Retry,
 	})

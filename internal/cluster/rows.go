@@ -74,7 +74,7 @@ func (c copier) Copy(ctx context.Context, from uint64, receive func(raft.Part) e
 		}
 		// The checksums cannot show that a whole row is missing below the scrub mark.
 		received += uint64(len(part.Rows))
-		if end := chunk.GetEnd(); end != nil && end.Rows != nil && end.GetRows() != received {
+		if end := chunk.GetEnd(); end != nil && end.GetRows() != received {
 			return fmt.Errorf("the copy was damaged on its way: %d rows were sent, and %d have arrived", end.GetRows(), received)
 		}
 		if err := receive(part); err != nil || part.Last {

@@ -11,16 +11,12 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
-
-// releasedVacantText is what earlier releases send and match, for member 0xb of cluster 0xc1.
-const releasedVacantText = "member b has no data, and waits to restore cluster c1"
 
 // peerPortWith serves a peer port until the test ends, and returns its URL.
 func peerPortWith(t *testing.T, answer error) string {
@@ -47,15 +43,12 @@ func TestSurveyFindsVacantMembers(t *testing.T) {
 		answers []error // one for each URL
 		silent  string  // the reason; empty if the member is vacant
 	}{
-		"this release":                  {answers: []error{VacantRefusal(b)}},
-		"only the field":                {answers: []error{reworded(b, "other words")}},
-		"one of several URLs":           {answers: []error{text("down"), reworded(b, ""), text("down")}},
-		"an earlier release":            {answers: []error{text(releasedVacantText)}},
-		"another member":                {[]error{reworded(start.Vacant{Member: 0xd, Cluster: 0xc1}, "")}, otherFlags},
-		"the field decides":             {[]error{reworded(start.Vacant{Member: 0xb, Cluster: 0xc2}, releasedVacantText)}, otherFlags},
-		"an earlier release, longer ID": {[]error{text(releasedVacantText + "f")}, otherFlags},
-		"more words":                    {[]error{text(releasedVacantText + " no more")}, "no more"},
-		"another refusal":               {[]error{text("down")}, "down"},
+		"vacant":              {answers: []error{VacantRefusal(b)}},
+		"only the field":      {answers: []error{reworded(b, "other words")}},
+		"one of several URLs": {answers: []error{text("down"), reworded(b, ""), text("down")}},
+		"another member":      {[]error{reworded(start.Vacant{Member: 0xd, Cluster: 0xc1}, "")}, otherFlags},
+		"another cluster":     {[]error{VacantRefusal(start.Vacant{Member: 0xb, Cluster: 0xc2})}, otherFlags},
+		"another refusal":     {[]error{text("down")}, "down"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			other := &pb.Member{ID: b.Member, Name: "b"}
@@ -71,13 +64,5 @@ func TestSurveyFindsVacantMembers(t *testing.T) {
 				t.Errorf("got %v, want the reason %q", step, c.silent)
 			}
 		})
-	}
-}
-
-// Earlier releases look for their sentence at the end of a line of the error.
-func TestEarlierReleaseFindsVacantMember(t *testing.T) {
-	_, err := peer.Dialing{}.Members(t.Context(), []string{peerPortWith(t, VacantRefusal(start.Vacant{Member: 0xb, Cluster: 0xc1}))})
-	if status.Code(err) != codes.Unavailable || !strings.HasSuffix(rpctext.Plain(err.Error()), releasedVacantText) {
-		t.Errorf("got %v, want Unavailable with %q", err, releasedVacantText)
 	}
 }

@@ -35,7 +35,7 @@ type storedCondition struct {
 	Command [][]byte       `json:"command,omitempty"` // a key need not be UTF-8
 	Since   time.Time      `json:"since"`
 	Reason  reason.Reason  `json:"reason,omitempty"`
-	// Plan is missing if an older host has written the file. An older host reads Remedy and Command instead.
+	// Plan is missing if a host before 0.6 has written the file. Remedy and Command are quoted then, until the store is loaded.
 	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
@@ -53,11 +53,8 @@ func newFinding(conditions []condition.Condition, compacted int64) finding {
 
 func (f finding) conditions() (all []condition.Condition) {
 	for _, s := range f.Conditions {
-		command := condition.Words[string](s.Command)
-		if s.Plan == nil && s.Reason == "" {
-			s.Reason = reason.OfOlderFinding(s.Remedy, command)
-		}
-		all = append(all, condition.Condition{Name: s.Name, Text: s.Text, Plan: remedy.Decode(s.Plan, s.Remedy, command), Since: s.Since, Reason: s.Reason})
+		plan := remedy.Decode(s.Plan, s.Remedy, condition.Words[string](s.Command))
+		all = append(all, condition.Condition{Name: s.Name, Text: s.Text, Plan: plan, Since: s.Since, Reason: s.Reason})
 	}
 	return all
 }

@@ -50,11 +50,8 @@ func damageForCustomer(c condition.Condition) remedy.Plan {
 	case runs(remedy.Step{Words: command}, "reclaim"):
 		own = remedy.If("you have no backup with that value", remedy.Call("discard the damaged version", command...)).
 			Losing("the old versions of all keys, up to the revision that replaced the damaged one")
-	case c.Reason != reason.NoSoundCopy:
+	case c.Reason != reason.NoSoundCopy, len(own) == 0:
 		own = remedy.Do(remedy.Tell(theProvider + ", who may have an intact copy"))
-	case len(own) == 0: // an older host has stored the condition
-		own = remedy.If("you have no backup", remedy.Tell("the key's owner to write it again")).Losing("the damaged value").
-			OrIf("nothing else helps", remedy.Call("delete the key", "keelson", "del", "KEY")).Losing("the key and its value for good")
 	}
 	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
 	return slices.Insert(own, 1, heal...)

@@ -149,9 +149,6 @@ func (p provider) saveOnlyCopy() remedy.Plan {
 // steps translates one way. The host's commands take the place of the store's.
 func (p provider) steps(way []remedy.Step) (all []remedy.Step) {
 	for _, s := range way {
-		if s.Action == remedy.ActionQuote {
-			s.Target = reason.OlderRemedyOnHost(s.Target, p.Name)
-		}
 		switch {
 		case runs(s, "reclaim"):
 			s.Words = admin.Command("reclaim", p.Name, s.Words[2:]...)

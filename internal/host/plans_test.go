@@ -21,6 +21,7 @@ func TestPlansOfFindings(t *testing.T) {
 		c := condition.Condition{Name: name, Reason: why, Plan: plan}
 		return string(nt.Must[[]byte](t)(json.Marshal(newFinding([]condition.Condition{c}, 0))))
 	}
+	// A host before 0.6 has stored no plan.
 	older := func(name condition.Name, text string, command ...string) string {
 		c := map[string]any{"name": name, "remedy": text, "command": condition.Words[[]byte](command), "template": "{heal}"}
 		return string(nt.Must[[]byte](t)(json.Marshal(map[string]any{"conditions": []any{c}})))
@@ -39,9 +40,7 @@ func TestPlansOfFindings(t *testing.T) {
 		{stored(failing, "", remedy.Do(remedy.Call("save it", "keelson", "snapshot", "save", "/secret"))), "customer to save it", "Tell " + theProvider},
 		{stored(condition.Fenced, "", remedy.Do(remedy.Stop())), "keelson store suspend red", "Tell " + theProvider},
 		{stored(condition.NoSpace, "", remedy.Do(remedy.Set("secret", "1"))), "keelson store set red --quota=SIZE", "keelson reclaim"},
-		{older(damaged, "use keelson backup heal. The last resort is keelson del"), "keelson store heal red", "keelson del KEY"},
-		{older(damaged, "or keelson reclaim --up-to 7", heal.Words...), "keelson store reclaim red --up-to 7: keelson store heal red", "Tell " + theProvider},
-		{older(failing, "any words", "keelson", "snapshot", "save", "/secret"), "keelson store restore red", "Tell " + theProvider},
+		{older(damaged, "or keelson reclaim --up-to 7", heal.Words...), "keelson store heal red", "Tell " + theProvider},
 	} {
 		var found finding
 		if err := json.Unmarshal([]byte(c.file), &found); err != nil {

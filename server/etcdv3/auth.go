@@ -70,11 +70,6 @@ func (s *authServer) AuthStatus(ctx context.Context, r *pb.AuthStatusRequest) (*
 
 // AuthEnable turns authentication on. If it was off, the store gets a new signing key for tokens, so older tokens become invalid.
 func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
-	if s.opts.MayEnableAuth != nil && !s.opts.Store.Index().AuthEnabled() {
-		if err := s.opts.MayEnableAuth(ctx); err != nil {
-			return nil, status.Error(codes.FailedPrecondition, "keelson: "+err.Error())
-		}
-	}
 	resp, err := s.opts.Store.Do(ctx, mvcc.NewEnableAuth(), 0)
 	if err != nil {
 		return nil, grpcError(err)

@@ -12,7 +12,7 @@ import (
 )
 
 func (s *Server) quotaService() *quota.Service {
-	return &quota.Service{Store: s.opts.Store, Guard: s.opts.Quotas, Status: grpcError}
+	return &quota.Service{Store: s.opts.Store, Status: grpcError}
 }
 
 // smallCharge is the size of most objects of Kubernetes.

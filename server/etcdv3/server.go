@@ -152,8 +152,6 @@ type Options struct {
 	Passes *token.Passes
 	// ClientCertAuth says that client certificates are verified. If a request has no token, its certificate identifies the user.
 	ClientCertAuth bool
-	// MayEnableAuth returns an error if another server that serves the same data does not support authentication. Optional.
-	MayEnableAuth func(context.Context) error
 	// Stopping is a channel that the caller closes when the server stops. That ends the watch and keep-alive streams, which would
 	// otherwise stay open until their clients end them.
 	Stopping <-chan struct{}

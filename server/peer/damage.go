@@ -3,7 +3,6 @@ package peer
 import (
 	"context"
 	"encoding/binary"
-	"fmt"
 	"hash/crc32"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -39,13 +38,10 @@ func entriesChecksum(messages []*raftpb.Message) *uint32 {
 	return new(sum)
 }
 
-// checkEntries returns an error if m has a checksum that its entries fail. The error ends the stream, so the sender's Raft learns of
+// checkEntries returns an error if the entries in m fail its checksum. The error ends the stream, so the sender's Raft learns of
 // the loss and sends the entries again.
 func (g *Guard) checkEntries(ctx context.Context, m *peerpb.Message) error {
-	if m.Checksum == nil {
-		return nil
-	}
-	if sum := entriesChecksum(m.GetRaft()); sum != nil && *sum == m.GetChecksum() {
+	if sum := entriesChecksum(m.GetRaft()); sum == nil && m.Checksum == nil || sum != nil && *sum == m.GetChecksum() {
 		return nil
 	}
 	receiveFailed(ctx)
@@ -53,15 +49,4 @@ func (g *Guard) checkEntries(ctx context.Context, m *peerpb.Message) error {
 		g.o.Logger.Warn("dropped Raft entries that were damaged on their way. If this repeats, check the network and the memory of both machines", "from", hex(From(ctx)))
 	}
 	return status.Error(codes.DataLoss, "Raft entries were damaged on their way")
-}
-
-// checkTaken returns an error if the chunk has a damaged value that the caller would take for a sound one.
-func checkTaken(r *peerpb.CopyRequest, chunk *peerpb.CopyChunk) error {
-	for _, row := range chunk.GetRows().GetRows() {
-		if row.GetDamaged() && !r.GetTakesDamaged() {
-			return fmt.Errorf("the value at position %d is damaged in the sender's member/keelson.db, "+
-				"and the receiver's older Keelson would serve it as if it were intact. Upgrade the receiver, or stop the sender and run keelson repair there", row.GetPosition())
-		}
-	}
-	return nil
 }

@@ -46,10 +46,10 @@ func TestDamagedEntriesAreDropped(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			old, sound, bad := []*raftpb.Message{appendOf(1, 10)}, []*raftpb.Message{appendOf(2, 10)}, []*raftpb.Message{appendOf(3, 10)}
+			beat, sound, bad := []*raftpb.Message{heartbeat(1)}, []*raftpb.Message{appendOf(2, 10)}, []*raftpb.Message{appendOf(3, 10)}
 			sum := entriesChecksum(bad)
 			damage(bad[0])
-			for _, message := range []*peerpb.Message{{Raft: old}, {Raft: sound, Checksum: entriesChecksum(sound)}, {Raft: bad, Checksum: sum}} {
+			for _, message := range []*peerpb.Message{{Raft: beat}, {Raft: sound, Checksum: entriesChecksum(sound)}, {Raft: bad, Checksum: sum}} {
 				if err := stream.Send(message); err != nil {
 					t.Fatal(err)
 				}

@@ -25,6 +25,8 @@
 // metadata contradicts what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //
+// A member exchanges no Raft messages with one that runs a release before 0.6 (version.go).
+//
 // A checksum covers the Raft entries of each message (damage.go). The Guard drops a message that fails it, and ends the stream.
 //
 // Invariants:

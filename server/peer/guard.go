@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
@@ -26,6 +27,8 @@ type GuardOptions struct {
 	// HadEntries reports whether a member is known to have had Raft entries. If such a member claims to have none, it has lost its
 	// data, and the Guard refuses its call with ErrLostData. Optional.
 	HadEntries func(id uint64) bool
+	// TooOld reports whether a member runs a release before 0.6. It is called like Removed. Set it to Network.TooOld. Optional.
+	TooOld func(id uint64) bool
 	// Published is called for each admitted call of a member whose own store has its client URLs. It must not block. Optional.
 	Published func(id, began uint64)
 	// Count returns the Counter for the traffic with a member. Optional.
@@ -52,7 +55,7 @@ func NewGuard(o GuardOptions) *Guard {
 // Unary is a grpc.UnaryServerInterceptor.
 func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if info.FullMethod == pb.Cluster_MemberList_FullMethodName {
-		if err := grpc.SetHeader(ctx, metadata.Pairs(keyAbilities, abilityAuth, keyAbilities, abilityQuotas, keyAbilities, abilityExactQuotas)); err != nil {
+		if err := grpc.SetHeader(ctx, memberListHeader()); err != nil {
 			return nil, err
 		}
 	}
@@ -63,7 +66,7 @@ func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 	return next(context.WithValue(ctx, callerKey{}, c), req)
 }
 
-// Stream is a grpc.StreamServerInterceptor. A removed member's stream ends at its next message.
+// Stream is a grpc.StreamServerInterceptor. The stream of a member that is removed or too old ends at its next message.
 func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	c, err := g.admit(ss.Context(), info.FullMethod)
 	if err != nil {
@@ -92,7 +95,7 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	case c.from == 0 || c.from == g.o.Self:
 		return c, status.Errorf(codes.FailedPrecondition, "a request from the member %x to %x", c.from, c.to)
 	}
-	if err := g.checkRemoved(c.from); err != nil {
+	if err := g.checkMember(c.from); err != nil {
 		return c, err
 	}
 	if c.origin != g.o.Origin {
@@ -108,14 +111,18 @@ func (g *Guard) admit(ctx context.Context, method string) (caller, error) {
 	return c, nil
 }
 
-func (g *Guard) checkRemoved(from uint64) error {
-	if from != 0 && g.o.Removed != nil && g.o.Removed(from) {
+func (g *Guard) checkMember(from uint64) error {
+	switch {
+	case from == 0:
+	case g.o.Removed != nil && g.o.Removed(from):
 		return refuse(peerpb.Refusal_REMOVED, "%v: %x", ErrRemoved, from)
+	case g.o.TooOld != nil && g.o.TooOld(from): // the old member logs these words
+		return status.Error(codes.FailedPrecondition, release.TooOld("the member "+hex(from)).Error())
 	}
 	return nil
 }
 
-// guarded is a stream that checks after each message whether the caller was removed, and whether Raft entries are damaged.
+// guarded is a stream that checks after each message whether the caller is still admitted, and whether Raft entries are damaged.
 type guarded struct {
 	grpc.ServerStream
 	guard *Guard
@@ -134,5 +141,5 @@ func (s *guarded) RecvMsg(m any) error {
 			return err
 		}
 	}
-	return s.guard.checkRemoved(s.from)
+	return s.guard.checkMember(s.from)
 }

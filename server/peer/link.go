@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
@@ -41,6 +42,8 @@ type link struct {
 
 	// active is link.since in Unix nanoseconds, for other goroutines to read. It is 0 without a stream.
 	active atomic.Int64
+	// tooOld is set from a stream on which the member has turned out too old, until the next stream is accepted or fails otherwise.
+	tooOld atomic.Bool
 	// socket is the newest network connection of link.conn.
 	socket atomic.Pointer[net.Conn]
 
@@ -70,8 +73,12 @@ func (l *link) run(ctx context.Context) {
 		if err == nil {
 			err = errEnded
 		}
-		l.recordFailure(err)
-		l.hangUpOnStranger()
+		if l.tooOld.Store(errors.Is(err, release.ErrTooOld)); l.tooOld.Load() {
+			l.recordFailure(release.TooOld("the member " + hex(l.id)))
+		} else {
+			l.recordFailure(err)
+			l.hangUpOnStranger()
+		}
 		l.onStreamEnd()
 		if l.await(ctx) != nil {
 			return
@@ -157,6 +164,10 @@ func (l *link) stream(ctx context.Context) error {
 	began, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		if header, err := s.Header(); err == nil && len(header.Get(keyFrom)) > 0 {
+			if err := checkVersion(ctx, l.conn, header); err != nil {
+				ended <- err
+				return
+			}
 			close(began)
 		}
 		for {
@@ -186,19 +197,20 @@ var errSend = errors.New("the stream has ended")
 func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Message, peerpb.Pulse], began <-chan struct{}, ended chan error) error {
 	var batch []*raftpb.Message
 	var streamUp <-chan time.Time
+	var queued <-chan struct{} // nil until the member's version is checked
 	if l.at != nil {
 		l.announce()
 	}
 	for {
 		select {
-		case <-l.queue.wake:
+		case <-queued:
 		case <-l.announcements:
 			if at := l.at(); at != nil && s.Send(&peerpb.Message{At: at}) != nil {
 				return errSend
 			}
 			continue
 		case <-began:
-			began = nil
+			began, queued = nil, l.queue.wake
 			streamUp = l.streamAccepted()
 			continue
 		case <-streamUp:
@@ -226,6 +238,7 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 // streamAccepted records that the member has accepted the stream. The returned channel fires when the stream may be logged as healthy.
 // Normally the channel fires at once. After an outage it fires one second later, because the new stream may also fail soon.
 func (l *link) streamAccepted() <-chan time.Time {
+	l.tooOld.Store(false)
 	l.since = time.Now()
 	l.active.Store(l.since.UnixNano())
 	if l.healthLog.troubled() {

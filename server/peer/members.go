@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -80,31 +79,4 @@ func (d Dialing) Dial(urls ...string) (*grpc.ClientConn, error) {
 		return nil, err
 	}
 	return dialOptions{machine: d.Machine, tls: d.TLS, local: d.LocalAddr, timeout: membersTimeout}.dial(addresses)
-}
-
-// AsksForPasswords reports whether a member supports client authentication. Older versions of Keelson do not.
-func (n *Network) AsksForPasswords(ctx context.Context, id uint64) (bool, error) {
-	return n.hasAbility(ctx, id, abilityAuth)
-}
-
-// EnforcesQuotas reports whether a member supports quotas by prefix. Older versions of Keelson do not.
-func (n *Network) EnforcesQuotas(ctx context.Context, id uint64) (bool, error) {
-	return n.hasAbility(ctx, id, abilityQuotas)
-}
-
-// EnforcesExactQuotas is like EnforcesQuotas, for quotas that name one exact key.
-func (n *Network) EnforcesExactQuotas(ctx context.Context, id uint64) (bool, error) {
-	return n.hasAbility(ctx, id, abilityExactQuotas)
-}
-
-func (n *Network) hasAbility(ctx context.Context, id uint64, ability string) (bool, error) {
-	conn, err := n.Conn(id)
-	if err != nil {
-		return false, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
-	defer cancel()
-	var header metadata.MD
-	_, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, grpc.Header(&header))
-	return slices.Contains(header.Get(keyAbilities), ability), err
 }

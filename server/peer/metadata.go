@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/release"
 )
 
 // The metadata keys of a call. IDs are in hex.
@@ -18,15 +20,6 @@ const (
 	keyOrigin    = "keelson-origin"    // left out if it is 0
 	keyNoEntries = "keelson-unbegun"   // present if the caller has never had a Raft entry
 	keyPublished = "keelson-published" // NetworkOptions.Published, left out if it is 0
-)
-
-// keyAbilities is a header of the MemberList response. It lists the features that this member has and older versions lack.
-const (
-	keyAbilities  = "keelson-abilities"
-	abilityAuth   = "auth"   // the member enforces authentication when it is enabled
-	abilityQuotas = "quotas" // the member enforces quotas by prefix
-
-	abilityExactQuotas = "exact-quotas" // the member also enforces quotas for exact keys
 )
 
 // caller is the metadata of a call between members.
@@ -45,6 +38,7 @@ func (c caller) attach(ctx context.Context) context.Context {
 	if md == nil {
 		md = metadata.MD{}
 	}
+	md.Set(keyVersion, release.Version())
 	md.Set(keyCluster, hex(c.cluster))
 	md.Set(keyFrom, hex(c.from))
 	md.Set(keyTo, hex(c.to))

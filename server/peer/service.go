@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -99,7 +100,7 @@ func (s *server) Messages(stream messages) error {
 		return status.Error(codes.FailedPrecondition, "messages without a sender")
 	}
 	// The header tells the caller that the stream was accepted.
-	if err := stream.SendHeader(metadata.Pairs(keyFrom, hex(c.to))); err != nil {
+	if err := stream.SendHeader(metadata.Pairs(keyFrom, hex(c.to), keyVersion, release.Version())); err != nil {
 		return err
 	}
 	var beating sync.WaitGroup
@@ -202,7 +203,7 @@ func checkMessage(c caller, m *raftpb.Message) error {
 	return nil
 }
 
-func (s *server) Copy(r *peerpb.CopyRequest, stream grpc.ServerStreamingServer[peerpb.CopyChunk]) error {
+func (s *server) Copy(_ *peerpb.CopyRequest, stream grpc.ServerStreamingServer[peerpb.CopyChunk]) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	go func() {
@@ -212,12 +213,7 @@ func (s *server) Copy(r *peerpb.CopyRequest, stream grpc.ServerStreamingServer[p
 		case <-ctx.Done():
 		}
 	}()
-	err := s.svc.Copy(ctx, func(chunk *peerpb.CopyChunk) error {
-		if err := checkTaken(r, chunk); err != nil {
-			return err
-		}
-		return stream.Send(chunk)
-	})
+	err := s.svc.Copy(ctx, stream.Send)
 	if err != nil && errors.Is(context.Cause(ctx), errStopping) {
 		return errStopping
 	}

@@ -39,8 +39,7 @@ func eachFile(t *testing.T, f func(path, text string), endings ...string) {
 // No code searches the text of an error or a condition. It asks errors.Is, the gRPC code, or package reason.
 func TestNoDecisionByWording(t *testing.T) {
 	excused := map[string]string{
-		"internal/base/reason/older.go":           "the fallbacks for older servers",
-		"internal/cluster/vacancy_wire.go":        "the fallback for older members",
+		"internal/base/reason/reason.go":          "the words of etcd and of the system",
 		"internal/damage/repair/plan.go":          "takes the first sentence, whatever its words",
 		"internal/move/kine/kineserver/flags.go":  "hides a URL, whatever the words around it",
 		"internal/move/kine/kineserver/advice.go": "replaces the names of flags, and decides nothing",

@@ -11,7 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
@@ -24,7 +23,6 @@ const (
 	promiseLink     = "a server reports no leader exactly while it cannot follow the database"
 	promiseFollows  = "a watch gets the writes of other servers within seconds"
 	promiseRoster   = "all servers list the running ones, each under an ID of its own that lasts"
-	promiseOldEqual = "nothing is turned on that a running server does not know"
 	promiseOneClock = "all servers go by the database's clock"
 
 	// lostBound is how long a server may take to notice that it has lost its database, or has it again.
@@ -37,7 +35,7 @@ const (
 
 func (w *world) checkEquals() {
 	for _, check := range shuffled(w.dice, []func(*node){
-		w.checkLostLink, w.checkLockedTable, w.checkStalledHolder, w.checkFollows, w.checkLeaving, w.checkTwin, w.checkOldEqual, w.checkPeerURLs,
+		w.checkLostLink, w.checkLockedTable, w.checkStalledHolder, w.checkFollows, w.checkLeaving, w.checkTwin, w.checkPeerURLs,
 	})[:2] {
 		w.awaitWhole()
 		time.Sleep(lostBound) // late requests land, and each server has heard from the database
@@ -263,44 +261,6 @@ func (w *world) checkPeerURLs(n *node) {
 	list, err := call(pb.NewClusterClient(other.conn).MemberList, new(pb.MemberListRequest))
 	if !slices.ContainsFunc(list.GetMembers(), func(m *pb.Member) bool { return m.ID == id && slices.Equal(m.PeerURLs, urls) }) {
 		w.failAndAudit(promiseRoster, "%s has the peer URLs %v, but %s lists %v (%v)", n, urls, other, list.GetMembers(), err)
-	}
-}
-
-// checkOldEqual lists a server of the first release, which would ignore quotas and users.
-func (w *world) checkOldEqual(n *node) {
-	ctx := context.Background()
-	shell := w.net.Host(clientHost).Start()
-	defer shell.Kill()
-	log, err := w.openDatabase(ctx, shell, nil)
-	w.must(err)
-	old := drivers.Server{ID: 1, Instance: drivers.BatchID{1}}
-	old.Info, err = proto.Marshal(&pb.Member{ID: old.ID, Name: "old"})
-	w.must(err)
-	announce := func() {
-		_, err := log.Announce(ctx, old)
-		w.must(err)
-	}
-	w.tell("a server of the first release is started")
-	announce()
-	defer func() {
-		old.Leaving = true
-		announce()
-	}()
-	// Only the first quota is checked, because such a server cannot read a log that has one.
-	if s := n.store(); w.dice.chance(50) && s != nil && s.Data.Index().QuotaCount() == 0 {
-		if _, err := w.keelson("quota", "set", "/unused/", "--keys=1", "--endpoints="+n.clientURL()); err == nil {
-			w.fail(promiseOldEqual, "%s sets a quota", n)
-		}
-		return
-	}
-	if w.login.wanted.Load() {
-		return
-	}
-	auth := pb.NewAuthClient(n.conn)
-	_, addErr := call(auth.UserAdd, &pb.AuthUserAddRequest{Name: "root", Password: rootPassword})
-	_, grantErr := call(auth.UserGrantRole, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"})
-	if _, err := call(auth.AuthEnable, new(pb.AuthEnableRequest)); err == nil {
-		w.fail(promiseOldEqual, "%s turns authentication on (%v)", n, errors.Join(addErr, grantErr))
 	}
 }
 

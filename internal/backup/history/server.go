@@ -50,15 +50,13 @@ func FromServer(ctx context.Context, conn grpc.ClientConnInterface, q Query) (*h
 
 func (q *Query) runPlain(ctx context.Context, conn grpc.ClientConnInterface, r *historypb.ChangesRequest) (extent *historypb.Extent, _ error) {
 	r.NewestFirst = q.NewestFirst || q.wantsLast() // to get the last changes, read backward from the end
-	if q.Keys.Namespace == "" {                    // an older server would count the changes of other namespaces too
-		r.Limit = q.Limit
-	}
+	r.Limit = q.Limit
 	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	var last []Item
-	for change, err := range q.receive(stream, q.Limit, &extent) {
+	for change, err := range receive(stream, &extent) {
 		if err != nil {
 			return nil, err
 		}
@@ -88,7 +86,7 @@ func (q *Query) runWithPrevious(ctx context.Context, conn grpc.ClientConnInterfa
 	latest := map[string]*historypb.Change{}
 	var last []Item
 	var passed int64
-	for change, err := range q.receive(stream, 0, &extent) {
+	for change, err := range receive(stream, &extent) {
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +128,7 @@ func (q *Query) runFolded(ctx context.Context, conn grpc.ClientConnInterface, r 
 		if err != nil {
 			return err
 		}
-		for change, err := range q.receive(stream, 0, &extent) {
+		for change, err := range receive(stream, &extent) {
 			if err == nil {
 				err = fn(change)
 			}
@@ -151,10 +149,10 @@ func (q *Query) runFolded(ctx context.Context, conn grpc.ClientConnInterface, r 
 	return extent, cmp.Or(err, itemErr)
 }
 
-// receive yields the stream's changes in the namespace, at most limit of them unless that is 0. It stores the latest extent in *extent.
-func (q *Query) receive(stream historypb.History_ChangesClient, limit int64, extent **historypb.Extent) iter.Seq2[*historypb.Change, error] {
+// receive yields the stream's changes. It stores the latest extent in *extent.
+func receive(stream historypb.History_ChangesClient, extent **historypb.Extent) iter.Seq2[*historypb.Change, error] {
 	return func(yield func(*historypb.Change, error) bool) {
-		for n := int64(0); ; {
+		for {
 			resp, err := stream.Recv()
 			if err != nil {
 				if !errors.Is(err, io.EOF) {
@@ -164,12 +162,7 @@ func (q *Query) receive(stream historypb.History_ChangesClient, limit int64, ext
 			}
 			*extent = cmp.Or(resp.Extent, *extent)
 			for _, change := range resp.Changes {
-				if !q.Keys.InNamespace(string(change.Key)) {
-					continue
-				}
-				// Without a namespace the server applies the limit, and its last message has the final extent.
-				n++
-				if !yield(change, nil) || n == limit && q.Keys.Namespace != "" {
+				if !yield(change, nil) {
 					return
 				}
 			}
@@ -206,7 +199,7 @@ func (q *Query) sinceRevision(ctx context.Context, conn grpc.ClientConnInterface
 func Explain(err error) error {
 	switch s := status.Convert(err); s.Code() {
 	case codes.Unimplemented:
-		return errors.New("the server has no history: it is not Keelson, or an older version")
+		return errors.New("the server has no history: it is not Keelson")
 	case codes.OutOfRange, codes.ResourceExhausted, codes.InvalidArgument, codes.PermissionDenied:
 		return errors.New(s.Message())
 	}

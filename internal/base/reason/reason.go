@@ -1,10 +1,12 @@
 // Package reason names the causes that a program must tell apart, so that no decision depends on the wording of a message.
 //
-// A reason travels as a detail of a gRPC status, or as a field of a condition. Earlier releases send only words: older.go reads those.
+// A reason travels as a detail of a gRPC status, or as a field of a condition.
 // The package must not know the rest of the project. It has no state.
 package reason
 
 import (
+	"strings"
+
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -37,11 +39,18 @@ func (r Reason) Errorf(code codes.Code, format string, args ...any) error {
 
 // Of returns the reason of a gRPC error, which may be wrapped, or "".
 func Of(err error) Reason {
-	s := status.Convert(err)
-	for _, detail := range s.Details() {
+	for _, detail := range status.Convert(err).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok {
 			return Reason(info.Reason)
 		}
 	}
-	return ofOlder(s.Message())
+	return ""
 }
+
+// FromServer reports whether a server has sent an error, and not the connection. The prefix is the only sign that etcd gives.
+func FromServer(err error) bool {
+	return err != nil && (strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:"))
+}
+
+// DiskFull reports whether an error quotes the system's words for a full disk, as those of etcd and Postgres do.
+func DiskFull(err error) bool { return strings.Contains(strings.ToLower(err.Error()), "no space left") }

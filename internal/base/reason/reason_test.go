@@ -18,10 +18,6 @@ func TestOf(t *testing.T) {
 		{status.Error(codes.Unavailable, "keelson: something else"), ""},
 		{StillFull.Errorf(codes.Unknown, "any words"), StillFull},
 		{fmt.Errorf("wrapped: %w", LogInAgain.Errorf(codes.Unavailable, "any words")), LogInAgain},
-		{StillFull.Errorf(codes.Unknown, "log in, and watch again"), StillFull},
-		// These are the errors of d69cb284.
-		{status.Error(codes.Unavailable, "keelson: authentication was turned on: log in, and watch again"), LogInAgain},
-		{status.Error(codes.Unknown, "keelson: after the defragmentation the database still has 9 bytes, and the quota is 8"), StillFull},
 	} {
 		if got := Of(c.err); got != c.want {
 			t.Errorf("Of(%v) = %q, want %q", c.err, got, c.want)

@@ -155,6 +155,8 @@ func (c *Host) Call(ctx context.Context, fn func(context.Context, adminpb.Stores
 		return nil
 	case status.Code(err) == codes.DeadlineExceeded:
 		return fmt.Errorf("no response within --command-timeout (%v). A change may have been made: see 'keelson store list', or run the command again", c.CommandTimeout)
+	case status.Code(err) == codes.Unimplemented:
+		return errors.New("the host runs an earlier release of Keelson, which lacks this command: upgrade the host")
 	}
 	return errors.New(printable.Escape(status.Convert(err).Message()))
 }

@@ -79,13 +79,9 @@ func findServer(f *command.Flags, instead local.Alternative) (*local.Server, err
 	return l.server, nil
 }
 
-// findSettings returns the server of --local, if it shows its settings. The caller needs the value of one flag.
+// findSettings returns the server of --local, for a caller that needs the value of one flag.
 func findSettings(f *command.Flags, flag string, value func(*nameplate.Settings) string) (*local.Server, error) {
-	s, err := findServer(f, local.Alternative{Flag: flag, Value: value})
-	if err == nil && s.Settings == nil {
-		return nil, refuse(flag, "%v is of an older release, which does not show its settings", s)
-	}
-	return s, err
+	return findServer(f, local.Alternative{Flag: flag, Value: value})
 }
 
 // refuse implements rule 4. It escapes the cause, which may quote a nameplate.

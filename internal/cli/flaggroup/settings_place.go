@@ -27,7 +27,7 @@ type borrowed struct {
 // placeOf returns a server's --backup-to, or "".
 func placeOf(s *nameplate.Settings) string { return s.Backup.Destination().String() }
 
-// destinationOf returns the destination of a running server, with its variables. An older server does not show what those name.
+// destinationOf returns the destination of a running server, with its variables.
 func destinationOf(server *local.Server) destination.Destination {
 	d := server.Settings.Backup.Destination().WithGetenv(server.Getenv).PinnedByVariables()
 	if server.Host {

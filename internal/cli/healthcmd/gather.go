@@ -37,7 +37,7 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 	case err != nil:
 		return nil, err
 	}
-	if err = survey.AsClient(ctx, e, o.WithOlderServers()); err != nil {
+	if err = survey.AsClient(ctx, e, o.WithEtcd()); err != nil {
 		return c.explainSilence(ctx, p, e, err), ctx.Err()
 	}
 	c.addRunningService(ctx, p, e)
@@ -98,9 +98,7 @@ func absence(ctx context.Context, p *command.Program, usual string) string {
 // askThrough adds a server on this machine that does not answer at its client port.
 func (c *statusCommand) askThrough(ctx context.Context, p *command.Program, e *picture.Evidence, server *local.Server) {
 	e.Here = hereOf(server)
-	if server.Settings != nil {
-		c.askWithKey(ctx, p, e, server.Settings.PKIDir)
-	}
+	c.askWithKey(ctx, p, e, server.Settings.PKIDir)
 }
 
 // hereOf returns what a server's nameplate and TLS files say.

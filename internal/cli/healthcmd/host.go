@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -37,7 +38,6 @@ type hostStatus struct {
 	FreeDiskBytes *int64              `json:"free_disk_bytes,omitempty"`
 	Promises      hostPromises        `json:"promises,omitempty"`
 	Conditions    []top.HostCondition `json:"conditions"`
-	Notes         []string            `json:"notes,omitempty"`
 	// Backups has the oldest of each kind among the loaded stores. BackedUp counts the others whose continuous backup is complete.
 	Backups  []backupStatus `json:"backups,omitempty"`
 	BackedUp *int64         `json:"backed_up,omitempty"`
@@ -56,10 +56,6 @@ func (c *statusCommand) askHost(ctx context.Context, socket string) *hostStatus 
 			s.Loaded++
 			s.LoadedBytes += store.Use.Bytes
 		}
-	}
-	if list.Host == nil {
-		s.Notes = append(s.Notes, "The host runs an older Keelson, which reports only some conditions. See keelson store list.")
-		return s
 	}
 	s.FreeDiskBytes = list.Host.FreeDiskBytes
 	s.BackedUp = list.Host.BackedUp
@@ -81,9 +77,13 @@ func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListR
 	proveFor := client.SurveyTimeout()
 	ctx, cancel := context.WithTimeout(ctx, proveFor+client.SurveyTimeout()+hostAnswerTime)
 	defer cancel()
-	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{
+	list, err := adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{
 		Applied: true, ProveMs: proveFor.Milliseconds(), CheckMs: client.SurveyTimeout().Milliseconds(),
 	})
+	if err == nil && list.Host == nil {
+		return nil, fmt.Errorf("it %w: use the binary of that release", release.ErrTooOld)
+	}
+	return list, err
 }
 
 // String returns the screen. A condition that many stores have stands once.
@@ -123,9 +123,6 @@ func (s *hostStatus) String() string {
 		b.WriteString(alsoIn(group[1:]))
 	}
 	b.WriteString("\n")
-	for _, note := range s.Notes {
-		b.WriteString(note + "\n")
-	}
 	return printable.Escape(b.String() + sum.verdict())
 }
 

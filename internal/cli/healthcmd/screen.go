@@ -133,13 +133,7 @@ func (s screen) condition(c conditionLine, where string) string {
 	if where != "" {
 		lines[0] = " " + lines[0]
 	}
-	if c.Plan == nil || c.Plan.Quoted() {
-		if lines = append(lines, remedyLines(c.Remedy)...); c.Line != "" {
-			lines = append(lines, "  "+c.Line)
-		}
-	} else {
-		lines = append(lines, c.Plan.Screen(s.here, wrap)...)
-	}
+	lines = append(lines, c.Plan.Screen(s.here, wrap)...)
 	return s.paint(severityColours[c.Severity], label) + printable.Escape(strings.Join(lines, "\n  ")) + "\n"
 }
 

@@ -32,10 +32,7 @@ To create a new cluster, run:
 func nextStart(ctx context.Context, s *nextstart.Service, server *local.Server, site remedy.Site) (all []nameplate.Condition) {
 	var running *nextstart.Running
 	if server != nil {
-		running = &nextstart.Running{HasData: !server.Waits()}
-		if server.Settings != nil {
-			running.DataDir, running.PKIDir = server.Settings.DataDir, server.Settings.PKIDir
-		}
+		running = &nextstart.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
 	}
 	for _, c := range s.Obstacles(ctx, running) {
 		plan := slices.Clone(c.Plan)

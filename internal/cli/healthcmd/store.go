@@ -128,8 +128,6 @@ func (s *storeStatus) addMachine(m *picture.Machine) {
 		line.shown = string(picture.Waiting)
 	case state == picture.Down:
 		line.shown, line.Error = "down", cmp.Or(m.Error, "the server is down")
-	case state == picture.Runs && m.Role == picture.NoRole && m.Self == nil:
-		s.Notes = append(s.Notes, m.Name+" is no member, and runs an older Keelson that does not say why.")
 	default:
 		line.shown, line.Error = "no answer", cmp.Or(m.Error, "the server has not responded")
 	}
@@ -162,9 +160,7 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 		s.Notes = append(s.Notes, fmt.Sprintf("%s syncs every write until %s. Only then does --sync=relaxed take effect.", m.Name, until))
 	}
 	if health.FromEtcdAPI(o) {
-		s.Notes = append(s.Notes, m.Name+" runs etcd or an older Keelson, which does not report its disk, damage, backups or certificates.")
-	} else if !o.HasConditions {
-		s.Notes = append(s.Notes, m.Name+" runs an older Keelson, which does not report its disk, damage or certificates.")
+		s.Notes = append(s.Notes, m.Name+" runs etcd or a release of Keelson before 0.6, so its disk, damage, backups and certificates are not checked.")
 	}
 }
 

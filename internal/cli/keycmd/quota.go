@@ -206,10 +206,8 @@ func (c *quotaClient) call(ctx context.Context, fn func(context.Context, quotapb
 	switch err := fn(ctx, quotapb.NewQuotaClient(conn)); {
 	case err == nil:
 		return nil
-	case status.Code(err) == codes.Unimplemented && c.exact:
-		return errors.New("this server or its leader has no quotas for exact keys: it is etcd, or an older version of Keelson. Upgrade all servers first")
 	case status.Code(err) == codes.Unimplemented:
-		return errors.New("this server or its leader has no quotas: it is etcd, or an older version of Keelson. Upgrade all servers first")
+		return errors.New("this server is etcd or a release of Keelson before 0.6, and has no such quotas")
 	case status.Code(err) == codes.PermissionDenied:
 		return errors.New("permission denied: only a user with the role root may change quotas")
 	default:

@@ -41,7 +41,7 @@ var Size = &command.Command{
 	Details: `The OLD columns count old versions: overwritten values and deleted keys that the server still keeps. A compaction
 frees them. Versions that are already compacted, but kept for --history-retention, are not in the table. A note shows their total.
 
-A Keelson server computes the sizes from its index. With etcd or an older Keelson, the command has to read the whole store, which
+A Keelson server computes the sizes from its index. With etcd, the command has to read the whole store, which
 takes about 20 seconds per GB.`,
 	MaxArgs:   1,
 	Synonyms:  []string{"du"},

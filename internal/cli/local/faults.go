@@ -57,7 +57,7 @@ func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
 }
 
 func (s *Server) lacksPKIDir() bool {
-	if s.Settings == nil || s.Settings.PKIDir == "" {
+	if s.Settings.PKIDir == "" {
 		return false
 	}
 	_, err := s.readPEM(s.Settings.PKIDir)

@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
 )
@@ -48,7 +49,7 @@ func (a Alternative) of(s *Server) string {
 	switch {
 	case a.Flag == "":
 		return s.Flag()
-	case a.Value == nil || s.Settings == nil || a.Value(s.Settings) == "":
+	case a.Value == nil || a.Value(s.Settings) == "":
 		return "its --" + a.Flag
 	}
 	return printable.Escape(condition.Command("--" + a.Flag + "=" + a.Value(s.Settings)))
@@ -113,6 +114,8 @@ func (m *Machine) examine(p *process, trusted []int) error {
 		case text.Version > nameplate.Version:
 			m.passOver(p, "is of a newer release: use that release's binary")
 		case err != nil: // it is being written, or is not the process's own
+		case text.Settings == nil:
+			m.passOver(p, release.ErrTooOld.Error()+": use that release's binary")
 		case !slices.ContainsFunc(m.Servers, func(s *Server) bool { return s.ID == text.ID }):
 			m.Servers = append(m.Servers, &Server{Text: text, process: p})
 		}
@@ -176,9 +179,9 @@ func (m *Machine) Absence() string {
 	case m.partial:
 		return "No server runs on this machine that this user can see. Run the command as root, start the server, or give --endpoints."
 	case m.Instead.Flag != "":
-		return "No server runs on this machine. For one that is stopped or of an older release, replace --local with " + m.Instead.FlagName() + "."
+		return "No server runs on this machine. For one that is stopped, replace --local with " + m.Instead.FlagName() + "."
 	}
-	return "No server runs on this machine. Start it, or give --endpoints for one that is elsewhere or of an older release."
+	return "No server runs on this machine. Start it, or give --endpoints for one that is elsewhere."
 }
 
 // At returns the server that has one of the endpoints, or nil.

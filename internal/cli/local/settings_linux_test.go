@@ -58,15 +58,10 @@ func (m *machine) show(settings *nameplate.Settings) {
 	m.Cleanup(plate.Remove)
 }
 
-func TestSettingsAreMissing(t *testing.T) {
+func TestOldServerIsPassedOver(t *testing.T) {
 	m := newMachine(t)
 	m.show(nil)
-	for line, flag := range map[string]string{"member accept": "data-dir", "backup list": "from", "backup": "backup-to", "datastore accept": "datastore"} {
-		m.once(line+" --local", 1, "older release", "give --"+flag)
-	}
-	m.once("backup list --local --from .", 0, "older release", "There are no backups")
-	m.show(&nameplate.Settings{DataDir: "/data"})
-	m.once("member recover --local", 1, "several servers", "--data-dir=/data")
+	m.once("member accept --local", 1, "before 0.6: use that release's binary")
 }
 
 // newPod returns a machine whose server has the root directory "pod/root", and the variables in "pod/environ".

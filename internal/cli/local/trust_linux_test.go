@@ -34,7 +34,7 @@ func disguise(t *testing.T, other map[string]string) (proc string) {
 
 func TestWhoIsBelieved(t *testing.T) {
 	var plate nameplate.Plate
-	assert.OK(t, plate.Show(nameplate.Text{Name: "its own words"}))
+	assert.OK(t, plate.Show(nameplate.Text{Settings: new(nameplate.Settings), Name: "its own words"}))
 	defer plate.Remove()
 	const stranger = 54321
 	dir, me := t.TempDir(), os.Geteuid()
@@ -61,7 +61,7 @@ func TestWhoIsBelieved(t *testing.T) {
 
 func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
 	var plate nameplate.Plate
-	assert.OK(t, plate.Show(nameplate.Text{}))
+	assert.OK(t, plate.Show(nameplate.Text{Settings: new(nameplate.Settings)}))
 	defer plate.Remove()
 	ctx, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
@@ -69,7 +69,7 @@ func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
 	defer stop()
 	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			if err := plate.Show(nameplate.Text{Reason: strings.Repeat("x", i%9*1000)}); err != nil {
+			if err := plate.Show(nameplate.Text{Settings: new(nameplate.Settings), Reason: strings.Repeat("x", i%9*1000)}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -95,7 +95,7 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 		l, err := net.Listen(c.network, c.address)
 		assert.OK(t, err)
 		defer l.Close()
-		text := nameplate.Text{Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
+		text := nameplate.Text{Settings: new(nameplate.Settings), Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
 		conn, err := (&Server{text, self}).Dial(t.Context(), "")
 		assert.OK(t, err)
 		conn.Close()

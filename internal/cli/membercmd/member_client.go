@@ -241,7 +241,7 @@ func explainMemberError(err error) error {
 	case code == codes.PermissionDenied:
 		return errFinal{errors.New("permission denied: only a user with the role root may change the members")}
 	case code == codes.Unimplemented:
-		return errFinal{errors.New("this server or its leader has no wanted size: it is etcd, or an older version of Keelson. Upgrade all servers first")}
+		return errFinal{errors.New("this server is etcd or a release of Keelson before 0.6, and has no wanted size")}
 	case code == codes.InvalidArgument, code == codes.FailedPrecondition:
 		return errFinal{plain}
 	}

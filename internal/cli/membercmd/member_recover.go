@@ -61,10 +61,7 @@ func (o *memberOrder) Define(f *command.Flags) {
 // preview prints the server's view and the effect of the order, or returns the server's refusal.
 func (o *memberOrder) preview(ctx context.Context, p *command.Program, order datadir.Order, effect string) error {
 	state, err := o.judge(ctx, p.Flags, order)
-	switch {
-	case errors.Is(err, datadir.ErrNoServer):
-		return fmt.Errorf("%w.\nIf a server is running there, it is an older version, which does not support --dry-run. Its log says what would be lost", err)
-	case err != nil:
+	if err != nil {
 		return err
 	}
 	return p.Result(map[string]any{"changed": false, "state": state},
@@ -123,14 +120,11 @@ func (o *memberRecoverCommand) confirm(ctx context.Context, p *command.Program, 
 	if o.yes || !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr) {
 		return nil
 	}
-	switch state, err := o.judge(ctx, p.Flags, order); {
-	case errors.Is(err, datadir.ErrNoServer): // an older server gives no preview, but takes the order
-		fmt.Fprintln(p.Stderr, "No server has responded in that directory. If an older version runs there, its log says what would be lost.")
-	case err != nil:
+	state, err := o.judge(ctx, p.Flags, order)
+	if err != nil {
 		return err
-	default:
-		fmt.Fprintf(p.Stderr, "The server says: %s.\n", printable.Escape(state))
 	}
+	fmt.Fprintf(p.Stderr, "The server says: %s.\n", printable.Escape(state))
 	fmt.Fprintln(p.Stderr, recoveryEffect)
 	return p.Confirm(ctx)
 }

@@ -75,7 +75,7 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 	case unknown != nil:
 		fmt.Fprintf(p.Stderr, "warning: %s has no backups of a single store, and a host's stores are not shown: %v\n", place, unknown)
 	default:
-		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host of an older release, name one store's folder there: see keelson store show.\n", place)
+		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nIf a host before 0.5 has written there, name one store's folder there: see keelson store show.\n", place)
 	}
 	fmt.Fprint(p.Stderr, describeStrays(catalog))
 	if p.Flags.Format == command.FormatTable {

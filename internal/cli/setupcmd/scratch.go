@@ -35,7 +35,7 @@ func (s *setup) serverRuns(ctx context.Context) bool {
 	}
 	m, err := local.Search(s.p.Proc)
 	return err == nil && slices.ContainsFunc(m.Servers, func(server *local.Server) bool {
-		return server.Settings != nil && server.Settings.DataDir == s.place.DataDir
+		return server.Settings.DataDir == s.place.DataDir
 	})
 }
 

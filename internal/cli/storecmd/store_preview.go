@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// The previews of delete and accept call only Show. An older host would ignore a new field of the real request, and carry it out.
+// The previews of delete and accept call only Show. The real requests have no field for a dry run.
 
 // Values of StoreInfo.State.
 const (

@@ -3,10 +3,6 @@ package storecmd
 import (
 	"context"
 	"encoding/json"
-	"errors"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
@@ -51,22 +47,17 @@ func (c *storeReclaimCommand) Run(ctx context.Context, p *command.Program, args 
 	}
 	result := new(reclaim.Result)
 	err := c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
-		switch resp, err := host.Reclaim(ctx, &adminpb.StoreReclaimRequest{Name: args[0], DryRun: c.dryRun, UpTo: c.upTo}); {
-		case status.Code(err) == codes.Unimplemented:
-			return errors.New("the host runs an older Keelson: upgrade it, or run 'keelson reclaim' with a certificate of the store")
-		case err != nil:
+		resp, err := host.Reclaim(ctx, &adminpb.StoreReclaimRequest{Name: args[0], DryRun: c.dryRun, UpTo: c.upTo})
+		if err != nil {
 			return err
-		default:
-			return json.Unmarshal(resp.Result, result)
 		}
+		return json.Unmarshal(resp.Result, result)
 	})
 	if err != nil {
 		return err
 	}
 	for i, problem := range result.Problems {
-		if problem.Plan != nil { // an older host has only text
-			result.Problems[i].SetPlan(problem.Plan.Connected(c.HostFlags()))
-		}
+		result.Problems[i].SetPlan(problem.Plan.Connected(c.HostFlags()))
 	}
 	return p.Verdict(result, result.Done)
 }

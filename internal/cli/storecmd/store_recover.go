@@ -7,9 +7,6 @@ import (
 	"io"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -80,8 +77,6 @@ func (c *storeRecoverCommand) Run(ctx context.Context, p *command.Program, args 
 			}
 		}
 		switch {
-		case status.Code(err) == codes.Unimplemented:
-			return errors.New("this host cannot recover stores: upgrade it")
 		case !errors.Is(err, io.EOF):
 			return err
 		case p.WantsJSON():

@@ -146,10 +146,6 @@ func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, na
 		if err != nil {
 			return err
 		}
-		if resp.Revision <= from.Reached() { // releases up to f08451f0 ignore SeenRevision
-			resp.Notes = append(resp.Notes, fmt.Sprintf("WARNING: The backup has reached revision %d, and this older host has not raised above that. "+
-				"Restore again with a higher --new-revision.", from.Reached()))
-		}
 		resp.Source = from.Name
 		if !state.At.Time.IsZero() {
 			resp.SourceUnixMs = state.At.Time.UnixMilli()
@@ -163,10 +159,7 @@ func (c *storeRestoreCommand) report(p *command.Program, name string, r *adminpb
 	if r.SourceUnixMs != 0 {
 		at.Time = time.UnixMilli(r.SourceUnixMs)
 	}
-	what := display.Point(at) + " of " + r.Source
-	if r.Keys > 0 || !c.dryRun || !c.source.Given() { // an older host does not count the keys of a file in a dry run
-		what += fmt.Sprintf(": %s, %s", units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"))
-	}
+	what := fmt.Sprintf("%s of %s: %s, %s", display.Point(at), r.Source, units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"))
 	lines := []string{fmt.Sprintf("The store %s can be restored to %s. Nothing was changed.", name, what), display.DescribeAge(at.Time)}
 	if !c.dryRun {
 		lines = []string{

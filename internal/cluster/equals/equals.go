@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -18,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
@@ -122,12 +122,15 @@ func New(opts Options) *Group {
 	return e
 }
 
-// Start returns a *loss.Error if the database has lost writes.
+// Start returns a *loss.Error if the database has lost writes, and release.ErrTooOld if an old server uses it.
 func (e *Group) Start(ctx context.Context, s *store.Store) error {
 	if e.store = s; e.db == nil {
 		return nil
 	}
 	e.reclaimer.store = s
+	if err := e.checkVersions(ctx); err != nil {
+		return err
+	}
 	return e.checkLoaded(ctx)
 }
 
@@ -155,7 +158,9 @@ func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
 	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
 	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
 	e.seat = seat(o.Sockets)
-	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat, Checksums: true, Quotas: true, ExactQuotas: true})
+	info, err := encodeInfo(self, &equalspb.Traits{
+		Version: release.Version(), Seat: e.seat, Authentication: true, Checksums: true, Quotas: true, ExactQuotas: true,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -215,30 +220,6 @@ func (e *Group) LeaderID() uint64 {
 		return s[0].ID
 	}
 	return 0
-}
-
-// WithoutAuth implements store.Roster.
-func (e *Group) WithoutAuth(ctx context.Context) ([]string, error) {
-	return e.lacking(ctx, (*equalspb.Traits).GetAuthentication)
-}
-
-// WithoutQuotas implements store.Roster.
-func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error) {
-	return e.lacking(ctx, func(t *equalspb.Traits) bool { return t.GetQuotas() && (!like.Exact || t.GetExactQuotas()) })
-}
-
-// lacking names the servers without a trait. It reads their list first, because an older server may just have started.
-func (e *Group) lacking(ctx context.Context, has func(*equalspb.Traits) bool) (old []string, err error) {
-	self := e.roster.Self()
-	if err := e.roster.Join(ctx, self.ID, self.Info); err != nil { // an announcement reads the current list of servers
-		return nil, errors.New(etcdv3.Explain(err))
-	}
-	for _, s := range e.roster.Servers() {
-		if !has(traitsOf(s)) {
-			old = append(old, fmt.Sprintf("server %x", s.ID))
-		}
-	}
-	return old, nil
 }
 
 // SyncClock asks the database. A store in memory has only this machine's clock.

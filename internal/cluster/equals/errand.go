@@ -17,7 +17,7 @@ import (
 // errands lets a server ask the keeper for a scrub. Only the keeper knows which entries its backup and its history still need.
 //
 // The servers do not connect to each other, so the request and the answer travel in their announcements. Both are positions of the log.
-// The keeper sees a request at its next announcement. A keeper of an earlier release never answers.
+// The keeper sees a request at its next announcement.
 type errands struct {
 	roster *roster.Roster
 	// wanted is this server's open request, or 0. done is the highest request that it has served.

@@ -12,7 +12,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
@@ -177,22 +176,4 @@ func TestStopBetweenTwoAttemptsIsClean(t *testing.T) {
 			})
 		})
 	}
-}
-
-// An older server would show all keys to everybody. It must count from its first announcement on.
-func TestOlderServerCountsAtOnce(t *testing.T) {
-	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		db := newSimulated(t)
-		server, _ := db.serve()
-		group := server.Store().Group
-		log, err := db.Open(t.Context(), db.client)
-		assert.OK(t, err)
-		defer log.Close()
-		_, err = log.Announce(t.Context(), drivers.Server{ID: 0xabc, Instance: drivers.BatchID{1}})
-		assert.OK(t, err)
-		old, err := group.WithoutAuth(t.Context())
-		assert.OK(t, err)
-		assert.Equal(t, fmt.Sprint(old), "[server abc]")
-	})
 }

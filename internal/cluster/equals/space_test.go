@@ -112,7 +112,7 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 		err := compactAndDefragment(t, c, c)
 		assert.Fails(t, err, "delete keys and compact")
 		assert.Fails(t, err, "after the defragmentation the database still has") // released clients match this
-		if got := nt.SentReason(err); got != reason.StillFull {
+		if got := reason.Of(err); got != reason.StillFull {
 			t.Errorf("the reason is %q", got)
 		}
 		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(await.Context(t), "k1", clientv3.WithPrefix()))

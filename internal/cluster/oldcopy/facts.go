@@ -72,7 +72,7 @@ type Side struct {
 	ID   uint64
 	Name string
 	Pact LastPact
-	// WithThird is set if the pact is not with the member that has asked. Release 0.5 never says so.
+	// WithThird is set if the pact is not with the member that has asked.
 	WithThird bool
 	// Solo is set for an only voter, and so is Lineage.
 	Solo    bool

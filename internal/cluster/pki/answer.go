@@ -230,7 +230,7 @@ func (id *identity) answers(ctx context.Context, m trust.Machine) bool {
 type Outlook struct {
 	// Replaces is set if it takes the place of a machine with its name.
 	Replaces bool `json:"replaces,omitempty"`
-	// Lost is set if that machine has been silent for LostAfter, or is replaced already. A member of version 0.5 never sets it.
+	// Lost is set if that machine has been silent for LostAfter, or is replaced already.
 	Lost bool `json:"lost,omitempty"`
 	// Votes is set unless it waits as a spare.
 	Votes bool `json:"votes,omitempty"`

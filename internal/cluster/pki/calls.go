@@ -47,9 +47,9 @@ type joinRequest struct {
 	Secret []byte `json:"secret"`
 	// Machine must have the certificate of the connection.
 	Machine trust.Machine `json:"machine"`
-	// OnlyLost is Newcomer.OnlyLost. Version 0.5 neither sends nor reads it.
+	// OnlyLost is Newcomer.OnlyLost.
 	OnlyLost bool `json:"only_lost,omitempty"`
-	// Knock asks the member to try the newcomer's ports (JN8). Version 0.5 does not read it.
+	// Knock asks the member to try the newcomer's ports (JN8).
 	Knock bool `json:"knock,omitempty"`
 }
 

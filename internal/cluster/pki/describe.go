@@ -25,7 +25,7 @@ type Question struct {
 type Description struct {
 	View     []byte `json:"view,omitempty"`
 	Overview []byte `json:"overview,omitempty"`
-	// Runs is set if the machine has proved its key. A release up to 0.5 does no more than that.
+	// Runs is set if the machine has proved its key.
 	Runs bool `json:"-"`
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
@@ -207,13 +208,15 @@ func (n Newcomer) Check(ctx context.Context) (Outlook, error) {
 	return *resp.Outlook, nil
 }
 
-// Knock asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view, or nil if the
-// member runs version 0.5.
+// Knock asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view.
 func (n Newcomer) Knock(ctx context.Context) (view []byte, _ error) {
 	n.knock = true
 	resp, err := n.check(ctx)
-	if err != nil || resp.Description == nil {
+	if err != nil {
 		return nil, err
+	}
+	if resp.Description == nil {
+		return nil, release.TooOld("the member that has invited this machine")
 	}
 	return resp.Description.View, nil
 }

@@ -35,7 +35,7 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 	case r.Doubt != nil:
 		return r.Doubt
 	case leader == nil || leader.LacksEnd == nil:
-		return errors.New("the leader has not compared its log with this data: it is unreachable, or runs an older Keelson")
+		return errors.New("the leader has not compared its log with this data: it is unreachable, or has no quorum")
 	case r.Cluster == 0 && r.End.Position == 0:
 		return nil // not even keelson repair would find a write
 	case r.Cluster == 0:

@@ -25,7 +25,7 @@ func Supply(ctx context.Context, conn grpc.ClientConnInterface, find func(store 
 	client := healpb.NewHealClient(conn)
 	damaged, err := client.Damaged(ctx, new(healpb.DamagedRequest))
 	if status.Code(err) == codes.Unimplemented {
-		return nil, errors.New("the server is an older Keelson: upgrade it, or stop it and use keelson repair")
+		return nil, errors.New("the server is etcd or a release of Keelson before 0.6, and cannot take values from a backup")
 	}
 	if err != nil {
 		return nil, err

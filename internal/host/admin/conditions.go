@@ -48,7 +48,7 @@ func conditionsOf(e *catalog.Store, here Stats) []condition.Condition {
 	return list
 }
 
-// setConditions keeps advice apart, because an earlier release and scripts take each condition for a fault.
+// setConditions keeps advice apart, because scripts take each condition for a fault.
 func setConditions(info *adminpb.StoreInfo, all []condition.Condition) {
 	info.Conditions = nil
 	for _, m := range shownConditions(info.Name, all) {

@@ -76,9 +76,6 @@ const compactionFlag = "auto-compaction-retention"
 // compareSettings returns a sentence for each setting by which a server would treat clients worse than the source's members do.
 // It also says what it could not compare.
 func compareSettings(source []*standbypb.Settings, standby []*server) (obstacles, uncompared []string) {
-	if len(source) == 0 {
-		return nil, []string{"All settings: the standby's server in charge is an earlier release."}
-	}
 	var known []*server
 	for _, s := range standby {
 		if s.state.GetSettings() != nil {

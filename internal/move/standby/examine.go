@@ -26,11 +26,9 @@ type Description struct {
 	Revision, Size int64
 
 	cluster, member, leader uint64
-	// noFence is set for an earlier release of Keelson, whose cluster ignores a fence.
-	noFence bool
 	// earlyProgress is set for a version of etcd that may report a watch's progress ahead of its events.
 	earlyProgress bool
-	// settings is nil unless the member is a Keelson that tells them.
+	// settings is nil for etcd.
 	settings *standbypb.Settings
 }
 
@@ -50,6 +48,7 @@ const (
 	errKine    refusal = "the source is kine, which cannot be fenced. " + useMigrate
 	errAuth    refusal = "the source has authentication on, and a standby cannot pass its users on. " + useMigrate
 	errRelaxed refusal = "the source runs with --sync=relaxed, so it may lose writes that the copy has. Restart it without that flag. Or: " + useMigrate
+	errTooOld  refusal = "the source runs a release of Keelson before 0.6, which cannot be fenced. Upgrade it first"
 	errChain   refusal = "the source is a standby itself. Name the store that it copies, or run keelson cutover there first"
 )
 
@@ -95,8 +94,8 @@ func describe(ctx context.Context, conn *etcdclient.Conn) (Description, error) {
 	}
 	switch state, err := standbypb.NewStandbyClient(conn).State(ctx, &standbypb.StateRequest{}); {
 	case status.Code(err) == codes.Unimplemented:
-		if d.noFence = hasService(ctx, conn, "keelson.v1.History"); d.noFence {
-			d.Product = productKeelson
+		if hasService(ctx, conn, "keelson.v1.History") { // it must not pass for etcd, because it ignores a fence
+			return d, errTooOld
 		}
 		return d, ctx.Err()
 	case err != nil:

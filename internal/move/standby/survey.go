@@ -78,11 +78,8 @@ func (s *Standby) inspectSource(ctx context.Context, x *site, l *link, record mv
 	}
 	x.members, x.release = slices.DeleteFunc(members, func(m member) bool { return m.learner }), release
 	for _, m := range x.members {
-		switch {
-		case m.err != nil:
+		if m.err != nil {
 			x.object("The fence cannot be proved at the source's member %q (%v). Start or remove that member, or add its URL to --standby-of.", m.name, m.err)
-		case m.about.noFence || m.about.Product != l.about.Product && m.about.Product == productEtcd:
-			x.object("The source's member %q is an earlier release of Keelson, which has no fence. Upgrade it first.", m.name)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout+catchUpTime)

@@ -1,7 +1,6 @@
 package quota
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -17,9 +16,6 @@ import (
 
 // Guard holds one server's state for the quotas of one store. The zero Guard is ready for use.
 type Guard struct {
-	// Incapable returns the names of the servers that cannot enforce a quota. It returns an error if it cannot tell. Optional.
-	Incapable func(context.Context, *mvcc.Quota) ([]string, error)
-
 	rates                           rates
 	bytes, keys, writeRate, delayed atomic.Int64
 }

@@ -22,7 +22,6 @@ const defaultChildren, maxChildren = 5, 10_000
 type Service struct {
 	quotapb.UnsafeQuotaServer
 	Store *sqllog.Store
-	Guard *Guard
 	// Status translates the store's errors for gRPC.
 	Status func(error) error
 }
@@ -53,38 +52,11 @@ func (s *Service) set(ctx context.Context, q *mvcc.Quota) (*quotapb.QuotaSetResp
 	if q.Bytes == 0 && q.Keys == 0 && q.WriteRate == 0 {
 		return nil, status.Error(codes.InvalidArgument, "keelson: a quota needs a limit of bytes, of keys or of the write rate")
 	}
-	if err := s.checkServers(ctx, q); err != nil {
-		return nil, err
-	}
 	previous, err := s.commit(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 	return &quotapb.QuotaSetResponse{Previous: previous}, nil
-}
-
-// checkServers refuses the first quota, and the first for an exact key, unless all servers are known to enforce it. Later quotas need
-// no check: an older server cannot read a log that has one.
-func (s *Service) checkServers(ctx context.Context, q *mvcc.Quota) error {
-	ix, err := s.Store.Linearizable(ctx)
-	if err != nil || s.Guard.Incapable == nil {
-		return s.Status(err)
-	}
-	first, sort := ix.QuotaCount() == 0, ""
-	if q.Exact {
-		first = !slices.ContainsFunc(ix.Quotas(), func(q mvcc.Quota) bool { return q.Exact })
-		sort = " for an exact key"
-	}
-	if !first {
-		return nil
-	}
-	switch old, err := s.Guard.Incapable(ctx, q); {
-	case err != nil:
-		return status.Errorf(codes.FailedPrecondition, "keelson: the first quota%s can be set only while all servers respond, so start or remove the missing one: %v", sort, err)
-	case len(old) > 0:
-		return status.Errorf(codes.FailedPrecondition, "keelson: a server of an older version cannot enforce quotas%s: upgrade or remove %s", sort, strings.Join(old, ", "))
-	}
-	return nil
 }
 
 // Remove implements quotapb.QuotaServer.
@@ -148,14 +120,9 @@ func (s *Service) List(ctx context.Context, r *quotapb.QuotaListRequest) (*quota
 		if err != nil {
 			return nil, s.Status(err)
 		}
-		if st == nil {
-			continue
+		if st != nil {
+			resp.Quotas = append(resp.Quotas, st)
 		}
-		if q.Exact && !r.KnowsExact {
-			marked := []byte(q.Prefix + " --exact")
-			st.Limits.Prefix, st.Use[0].Prefix = marked, marked
-		}
-		resp.Quotas = append(resp.Quotas, st)
 	}
 	return resp, nil
 }

@@ -52,7 +52,6 @@ func (s *Store) apiOptions() etcdv3.Options {
 		Tokens:               o.Auth.Tokens,
 		Passes:               &s.passes,
 		ClientCertAuth:       o.Auth.ClientCertAuth,
-		MayEnableAuth:        s.mayEnableAuth,
 	}
 	if !o.Hosted { // a host sets the limits for its customers
 		api.Mistakes = &s.mistakes

@@ -2,9 +2,6 @@ package store
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"strings"
 
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -18,18 +15,4 @@ func CompleteAuth(ctx context.Context, data *sqllog.Store) error {
 	}
 	_, err := data.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), mvcc.NewEnableAuth(), 0)
 	return err
-}
-
-var errOldServers = errors.New("authentication cannot be enabled while a server of an older version is there, which would show all keys to everybody: upgrade or stop")
-
-// mayEnableAuth returns an error if another server of the store does not support authentication, or does not answer.
-func (s *Store) mayEnableAuth(ctx context.Context) error {
-	old, err := s.Group.WithoutAuth(ctx)
-	if err != nil {
-		return err
-	}
-	if len(old) > 0 {
-		return fmt.Errorf("%w %s", errOldServers, strings.Join(old, ", "))
-	}
-	return nil
 }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
@@ -84,8 +83,7 @@ func (r *firstRoot) pending() error {
 	return *r.why.Load()
 }
 
-// run turns authentication on if necessary, calls ready, and returns when ctx ends. The server must have been announced: before that,
-// it may not know the other servers.
+// run turns authentication on if necessary, calls ready, and returns when ctx ends.
 func (r *firstRoot) run(ctx context.Context, ready func()) error {
 	if r.pending() != nil {
 		if err := r.establish(ctx); err != nil || ctx.Err() != nil {
@@ -137,9 +135,6 @@ func (r *firstRoot) attempt(ctx context.Context, hash []byte) error {
 	case ix.User(mvcc.RootName) != nil && !r.rootHasPassword(ix):
 		return errors.New("the user root exists with another password: put it into the file, or restart without the flag and run 'etcdctl user delete root'")
 	}
-	if err := r.mayEnableAuth(ctx); err != nil {
-		return err
-	}
 	if r.raft == nil {
 		return AddFirstRoot(ctx, r.Data, hash)
 	}
@@ -154,8 +149,6 @@ func (r *firstRoot) attempt(ctx context.Context, hash []byte) error {
 	switch a, err := leader.Answer(ctx, FirstRootMethod, hash); {
 	case err != nil:
 		return err
-	case status.Code(a.Err) == codes.Unimplemented:
-		return errOldLeader
 	case a.Err != nil:
 		return errors.New(status.Convert(a.Err).Message())
 	default:

@@ -88,8 +88,17 @@ func TestFirstRootNeverChangesAPassword(t *testing.T) {
 	assert.Equal(t, strings.Contains(s.Log.String(), "hush"), false)
 
 	// Nobody may know root's password, so authentication could lock everybody out. The server serves nobody instead.
-	s = beginMember(t, m, 0, rootFlag(t, "wrong"))
+	metrics := nt.FreeURL(t)
+	s = beginMember(t, m, 0, rootFlag(t, "wrong"), "--listen-metrics-urls="+metrics)
 	awaitLog(t, s, "root exists with another password")
+	for path, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable, "/health": http.StatusServiceUnavailable} {
+		resp := nt.Must[*http.Response](t)(http.Get(metrics + path))
+		body, err := io.ReadAll(resp.Body)
+		assert.OK(t, errors.Join(err, resp.Body.Close()))
+		if resp.StatusCode != want || path == "/readyz" && !strings.Contains(string(body), "--initial-root-password-file") {
+			t.Errorf("%s: got %d and %q, want %d", path, resp.StatusCode, body, want)
+		}
+	}
 	assert.Equal(t, s.Log.Has("ready to serve client requests") == nil, false)
 	assert.OK(t, s.Stop())
 
@@ -130,23 +139,14 @@ func TestFirstRootOnAStoreWithARole(t *testing.T) {
 	assert.OK(t, err)
 }
 
-func TestFirstRootWaitsForAllMembers(t *testing.T) {
+func TestFirstRootInANewCluster(t *testing.T) {
 	t.Parallel()
-	m, flag, metrics := nt.NewMembers(t, 3), rootFlag(t, "root"), nt.FreeURL(t)
-	all := []*nt.Starting{beginMember(t, m, 0, flag, "--listen-metrics-urls="+metrics), beginMember(t, m, 1, flag)}
-	checks := []func(){earlyRead(t, m.Clients[0]), earlyRead(t, m.Clients[1])}
-	awaitLog(t, all[0], "only while all members respond")
-	for path, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable, "/health": http.StatusServiceUnavailable} {
-		resp := nt.Must[*http.Response](t)(http.Get(metrics + path))
-		body, err := io.ReadAll(resp.Body)
-		assert.OK(t, errors.Join(err, resp.Body.Close()))
-		if resp.StatusCode != want || path == "/readyz" && !strings.Contains(string(body), "--initial-root-password-file") {
-			t.Errorf("%s: got %d and %q, want %d", path, resp.StatusCode, body, want)
-		}
+	m, flag := nt.NewMembers(t, 3), rootFlag(t, "root")
+	var all []*nt.Starting
+	var checks []func()
+	for i := range 3 {
+		all, checks = append(all, beginMember(t, m, i, flag)), append(checks, earlyRead(t, m.Clients[i]))
 	}
-	assert.OK(t, all[1].Stop()) // a server that waits stops cleanly
-	all[1] = beginMember(t, m, 1, flag)
-	all, checks = append(all, beginMember(t, m, 2, flag)), append(checks, earlyRead(t, m.Clients[2]))
 	for i, s := range all {
 		assert.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
 		checks[i]()

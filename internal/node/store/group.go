@@ -49,10 +49,6 @@ type Roster interface {
 	HasLeader() bool
 	// InCharge reports whether this server runs the tasks that only one server may run, such as backups.
 	InCharge() bool
-	// WithoutAuth returns the names of the servers whose version does not support authentication.
-	WithoutAuth(ctx context.Context) ([]string, error)
-	// WithoutQuotas is like WithoutAuth, for quotas of the given form. It returns an error unless it has current knowledge of all servers.
-	WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error)
 }
 
 // Replicated is a group whose members each have files of their own. Raft replicates the log. A single server is a cluster of one.

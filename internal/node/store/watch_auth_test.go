@@ -135,7 +135,7 @@ func TestAuthEnableEndsStreamWithReason(t *testing.T) {
 	if !strings.HasSuffix(status.Convert(err).Message(), "log in, and watch again") { // released clients match this
 		t.Errorf("the stream has ended with %v", err)
 	}
-	if got := nt.SentReason(err); got != reason.LogInAgain {
+	if got := reason.Of(err); got != reason.LogInAgain {
 		t.Errorf("the reason is %q", got)
 	}
 }

@@ -721,10 +721,9 @@ func (x *StoreListRequest) GetProveMs() int64 {
 }
 
 type StoreListResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Stores []*StoreInfo           `protobuf:"bytes,1,rep,name=stores,proto3" json:"stores,omitempty"`
-	// host is missing in the answer of an earlier release.
-	Host          *HostInfo `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Stores        []*StoreInfo           `protobuf:"bytes,1,rep,name=stores,proto3" json:"stores,omitempty"`
+	Host          *HostInfo              `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

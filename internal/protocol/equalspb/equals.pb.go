@@ -25,16 +25,15 @@ const (
 // roster is its encoded Member, followed by its encoded Traits. So the two messages must not use the same field numbers.
 type Traits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The server supports authentication. Version 26e47f8 looks for the bytes of this field, so its encoding must not change.
+	// The server's release, such as v0.7.0. 0.6 sends none.
+	Version string `protobuf:"bytes,51007,opt,name=version,proto3" json:"version,omitempty"`
+	// These four are always set. 0.6 turns a feature on only if all servers have its trait.
 	Authentication bool `protobuf:"varint,51000,opt,name=authentication,proto3" json:"authentication,omitempty"`
+	Checksums      bool `protobuf:"varint,51002,opt,name=checksums,proto3" json:"checksums,omitempty"`
+	Quotas         bool `protobuf:"varint,51003,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	ExactQuotas    bool `protobuf:"varint,51004,opt,name=exact_quotas,json=exactQuotas,proto3" json:"exact_quotas,omitempty"`
 	// A hash of the sockets that the server has bound. Two running servers never have the same seat.
 	Seat []byte `protobuf:"bytes,51001,opt,name=seat,proto3" json:"seat,omitempty"`
-	// The server supports schema 2 of the log in Postgres: it writes checksums, and keeps the ledger.
-	Checksums bool `protobuf:"varint,51002,opt,name=checksums,proto3" json:"checksums,omitempty"`
-	// The server enforces quotas by prefix.
-	Quotas bool `protobuf:"varint,51003,opt,name=quotas,proto3" json:"quotas,omitempty"`
-	// The server also enforces quotas for exact keys.
-	ExactQuotas bool `protobuf:"varint,51004,opt,name=exact_quotas,json=exactQuotas,proto3" json:"exact_quotas,omitempty"`
 	// The server waits for the keeper to scrub, with the log applied up to this position.
 	ScrubWanted int64 `protobuf:"varint,51005,opt,name=scrub_wanted,json=scrubWanted,proto3" json:"scrub_wanted,omitempty"`
 	// The highest scrub_wanted that the server has served as the keeper.
@@ -73,18 +72,18 @@ func (*Traits) Descriptor() ([]byte, []int) {
 	return file_equals_proto_rawDescGZIP(), []int{0}
 }
 
+func (x *Traits) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 func (x *Traits) GetAuthentication() bool {
 	if x != nil {
 		return x.Authentication
 	}
 	return false
-}
-
-func (x *Traits) GetSeat() []byte {
-	if x != nil {
-		return x.Seat
-	}
-	return nil
 }
 
 func (x *Traits) GetChecksums() bool {
@@ -108,6 +107,13 @@ func (x *Traits) GetExactQuotas() bool {
 	return false
 }
 
+func (x *Traits) GetSeat() []byte {
+	if x != nil {
+		return x.Seat
+	}
+	return nil
+}
+
 func (x *Traits) GetScrubWanted() int64 {
 	if x != nil {
 		return x.ScrubWanted
@@ -126,13 +132,14 @@ var File_equals_proto protoreflect.FileDescriptor
 
 const file_equals_proto_rawDesc = "" +
 	"\n" +
-	"\fequals.proto\x12\x11keelson.equals.v1\"\xf5\x01\n" +
-	"\x06Traits\x12(\n" +
-	"\x0eauthentication\x18\xb8\x8e\x03 \x01(\bR\x0eauthentication\x12\x14\n" +
-	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seat\x12\x1e\n" +
+	"\fequals.proto\x12\x11keelson.equals.v1\"\x91\x02\n" +
+	"\x06Traits\x12\x1a\n" +
+	"\aversion\x18\xbf\x8e\x03 \x01(\tR\aversion\x12(\n" +
+	"\x0eauthentication\x18\xb8\x8e\x03 \x01(\bR\x0eauthentication\x12\x1e\n" +
 	"\tchecksums\x18\xba\x8e\x03 \x01(\bR\tchecksums\x12\x18\n" +
 	"\x06quotas\x18\xbb\x8e\x03 \x01(\bR\x06quotas\x12#\n" +
-	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotas\x12#\n" +
+	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotas\x12\x14\n" +
+	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seat\x12#\n" +
 	"\fscrub_wanted\x18\xbd\x8e\x03 \x01(\x03R\vscrubWanted\x12\x1f\n" +
 	"\n" +
 	"scrub_done\x18\xbe\x8e\x03 \x01(\x03R\tscrubDoneJ\x06\b\x01\x10\xb8\x8e\x03B:Z8github.com/keelson-io/keelson/internal/protocol/equalspbb\x06proto3"

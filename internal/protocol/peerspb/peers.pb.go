@@ -655,7 +655,7 @@ type Backup struct {
 	Newer string `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
 	// steps say how to go on from that backup.
 	Steps string `protobuf:"bytes,3,opt,name=steps,proto3" json:"steps,omitempty"`
-	// plan has those steps in version 1 of the JSON of package remedy. Release 0.5 never sets it.
+	// plan has those steps in version 1 of the JSON of package remedy.
 	Plan          []byte `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1234,7 +1234,7 @@ type Side struct {
 	Unfit string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
 	// lineage is as in State. Only an only voter sets it.
 	Lineage []byte `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"`
-	// with_third says that the pact is not with the caller. Release 0.5 never sets it.
+	// with_third says that the pact is not with the caller.
 	WithThird     bool `protobuf:"varint,8,opt,name=with_third,json=withThird,proto3" json:"with_third,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

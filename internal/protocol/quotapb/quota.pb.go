@@ -426,8 +426,7 @@ type QuotaListRequest struct {
 	Children int32 `protobuf:"varint,1,opt,name=children,proto3" json:"children,omitempty"`
 	// prefix selects the quotas whose prefix begins with it.
 	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// knows_exact says that the client reads QuotaLimits.exact. Other clients get " --exact" appended to each exact key, so that they
-	// cannot take it for a prefix.
+	// knows_exact is for a server of 0.6. Without it, that server appends " --exact" to each exact key.
 	KnowsExact    bool `protobuf:"varint,3,opt,name=knows_exact,json=knowsExact,proto3" json:"knows_exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

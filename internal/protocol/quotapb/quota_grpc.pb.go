@@ -34,12 +34,11 @@ const (
 // A quota can also name one exact key.
 type QuotaClient interface {
 	// Set adds a quota, or replaces all limits of an existing one. Only root may call it. Errors: INVALID_ARGUMENT, and
-	// FAILED_PRECONDITION if there are too many quotas, or if this is the first quota and some server may be unable to enforce it.
+	// FAILED_PRECONDITION if there are too many quotas.
 	Set(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
 	// Remove removes a quota. Only root may call it. Error: NOT_FOUND.
 	Remove(ctx context.Context, in *QuotaRemoveRequest, opts ...grpc.CallOption) (*QuotaRemoveResponse, error)
-	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key. They are methods of their own because an
-	// older server or leader would ignore a new field, and change the quota of the prefix. It answers these with UNIMPLEMENTED.
+	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key.
 	SetExact(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
 	RemoveExact(ctx context.Context, in *QuotaRemoveRequest, opts ...grpc.CallOption) (*QuotaRemoveResponse, error)
 	// List returns the quotas and their use. It leaves out the prefixes and children that the user may not read completely.
@@ -113,12 +112,11 @@ func (c *quotaClient) List(ctx context.Context, in *QuotaListRequest, opts ...gr
 // A quota can also name one exact key.
 type QuotaServer interface {
 	// Set adds a quota, or replaces all limits of an existing one. Only root may call it. Errors: INVALID_ARGUMENT, and
-	// FAILED_PRECONDITION if there are too many quotas, or if this is the first quota and some server may be unable to enforce it.
+	// FAILED_PRECONDITION if there are too many quotas.
 	Set(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
 	// Remove removes a quota. Only root may call it. Error: NOT_FOUND.
 	Remove(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error)
-	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key. They are methods of their own because an
-	// older server or leader would ignore a new field, and change the quota of the prefix. It answers these with UNIMPLEMENTED.
+	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key.
 	SetExact(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
 	RemoveExact(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error)
 	// List returns the quotas and their use. It leaves out the prefixes and children that the user may not read completely.

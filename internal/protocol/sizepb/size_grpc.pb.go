@@ -32,7 +32,7 @@ const (
 // Learners serve it too, and so do the members of a cluster whose founding is not over. They also serve etcd's Authenticate and MemberList
 // if the call has the metadata "keelson-membership", with any value.
 //
-// Errors: FAILED_PRECONDITION if the store has no wanted size, and UNIMPLEMENTED if the server or its leader is too old.
+// Errors: FAILED_PRECONDITION if the store has no wanted size.
 type MembershipClient interface {
 	// Size returns the leader's view. Every user may call it. It is linearizable.
 	Size(ctx context.Context, in *SizeRequest, opts ...grpc.CallOption) (*ClusterSize, error)
@@ -77,7 +77,7 @@ func (c *membershipClient) Resize(ctx context.Context, in *ResizeRequest, opts .
 // Learners serve it too, and so do the members of a cluster whose founding is not over. They also serve etcd's Authenticate and MemberList
 // if the call has the metadata "keelson-membership", with any value.
 //
-// Errors: FAILED_PRECONDITION if the store has no wanted size, and UNIMPLEMENTED if the server or its leader is too old.
+// Errors: FAILED_PRECONDITION if the store has no wanted size.
 type MembershipServer interface {
 	// Size returns the leader's view. Every user may call it. It is linearizable.
 	Size(context.Context, *SizeRequest) (*ClusterSize, error)

@@ -136,7 +136,7 @@ type StateResponse struct {
 	Relaxed bool `protobuf:"varint,11,opt,name=relaxed,proto3" json:"relaxed,omitempty"`
 	// id is the standby's random ID. An owner knows itself by it, if the source's address now leads to it.
 	Id uint32 `protobuf:"varint,12,opt,name=id,proto3" json:"id,omitempty"`
-	// settings are this server's. Releases up to 65f42a83 have none.
+	// settings are this server's.
 	Settings      *Settings `protobuf:"bytes,13,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -300,7 +300,7 @@ type OverviewResponse struct {
 	// A backup is unset if this server is not configured for it. Only one server makes it at a time, so take the newest of all.
 	ScheduledBackup  *BackupState `protobuf:"bytes,17,opt,name=scheduled_backup,json=scheduledBackup,proto3" json:"scheduled_backup,omitempty"`
 	ContinuousBackup *BackupState `protobuf:"bytes,18,opt,name=continuous_backup,json=continuousBackup,proto3" json:"continuous_backup,omitempty"`
-	// conditions is the server's list. Releases up to f08451f0 have none, and do not set has_conditions.
+	// conditions is the server's list. A server always sets has_conditions, so a client can tell its overview from one made for etcd.
 	Conditions    []*Condition `protobuf:"bytes,19,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	HasConditions bool         `protobuf:"varint,20,opt,name=has_conditions,json=hasConditions,proto3" json:"has_conditions,omitempty"`
 	// disk is the fullest disk that holds the server's data. It is unset if the server has none.
@@ -311,10 +311,10 @@ type OverviewResponse struct {
 	SyncMode  *SyncMode `protobuf:"bytes,24,opt,name=sync_mode,json=syncMode,proto3" json:"sync_mode,omitempty"`
 	// lineage is the binary form of package lineage. It is empty if the lineage is unknown.
 	Lineage []byte `protobuf:"bytes,25,opt,name=lineage,proto3" json:"lineage,omitempty"`
-	// promises is this server's part of the evidence, if prove_ms was set. Releases up to d69cb284 have none.
+	// promises is this server's part of the evidence, if prove_ms was set.
 	Promises []*Promise `protobuf:"bytes,26,rep,name=promises,proto3" json:"promises,omitempty"`
 	// view is what the server knows of its machine and of the others, in the JSON of package picture. It is set with the promises, unless
-	// the caller is restricted. Releases up to 65f42a83 have none.
+	// the caller is restricted.
 	View          []byte `protobuf:"bytes,27,opt,name=view,proto3" json:"view,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -712,7 +712,7 @@ type Condition struct {
 	Command [][]byte `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
 	// reason tells the causes of one condition apart. Most conditions have none. See internal/base/reason.
 	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
-	// plan is the remedy as data, in the JSON of package remedy. The fields remedy and command follow from it. Releases up to 65f42a83 have none.
+	// plan is the remedy as data, in the JSON of package remedy. The fields remedy and command follow from it.
 	Plan          []byte `protobuf:"bytes,8,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1194,7 +1194,7 @@ type BackupState struct {
 	Failing bool `protobuf:"varint,3,opt,name=failing,proto3" json:"failing,omitempty"`
 	// in_charge is set if this server is the one that makes the backup now.
 	InCharge bool `protobuf:"varint,4,opt,name=in_charge,json=inCharge,proto3" json:"in_charge,omitempty"`
-	// failure is the cause of failing. Releases up to d69cb284 only log it.
+	// failure is the cause of failing.
 	Failure       string `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,7 +34,7 @@ const (
 // ErrNotRoot is returned for a user without the role root.
 var ErrNotRoot = errors.New("only a user with the role root may write a report")
 
-var errOlder = errors.New("it is etcd or an older Keelson: save its pages /metrics and /debug/vars instead")
+var errEtcd = errors.New("it is etcd, or a release of Keelson before 0.6: save its pages /metrics and /debug/vars instead")
 
 // Gap is something that a report lacks.
 type Gap struct {
@@ -87,7 +87,7 @@ func (p *part) lacks(what, why string) {
 // Write writes a report, and returns what it lacks. storeStatus becomes status.json.
 func Write(ctx context.Context, w io.Writer, o top.Options, storeStatus any) ([]Gap, error) {
 	all := &part{server: "all servers", gaps: []Gap{}}
-	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
+	overviews, servers, err := o.WithEtcd().Overviews(ctx)
 	if err != nil {
 		all.lacks("everything", err.Error())
 	} else if overviews[0].Responder.GetRestricted() {
@@ -149,7 +149,7 @@ func (p *part) ask(ctx context.Context, o top.Options, endpoint string) {
 		what = "the files after " + f.Name
 	}
 	if status.Code(err) == codes.Unimplemented {
-		err = errOlder
+		err = errEtcd
 	}
 	if !errors.Is(err, io.EOF) {
 		p.lacks(what, err.Error())

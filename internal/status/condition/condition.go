@@ -214,7 +214,7 @@ func (l *List) Describe(out chan<- *prometheus.Desc) {
 	out <- promiseDesc
 }
 
-// Collect implements prometheus.Collector. Every name has a series, so a dashboard can tell a healthy server from an older version.
+// Collect implements prometheus.Collector. Every name has a series, so a dashboard can tell a healthy server from one that is not scraped.
 func (l *List) Collect(out chan<- prometheus.Metric) {
 	l.collectPromises(out)
 	for _, kind := range Kinds {

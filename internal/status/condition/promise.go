@@ -33,7 +33,7 @@ const (
 	NotKnown State = "not_known"
 	// NotSetUp means that the settings do not aim at the promise.
 	NotSetUp State = "not_set_up"
-	// NotShown means that this user, an older member or the datastore cannot give evidence.
+	// NotShown means that this user, etcd or the datastore cannot give evidence.
 	NotShown State = "not_shown"
 	// Kept means that all evidence is fresh and good.
 	Kept State = "kept"

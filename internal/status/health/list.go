@@ -56,11 +56,9 @@ type Entry struct {
 // ServerName returns the name of a server, or its ID if it has not started yet.
 func ServerName(name string, id uint64) string { return cmp.Or(name, fmt.Sprintf("%x", id)) }
 
-// FromEtcdAPI reports whether a client has put an overview together, for a server without the Usage service.
+// FromEtcdAPI reports whether a client has put an overview together, for etcd.
 // Such an overview says nothing about keys and backups.
-func FromEtcdAPI(o *usagepb.OverviewResponse) bool {
-	return !o.HasConditions && o.GetResponder().GetStartedUnixMs() == 0
-}
+func FromEtcdAPI(o *usagepb.OverviewResponse) bool { return !o.HasConditions }
 
 // Join returns the conditions of all these servers, the most urgent first. What several of them report stands once.
 func Join(overviews ...*usagepb.OverviewResponse) []Entry {
@@ -71,8 +69,8 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 	}
 	for _, o := range slices.SortedStableFunc(slices.Values(overviews), byQuota) {
 		listed := o.Conditions
-		if !o.HasConditions {
-			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup && FromEtcdAPI(o) })
+		if FromEtcdAPI(o) {
+			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup })
 			listed = append(Messages(judged), listed...)
 		}
 		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
@@ -91,7 +89,7 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 // besideLeader returns the plan of a member that has no leader, although the cluster has one. It keeps only the ways that lose nothing.
 func besideLeader(p remedy.Plan, leader string) remedy.Plan {
 	p = slices.DeleteFunc(slices.Clone(p), func(w remedy.Way) bool { return w.Loses != "" })
-	if len(p) == 0 || p.Quoted() {
+	if len(p) == 0 {
 		p = remedy.Do(remedy.Wait("the server has found the leader").Noting("The network between the members, or another condition, keeps it from that"))
 	}
 	return p.Noting("Do not recover: " + leader + " leads the cluster")

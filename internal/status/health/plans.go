@@ -15,7 +15,7 @@ import (
 
 // This file has the plans that more than one condition, or more than one package, needs.
 
-// Setup is what a server knows about itself beyond its overview. The zero value is for a client that judges an older server.
+// Setup is what a server knows about itself beyond its overview. The zero value is for a client that judges etcd.
 type Setup struct {
 	// Dirs are the server's directories, of which the first is its data directory.
 	Dirs []string

@@ -72,7 +72,7 @@ func JoinPromises(overviews []*usagepb.OverviewResponse, entries []Entry, silent
 func evidenceIn(o *usagepb.OverviewResponse, p condition.Promise, servers int) condition.Evidence {
 	i := slices.IndexFunc(o.Promises, func(m *usagepb.Promise) bool { return m.Name == string(p) })
 	if i < 0 {
-		return condition.Evidence{State: condition.NotShown, Text: responder(o) + " runs etcd or an older Keelson"}
+		return condition.Evidence{State: condition.NotShown, Text: responder(o) + " runs etcd, or a release of Keelson before 0.6"}
 	}
 	e := EvidenceOf(o.Promises[i])
 	if e.State == condition.NotKnown && servers > 1 {

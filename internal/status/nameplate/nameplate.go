@@ -48,7 +48,7 @@ type Text struct {
 	KeyPairs         []KeyPair `json:"key_pairs,omitempty"`
 	RootPasswordFile string    `json:"root_password_file,omitempty"`
 
-	// Settings is nil for a server of an older release.
+	// Settings is missing only before 0.6. Package local passes over such a server.
 	Settings *Settings `json:"settings,omitempty"`
 
 	// Reason says why the server has no endpoints.

@@ -26,10 +26,6 @@ func (j *judge) judgeAbsences() {
 		}
 		found = j.ownAbsence(absent)
 	}
-	if found.Plan.Quoted() { // only members of 0.5 report it
-		own := j.ownAbsence(absent)
-		found.SetPlan(own.Plan.OrIf("the server runs there", remedy.Open("its peer port", "the other machines").On(own.Servers...)))
-	}
 	found.Text, found.Whole = text, true
 	if len(absent) == 1 && absent[0].State() == Down {
 		found.SetPlan(j.withOtherCauses(absent[0], found.Plan))
@@ -85,9 +81,6 @@ func (j *judge) takeAbsence() (sum *health.Entry) {
 		default:
 			sum.Servers = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sum.Servers, e.Servers))))
 			merged, _ := sum.Plan.MergeShared(e.Plan)
-			if merged.Quoted() { // a member of 0.5 has no steps
-				merged = e.Plan
-			}
 			sum.SetPlan(merged)
 		}
 		return true

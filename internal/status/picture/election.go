@@ -18,7 +18,7 @@ const slowFailover = 10 * time.Second
 func (j *judge) judgeElectionTimeouts() {
 	voters := slices.DeleteFunc(slices.Clone(j.Machines), func(m *Machine) bool { return m.Role != Leader && m.Role != Voter })
 	timeout := func(m *Machine) time.Duration { return m.Self.Settings.ElectionTimeout }
-	// A voter of 0.5 does not report its timeout, and counts as quick.
+	// A voter that has not told its timeout counts as quick.
 	known := slices.DeleteFunc(slices.Clone(voters), func(m *Machine) bool { return m.Self == nil || m.Self.Settings == nil })
 	slices.SortStableFunc(known, func(a, b *Machine) int { return cmp.Compare(timeout(a), timeout(b)) })
 	// At worst the quickest voter fails. The vote of the one that then completes the quorum is the last that counts.

@@ -19,7 +19,7 @@ import (
 //	PH3  A member recovers only if it has no leader and the newest data of those that answer. A known loss must be accepted.
 //	PH4  A machine at whose address nothing listens never blocks a restore or a recovery. It causes a warning, unless it is known to be stopped.
 //
-// The evidence needs no machine's key, and release 0.5 gives it too.
+// The evidence needs no machine's key.
 
 // History is what a server with peers says about its data, and what became of a connection to its peer port.
 type History struct {

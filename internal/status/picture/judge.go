@@ -289,8 +289,6 @@ func (j *judge) doubtAbout(m *Machine) string {
 		return m.Name + " does not serve yet: " + cause
 	case m.Role == Waiting, m.Self != nil && m.Self.Waits != "":
 		return m.Name + " does not serve yet: " + m.Self.Waits
-	case m.State() == Runs && m.Self == nil && !j.counts(m): // a spare of 0.5, which says nothing about itself
-		return ""
 	case m.State() == Runs && m.Error != "":
 		return m.Name + " runs, but this command cannot ask it: " + m.Error
 	case m.Error != "":

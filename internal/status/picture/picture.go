@@ -5,9 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -106,8 +104,6 @@ type Machine struct {
 	Stopped *Here
 	// NextStart is that of Here.
 	NextStart []nameplate.Condition
-
-	missed bool // a member of 0.5 has no connection to the machine
 }
 
 // Compose joins the evidence.
@@ -141,7 +137,6 @@ func Compose(e Evidence) *Picture {
 		m := p.find(h.Name, "")
 		m.Seen = append(m.Seen, Sighting{Name: h.Name, Peer: h.Port, Runs: h.State != nil})
 	}
-	p.addOlderReports()
 	p.addHere(e)
 	for _, m := range p.Machines {
 		m.Role = cmp.Or(m.Role, m.roleOutsideMembers(p))
@@ -216,20 +211,6 @@ func (p *Picture) addView(v *View) {
 	}
 }
 
-// addOlderReports takes the place of the views that 0.5 lacks.
-func (p *Picture) addOlderReports() {
-	for _, o := range p.Overviews {
-		for _, c := range o.Conditions {
-			if len(o.View) > 0 || len(c.Plan) > 0 || c.Name != string(condition.MemberAway) {
-				continue
-			}
-			for _, m := range p.Machines {
-				m.missed = m.missed || slices.Contains(reason.OlderMissingMembers(c.Text), m.Name)
-			}
-		}
-	}
-}
-
 func (p *Picture) addHere(e Evidence) {
 	for _, m := range p.Machines {
 		// One address in common proves nothing: many machines have the same one on a bridge for containers.
@@ -271,7 +252,7 @@ func (m *Machine) State() State {
 		return Runs
 	case m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Open }):
 		return Hangs
-	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }), m.missed && m.Error != "":
+	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }):
 		return Down
 	}
 	return Unknown

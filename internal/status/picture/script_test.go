@@ -66,7 +66,7 @@ type world struct {
 type node struct {
 	name, ip                     string
 	id                           uint64
-	spare, leaving, older        bool
+	spare, leaving               bool
 	stopped, off, hangs, moved   bool
 	filesDeleted, noName         bool
 	cloned, smallQuota, wrongDNS bool
@@ -137,8 +137,6 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.election = 2 * time.Second
 		case "leaving":
 			n.leaving = true
-		case "runs-0.5":
-			n.older = true
 		case "no-database":
 			n.noDatabase = true
 		case "other-database":
@@ -201,9 +199,6 @@ func (n *node) port(number string) Port {
 }
 
 func (n *node) self() *Self {
-	if n.older {
-		return nil
-	}
 	now := noon.Add(-n.behind)
 	s := &Self{Now: now, Addresses: []string{n.ip}, CertificateEnds: now.AddDate(1, 0, 0), Spare: n.spare}
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
@@ -334,9 +329,7 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 	for _, p := range condition.Promises {
 		answer[p] = condition.KeptUnless()
 	}
-	if o.Conditions, o.Promises = health.Messages(own), health.PromiseMessages(answer.Despite(own)); !n.older {
-		o.View = view.Encode()
-	}
+	o.Conditions, o.Promises, o.View = health.Messages(own), health.PromiseMessages(answer.Despite(own)), view.Encode()
 	return o
 }
 

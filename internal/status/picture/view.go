@@ -91,7 +91,7 @@ type Sighting struct {
 	CallsFrom string `json:"calls_from,omitempty"`
 	// AwaySince is when the observer first missed the machine, by the observer's clock. It is zero if that is unknown.
 	AwaySince time.Time `json:"away_since,omitzero"`
-	// Self is the machine's answer. A release up to 0.5 gives none.
+	// Self is the machine's answer.
 	Self *Self `json:"self,omitempty"`
 
 	by string // the observer

@@ -172,9 +172,8 @@ func TestRun(t *testing.T) {
 
 func TestStillFullIsNoFailure(t *testing.T) {
 	for complaint, fails := range map[error]bool{
-		reason.StillFull.Errorf(codes.Unknown, "any words"):                                              false,
-		status.Error(codes.Unknown, "keelson: after the defragmentation the database still has 9 bytes"): false, // an older server
-		status.Error(codes.Unknown, "any words"):                                                         true,
+		reason.StillFull.Errorf(codes.Unknown, "any words"): false,
+		status.Error(codes.Unknown, "any words"):            true,
 	} {
 		simtime.Test(t, func(t *testing.T) {
 			s := &fakeStore{live: 10, sizes: [4]int64{0, 100, 100, 100}, complaint: complaint}

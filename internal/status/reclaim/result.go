@@ -93,7 +93,7 @@ func (r *Result) String() string {
 	lines = append(lines, r.Notes...)
 	for _, p := range r.Problems {
 		lines = append(lines, "", strings.ReplaceAll("NOT DONE: "+p.Text+".", ". ", ".\n  "))
-		for _, line := range remedy.Decode(p.Plan.Encode(), p.Remedy, nil).Screen("", nil) { // the result may come from a host of another release
+		for _, line := range remedy.Decode(p.Plan.Encode(), p.Remedy, nil).Screen("", nil) { // the result may come from a host of a later release
 			lines = append(lines, "  "+line)
 		}
 	}

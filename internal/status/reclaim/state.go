@@ -65,12 +65,12 @@ type state struct {
 	learners  []member
 	// absent has the members with a database of their own that have not answered.
 	absent []top.Server
-	// space is nil if the server is too old to count it.
+	// space is nil for etcd, which cannot count it.
 	space *usagepb.SpaceResponse
 }
 
 func (r *run) measure(ctx context.Context) (*state, error) {
-	overviews, servers, err := r.opts.Servers.WithOlderServers().Overviews(ctx)
+	overviews, servers, err := r.opts.Servers.WithEtcd().Overviews(ctx)
 	if err != nil {
 		return nil, err
 	}

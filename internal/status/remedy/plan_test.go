@@ -67,7 +67,7 @@ func TestDecode(t *testing.T) {
 		t.Errorf("got %#v", got)
 	}
 	for _, data := range []string{"", "[]", `[{"steps":[{"action":"of_a_later_release"}]}]`, `[{"steps":[{"action":"wait"}]},{}]`, "{"} {
-		if got := Decode([]byte(data), "Do it", []string{"keelson", "it"}); !got.Quoted() || got.String() != "Do it: keelson it" {
+		if got := Decode([]byte(data), "Do it", []string{"keelson", "it"}); got.String() != "Do it: keelson it" {
 			t.Errorf("%s: got %v", data, got)
 		}
 	}

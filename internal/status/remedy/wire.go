@@ -9,16 +9,16 @@ import (
 // This file has version 1 of a plan's JSON. A new action or field needs no new version, because the released fields travel beside
 // each plan: a reader that does not know an action quotes those. Any other change needs a new field in each message that has a plan.
 
-// Encode returns the plan's JSON, or nil if the released fields say all.
+// Encode returns the plan's JSON, or nil for an empty plan.
 func (p Plan) Encode() []byte {
-	if len(p) == 0 || p.Quoted() {
+	if len(p) == 0 {
 		return nil
 	}
 	data, _ := json.Marshal(p) // it has only text
 	return data
 }
 
-// Decode returns the plan of a message. It quotes the released fields if the sender is older, or has an action that is unknown here.
+// Decode returns the plan of a message. It quotes the released fields if the plan is missing, or has an action that is unknown here.
 func Decode(data []byte, text string, command []string) Plan {
 	var p Plan
 	unknown := func(s Step) bool { return actions[s.Action].phrase == "" }
@@ -27,11 +27,6 @@ func Decode(data []byte, text string, command []string) Plan {
 		return Quote(text, command)
 	}
 	return p
-}
-
-// Quoted reports whether the plan has text in place of steps (RM4).
-func (p Plan) Quoted() bool {
-	return slices.ContainsFunc(p.Steps(), func(s Step) bool { return s.Action == ActionQuote })
 }
 
 // binaryWord is the JSON of a word that is not UTF-8.

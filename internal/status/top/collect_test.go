@@ -30,7 +30,7 @@ func TestServersCountOnce(t *testing.T) {
 func TestMissingServerIsNamed(t *testing.T) {
 	for says, change := range map[string]func(network){
 		"connection refused":      func(n network) { delete(n, "s3") },
-		"older Keelson":           func(n network) { n["s3"].err = status.Error(codes.Unimplemented, "") },
+		"etcd":                    func(n network) { n["s3"].err = status.Error(codes.Unimplemented, "") },
 		"leads to another server": func(n network) { n["s3"] = n["s1"] },
 		"URL leads to another":    func(n network) { n["s3"].overview.Responder.ClusterId++ },
 		"learner":                 func(n network) { n["s1"].overview.Servers[2].Learner = true },

@@ -5,9 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
@@ -19,12 +16,7 @@ import (
 func (e *evidence) conditions() []health.Entry {
 	var overviews []*usagepb.OverviewResponse
 	for _, a := range e.answers {
-		o := a.overview
-		if !o.HasConditions && e.Prefix == "" { // an older server has these sizes only in its space
-			o = proto.CloneOf(o)
-			o.LiveBytes, o.OldBytes = e.Space.Bytes, e.Space.OldBytes
-		}
-		overviews = append(overviews, o)
+		overviews = append(overviews, a.overview)
 	}
 	return health.Join(overviews...)
 }
@@ -53,12 +45,6 @@ func (e *evidence) findingOf(c health.Entry) Finding {
 	f.Command = remedy.Words(mainCommand(plan)).String()
 	for _, p := range plan.Paragraphs(here) {
 		f.passages = append(f.passages, passage{p.Prose(), p.Command})
-	}
-	if plan.Quoted() && f.Command == "" {
-		if inside := reason.LastCommand.FindStringSubmatch(plan[0].Steps[0].Target); inside != nil && Name(inside[2]).plain() {
-			f.Command = inside[2]
-			f.passages = []passage{{oneLine(inside[1]), f.Command}}
-		}
 	}
 	text := oneLine(health.Sentence(c.Text) + e.culprit(c.Name))
 	if len(f.passages) == 0 {

@@ -48,9 +48,6 @@ func TestFindings(t *testing.T) {
 			s.hot("/registry/configmaps/a/b", "looper", 300)
 		}},
 		{"the server's list decides", "", "", func(s server) { listed(s, ""); s.overview.Sync.MedianUs = 1e6 }},
-		{"a command in the remedy", "buried_writes", "run:\nkeelson backup accept\n", func(s server) {
-			listed(s, "Or run: keelson backup accept", condition.BuriedWrites)
-		}},
 		{"a later version's condition", "new", `A b\u001b.`, func(s server) { listed(s, "A\nb\x1b", "new") }},
 		{"a full prefix stands once", "at_quota", "1234 of 1234 keys", func(s server) { listed(s, "", condition.AtQuota); quota(s, 0, 1234) }},
 		{"a full prefix, and no list of quotas", "at_quota", "Text.", func(s server) { listed(s, "", condition.AtQuota) }},
@@ -97,6 +94,7 @@ func TestFindings(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := healthy(1, 1)
 			c.change(s)
+			s.overview.LiveBytes, s.overview.OldBytes = s.space[""].Total.Bytes, s.space[""].Total.OldBytes
 			var kinds []string
 			var text string
 			for _, f := range s.report(t).Findings {

@@ -14,7 +14,7 @@ type passage struct{ text, command string }
 func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
 
 // mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.
-// Releases up to 0.5 gave no other, and a script may run it without reading the ways.
+// A script may run it without reading the ways.
 func mainCommand(plan remedy.Plan) []string {
 	if _, command := plan.Released(""); len(command) > 0 {
 		return command

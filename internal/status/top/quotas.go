@@ -7,9 +7,6 @@ import (
 	"slices"
 	"strconv"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
@@ -20,7 +17,7 @@ import (
 // maxAtQuota limits the findings about full prefixes.
 const maxAtQuota = 3
 
-// quotas returns the quotas that the user may see. A server without the service has none.
+// quotas returns the quotas that the user may see.
 func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStatus, error) {
 	if !a.hasLeader() {
 		return nil, nil // the call would wait for one
@@ -28,13 +25,10 @@ func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStat
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
 	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{Children: maxAtQuota, KnowsExact: true})
-	if status.Code(err) == codes.Unimplemented {
-		return nil, nil
-	}
 	return resp.GetQuotas(), err
 }
 
-// fullPrefixes names each prefix behind the condition at_quota. It also serves for older servers, which lack that condition.
+// fullPrefixes names each prefix behind the condition at_quota.
 func (e *evidence) fullPrefixes() {
 	full := 0
 	for _, q := range e.quotas {

@@ -26,7 +26,7 @@ type Conn interface {
 }
 
 // ErrUnsupported is the error of a server without the service Usage.
-var ErrUnsupported = errors.New("the server is etcd or an older Keelson, and has no counters: upgrade it, or use 'keelson size'")
+var ErrUnsupported = errors.New("the server is etcd or a release of Keelson before 0.6, and has no counters: use 'keelson size'")
 
 // answer is what one endpoint has said, or why it has not.
 type answer struct {

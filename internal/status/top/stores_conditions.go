@@ -45,20 +45,17 @@ func HostConditions(list *adminpb.StoreListResponse, flags []string) []HostCondi
 	return all
 }
 
-// NewHostCondition converts a message. That of an earlier release has only a name, a text and a remedy.
+// NewHostCondition converts a message.
 func NewHostCondition(store string, m *adminpb.StoreCondition, flags []string) HostCondition {
-	c := HostCondition{Store: store, Name: condition.Name(m.Name), Text: m.Text, Remedy: cmp.Or(m.Action, m.Remedy)}
-	c.Severity = cmp.Or(condition.Severity(m.Severity), c.Name.Kind().Severity)
+	c := HostCondition{Store: store, Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text}
 	if m.Since > 0 {
 		c.Since = time.Unix(m.Since, 0).UTC()
 	}
-	c.Plan = remedy.Decode(m.Plan, c.Remedy, m.Command).Connected(flags)
+	c.Plan = remedy.Decode(m.Plan, cmp.Or(m.Action, m.Remedy), m.Command).Connected(flags)
 	if len(m.Command) > 0 {
 		c.Command = remedy.Words(slices.Concat(m.Command, flags)).String()
 	}
-	if !c.Plan.Quoted() && c.Plan != nil { // the text has the other commands, which need the flags too
-		c.Remedy, _ = c.Plan.Released("")
-	}
+	c.Remedy, _ = c.Plan.Released("") // the text has the other commands, which need the flags too
 	return c
 }
 
@@ -89,7 +86,7 @@ func (r *StoresReport) conditionLines() (lines []line) {
 	return lines
 }
 
-// explains reports whether a store has a critical condition. A host of an earlier release has none for a failure or an alarm.
+// explains reports whether a store has a critical condition.
 func (r *StoresReport) explains(store Name) bool {
 	return slices.ContainsFunc(r.Conditions, func(c HostCondition) bool {
 		return c.Store == string(store) && c.Severity == condition.Critical && !c.Since.IsZero()

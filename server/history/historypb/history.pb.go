@@ -309,10 +309,9 @@ type ChangesRequest struct {
 	Limit    int64 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	KeysOnly bool  `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// fold, if above 1, lets the server send one Change for at least so many deletions of one revision. It counts as one for limit.
-	// A revision may still take several changes. An older server ignores the field.
+	// A revision may still take several changes.
 	Fold int32 `protobuf:"varint,8,opt,name=fold,proto3" json:"fold,omitempty"`
 	// namespace, if not empty, selects only the keys of that namespace of Kubernetes. namespace_prefix is the API server's prefix.
-	// An older server ignores both fields.
 	Namespace       []byte `protobuf:"bytes,9,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	NamespacePrefix []byte `protobuf:"bytes,10,opt,name=namespace_prefix,json=namespacePrefix,proto3" json:"namespace_prefix,omitempty"`
 	unknownFields   protoimpl.UnknownFields

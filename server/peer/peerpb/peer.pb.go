@@ -138,7 +138,7 @@ type Message struct {
 	Raft  []*raftpb.Message      `protobuf:"bytes,1,rep,name=raft,proto3" json:"raft,omitempty"`
 	// at has the caller's peer URLs. One of the caller's streams sends it, when the stream opens and when the URLs change.
 	At *Whereabouts `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
-	// checksum covers the entries of all Raft messages. It is left out if there are none, and by older members.
+	// checksum covers the entries of all Raft messages. It is left out if there are none.
 	Checksum      *uint32 `protobuf:"fixed32,3,opt,name=checksum,proto3,oneof" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -287,7 +287,7 @@ func (*Pulse) Descriptor() ([]byte, []int) {
 
 type CopyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// takes_damaged says that the caller understands Row.damaged. Other callers are refused a copy that has such a row.
+	// takes_damaged is always set. Without it, 0.6 refuses a copy that has a damaged row.
 	TakesDamaged  bool `protobuf:"varint,2,opt,name=takes_damaged,json=takesDamaged,proto3" json:"takes_damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -561,7 +561,7 @@ type Row struct {
 	Closing []byte `protobuf:"bytes,4,opt,name=closing,proto3" json:"closing,omitempty"`
 	Meta    []byte `protobuf:"bytes,5,opt,name=meta,proto3" json:"meta,omitempty"`
 	Value   []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
-	// checksums are those that the sender has stored. They are left out by older members, and for rows that have none yet.
+	// checksums are those that the sender has stored. They are left out for rows that have none yet.
 	Checksums *uint64 `protobuf:"fixed64,7,opt,name=checksums,proto3,oneof" json:"checksums,omitempty"`
 	// damaged means that the value is not what was written, and that the sender could not heal it.
 	Damaged       bool `protobuf:"varint,8,opt,name=damaged,proto3" json:"damaged,omitempty"`
@@ -657,7 +657,7 @@ func (x *Row) GetDamaged() bool {
 
 type CopyEnd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// rows is the number of rows that were sent. Older members leave it out.
+	// rows is the number of rows that were sent.
 	Rows          *uint64 `protobuf:"varint,1,opt,name=rows,proto3,oneof" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -854,7 +854,6 @@ type Call struct {
 	// certificate is the name in the client's verified certificate, for the history. It gives no rights.
 	Certificate string `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// traceparent and tracestate name the caller's span, as in W3C Trace Context. They are set only for a sampled request.
-	// Older members ignore them.
 	Traceparent   string `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	Tracestate    string `protobuf:"bytes,7,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
 	unknownFields protoimpl.UnknownFields

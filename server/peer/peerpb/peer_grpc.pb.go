@@ -36,6 +36,7 @@ const (
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
 // keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
 // and keelson-published if its own store has its client URLs. That value is the time at which its data began.
+// keelson-version is the caller's release. 0.6 sends none.
 type PeerClient interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Message, Pulse], error)
@@ -142,6 +143,7 @@ func (c *peerClient) Hashes(ctx context.Context, in *HashesRequest, opts ...grpc
 // Peer is served by every member. Each call has the metadata keelson-cluster-id, keelson-from and keelson-to, in hex. It has
 // keelson-origin if the cluster's initial log was not empty. It has keelson-unbegun if the caller has never had a Raft entry,
 // and keelson-published if its own store has its client URLs. That value is the time at which its data began.
+// keelson-version is the caller's release. 0.6 sends none.
 type PeerServer interface {
 	// Messages carries Raft messages in order, until the connection ends. The receiver sends a Pulse every second.
 	Messages(grpc.BidiStreamingServer[Message, Pulse]) error
@@ -334,7 +336,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Healing is served beside Peer, and takes the same metadata. An older member answers Unimplemented.
+// Healing is served beside Peer, and takes the same metadata.
 type HealingClient interface {
 	// SoundRows returns committed rows that pass their checksums, for a member whose own rows are damaged.
 	SoundRows(ctx context.Context, in *SoundRowsRequest, opts ...grpc.CallOption) (*CopyRows, error)
@@ -362,7 +364,7 @@ func (c *healingClient) SoundRows(ctx context.Context, in *SoundRowsRequest, opt
 // All implementations must embed UnimplementedHealingServer
 // for forward compatibility.
 //
-// Healing is served beside Peer, and takes the same metadata. An older member answers Unimplemented.
+// Healing is served beside Peer, and takes the same metadata.
 type HealingServer interface {
 	// SoundRows returns committed rows that pass their checksums, for a member whose own rows are damaged.
 	SoundRows(context.Context, *SoundRowsRequest) (*CopyRows, error)

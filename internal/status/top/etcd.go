@@ -17,23 +17,23 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// WithOlderServers returns options with which Overviews also finds the servers that lack the Usage service.
+// WithEtcd returns options with which Overviews also finds etcd's members, which lack the Usage service.
 // Their overviews have only what etcd's API tells: the members, the alarms, the revision and the sizes.
-func (o Options) WithOlderServers() Options {
+func (o Options) WithEtcd() Options {
 	dial := o.Dial
 	o.Dial = func(ctx context.Context, endpoint string) (Conn, error) {
 		conn, err := dial(ctx, endpoint)
 		if err != nil {
 			return nil, err
 		}
-		return olderConn{conn}, nil
+		return etcdConn{conn}, nil
 	}
 	return o
 }
 
-type olderConn struct{ Conn }
+type etcdConn struct{ Conn }
 
-func (c olderConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
+func (c etcdConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	err := c.Conn.Invoke(ctx, method, req, reply, opts...)
 	if o, ok := reply.(*usagepb.OverviewResponse); ok && status.Code(err) == codes.Unimplemented {
 		return c.overview(ctx, o)
@@ -41,7 +41,7 @@ func (c olderConn) Invoke(ctx context.Context, method string, req, reply any, op
 	return err
 }
 
-func (c olderConn) overview(ctx context.Context, o *usagepb.OverviewResponse) error {
+func (c etcdConn) overview(ctx context.Context, o *usagepb.OverviewResponse) error {
 	s, err := pb.NewMaintenanceClient(c.Conn).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return err

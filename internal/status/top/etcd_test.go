@@ -30,10 +30,10 @@ func (c scriptedConn) Invoke(ctx context.Context, _ string, _, reply any, _ ...g
 
 func scriptedCollector(timeout time.Duration, answer func(context.Context, any) error) *Collector {
 	dial := func(context.Context, string) (Conn, error) { return scriptedConn{answer: answer}, nil }
-	return NewCollector(Options{Endpoints: []string{"a"}, Dial: dial, Timeout: timeout}.WithOlderServers())
+	return NewCollector(Options{Endpoints: []string{"a"}, Dial: dial, Timeout: timeout}.WithEtcd())
 }
 
-func TestErrorsOfOlderServer(t *testing.T) {
+func TestErrorsOfEtcd(t *testing.T) {
 	for text, want := range map[string]condition.Name{
 		"the disk is full": condition.StorageFailing, "memberID:1 alarm:NOSPACE ": condition.NoSpace, "etcdserver: no leader": condition.NoLeader,
 	} {
