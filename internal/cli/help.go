@@ -77,15 +77,13 @@ func listGroups(groups []group) (lines []string) {
 	return lines
 }
 
-// writeHelp writes the help of a command. For nil it writes the overview and the server's flags.
+// writeHelp writes the help of a command. For nil it writes the overview and the server's help.
 func writeHelp(w io.Writer, c *command.Command) error {
-	if c == nil {
-		if _, err := fmt.Fprintln(w, overview()); err != nil {
-			return err
-		}
-		return servecmd.Serve.Foreign.WriteFlags(w)
-	}
 	var b strings.Builder
+	if c == nil {
+		b.WriteString(overview() + "\n")
+		c = servecmd.Serve
+	}
 	fmt.Fprintf(&b, "%s\n\n  %s\n  %s\n", c.Summary, c.Examples[0], c.Examples[1])
 	if len(c.Usage) > 0 {
 		fmt.Fprintf(&b, "\nUsage:\n\n  %s\n", strings.Join(usageLines(c), "\n  "))
@@ -103,10 +101,11 @@ func writeHelp(w io.Writer, c *command.Command) error {
 			b.WriteString("\n" + strings.Join(display.Wrap(text, helpWidth), "\n") + "\n")
 		}
 	}
-	b.WriteString(flagsHelp(c))
-	if c.Foreign != nil {
-		b.WriteString("\n")
-		_ = c.Foreign.WriteFlags(&b) // a strings.Builder does not fail
+	for _, s := range c.Sections() {
+		b.WriteString("\n" + s.Title + ":\n\n")
+		for _, row := range s.Rows {
+			b.WriteString(helpRow(row.Syntax, flagColumn, row.Text))
+		}
 	}
 	_, err := io.WriteString(w, b.String())
 	return err
@@ -121,16 +120,6 @@ func usageLines(c *command.Command) (lines []string) {
 
 func paragraphs(text string) []string {
 	return slices.DeleteFunc(strings.Split(text, "\n\n"), func(s string) bool { return s == "" })
-}
-
-func flagsHelp(c *command.Command) (text string) {
-	for _, s := range c.Sections() {
-		text += "\n" + s.Title + ":\n\n"
-		for _, row := range s.Rows {
-			text += helpRow(row.Syntax, flagColumn, row.Text)
-		}
-	}
-	return text
 }
 
 // helpRow returns a name in a column of this width, and a text beside it. The text begins below a name that is too long.

@@ -19,7 +19,7 @@ func TestHelpFitsOneScreen(t *testing.T) {
 		}
 	}
 	for _, args := range []string{"--help", "-h", "serve --help", "help serve"} {
-		if got := run(t, nil, strings.Fields(args)...); got.code != 0 || !hasAll(got.stdout, "--initial-cluster", "--backup-to") {
+		if got := run(t, nil, strings.Fields(args)...); got.code != 0 || !hasAll(got.stdout, "--initial-cluster", "--backup-to", "http://localhost:2380") {
 			t.Errorf("%s lacks the server's flags: %+v", args, got)
 		}
 	}
@@ -122,7 +122,7 @@ func TestSameWordsEverywhere(t *testing.T) {
 			}
 		}
 		if runs && !slices.Contains(printNoResult, c.Name) {
-			want = append(want, "w", "write-out", "json")
+			want = append(want, "write-out", "json")
 		}
 		if slices.Contains(names, "cacert") {
 			want = append(want, client...)

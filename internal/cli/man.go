@@ -79,12 +79,6 @@ func manCommand(c *command.Command) string {
 			}
 		}
 	}
-	if c.Foreign != nil {
-		var help strings.Builder
-		_ = c.Foreign.WriteFlags(&help) // a strings.Builder does not fail
-		r.section("Flags")
-		r.foreignHelp(help.String())
-	}
 	r.section("Examples")
 	r.verbatim(c.Examples[:]...)
 	r.section("See also")
@@ -131,35 +125,11 @@ func (r *roff) verbatim(lines ...string) {
 func (r *roff) item(name, text string) {
 	r.WriteString(".TP\n.B ")
 	r.text(name)
-	if text != "" {
-		r.text(text)
-	}
+	r.text(text)
 }
 
 func (r *roff) commands(list []*command.Command) {
 	for _, c := range list {
 		r.item(manName(c.Name)+"(1)", c.Summary)
-	}
-}
-
-// foreignHelp converts the help of etcd's or kine's flags, so that man can wrap it to the terminal's width.
-func (r *roff) foreignHelp(help string) {
-	for n, p := range paragraphs(help) {
-		for i, line := range strings.Split(strings.Trim(p, "\n"), "\n") {
-			text := strings.TrimSpace(line)
-			switch {
-			case strings.HasPrefix(line, "  -"):
-				name, meaning, _ := strings.Cut(text, "  ")
-				r.item(name, strings.TrimSpace(meaning))
-			case i == 0 && strings.HasSuffix(line, ":"):
-				r.WriteString(".SS ")
-				r.text(strings.TrimSuffix(text, ":"))
-			case i == 0 && n > 0 && text == line:
-				r.WriteString(".PP\n")
-				r.text(text)
-			default:
-				r.text(text)
-			}
-		}
 	}
 }

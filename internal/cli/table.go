@@ -115,6 +115,9 @@ func wordsAfter(name string) (words []string) {
 
 // longFlags returns a command's flags with their two dashes.
 func longFlags(c *command.Command) []string {
+	if c == servecmd.Host { // its help shows only a few of the server's flags
+		c = servecmd.Serve
+	}
 	all := []string{"--help"}
 	for _, name := range c.FlagNames() {
 		if len(name) > 1 {

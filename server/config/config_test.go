@@ -405,24 +405,15 @@ func TestFlagsShown(t *testing.T) {
 }
 
 func TestHelp(t *testing.T) {
-	text := &strings.Builder{}
-	if err := Help(text); err != nil {
-		t.Fatal(err)
-	}
-	lines := strings.Split(text.String(), "\n")
-	for _, line := range lines {
-		if len(line) > helpWidth+20 && !strings.Contains(line, "log-rotation-config-json") {
-			t.Errorf("a help line is too long, %d columns: %s", len(line), line)
+	shown := map[string]int{}
+	for _, g := range FlagGroups() {
+		for _, fl := range g.Flags {
+			shown[fl.Name]++
 		}
 	}
 	o := Default()
 	newFlags(&o).VisitAll(func(fl *flag.Flag) {
-		n := 0
-		for _, line := range lines {
-			if line == "  --"+fl.Name || strings.HasPrefix(line, "  --"+fl.Name+" ") || strings.HasPrefix(line, "  --"+fl.Name+"=") {
-				n++
-			}
-		}
+		n := shown[fl.Name]
 		_, old := fl.Value.(*aliasValue)
 		_, gone := fl.Value.(obsolete)
 		if want := 1; !old && !gone && n != want || (old || gone) && n != 0 {

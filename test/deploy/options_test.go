@@ -74,17 +74,13 @@ func TestSystemdUnit(t *testing.T) {
 	if opts := load(t, config.Input{Environ: peers}); opts.AdvertiseClientURLs.String() != "https://s2.example:2379" || opts.Witness == "" {
 		t.Errorf("%q is read as %+v", peers, opts)
 	}
-	var help strings.Builder
-	if err := config.Help(&help); err != nil {
-		t.Fatal(err)
-	}
 	all := regexp.MustCompile(`(?m)^#?(?:ETCD|KEELSON)_([A-Z_]+)=`).FindAllStringSubmatch(variables, -1)
 	if len(all) < 15 {
 		t.Fatalf("only %d variables were found", len(all))
 	}
 	for _, m := range all {
-		if flag := "--" + strings.ReplaceAll(strings.ToLower(m[1]), "_", "-"); !regexp.MustCompile(regexp.QuoteMeta(flag) + `[ =]`).MatchString(help.String()) {
-			t.Errorf("there is no %s", flag)
+		if flag := strings.ReplaceAll(strings.ToLower(m[1]), "_", "-"); !slices.Contains(config.FlagNames(), flag) {
+			t.Errorf("there is no --%s", flag)
 		}
 	}
 }

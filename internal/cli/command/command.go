@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 )
@@ -50,9 +49,8 @@ type Runner interface {
 type ForeignLine struct {
 	// Run gets all arguments. It returns flag.ErrHelp if they ask for the help.
 	Run func(ctx context.Context, p *Program, args []string) error
-	// FlagNames returns the names without dashes, and WriteFlags writes their help.
-	FlagNames  func() []string
-	WriteFlags func(io.Writer) error
+	// Sections returns the help of the flags.
+	Sections func() []*Section
 }
 
 // Run parses the arguments, and runs the command. It returns flag.ErrHelp if they ask for the help.
@@ -76,8 +74,11 @@ func (c *Command) Run(ctx context.Context, p *Program, args []string) error {
 	return r.Run(ctx, p, args)
 }
 
-// Sections returns the help of the flags. A foreign command line has none.
+// Sections returns the help of the flags.
 func (c *Command) Sections() []*Section {
+	if c.Foreign != nil {
+		return c.Foreign.Sections()
+	}
 	f := NewFlags(new(Program))
 	if c.NewRunner != nil {
 		c.NewRunner().Define(f)
@@ -87,9 +88,6 @@ func (c *Command) Sections() []*Section {
 
 // FlagNames returns the names of the flags without their dashes.
 func (c *Command) FlagNames() (names []string) {
-	if c.Foreign != nil {
-		return c.Foreign.FlagNames()
-	}
 	for _, s := range c.Sections() {
 		for _, row := range s.Rows {
 			names = append(names, row.Names()...)

@@ -59,6 +59,28 @@ type Section struct {
 	Rows  []FlagHelp
 }
 
+// SectionOf returns the help of flags that another program has defined.
+func SectionOf(title string, flags []*flag.Flag) *Section {
+	s := &Section{Title: title}
+	for _, fl := range flags {
+		row := FlagHelp{Syntax: "--" + fl.Name, Text: fl.Usage}
+		if !isSwitch(fl) {
+			row.Syntax += " VALUE"
+		}
+		if fl.DefValue != "" && fl.DefValue != "false" {
+			row.Text += " (default: " + fl.DefValue + ")"
+		}
+		s.Rows = append(s.Rows, row)
+	}
+	return s
+}
+
+// isSwitch reports whether a flag needs no value.
+func isSwitch(fl *flag.Flag) bool {
+	b, ok := fl.Value.(interface{ IsBoolFlag() bool })
+	return ok && b.IsBoolFlag()
+}
+
 // FlagHelp is the help of one flag, or of a few that belong together.
 type FlagHelp struct {
 	Syntax, Text string
@@ -257,7 +279,7 @@ func (f *Flags) reword(err error, args []string) error {
 		if known == nil {
 			return UnknownFlagError{name}
 		}
-		if b, ok := known.Value.(interface{ IsBoolFlag() bool }); hasValue || ok && b.IsBoolFlag() {
+		if hasValue || isSwitch(known) {
 			continue
 		}
 		if i++; i == len(args) {

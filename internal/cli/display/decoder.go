@@ -37,21 +37,16 @@ const (
 
 // NewDecoder looks for the helper in this executable's directory, and then in PATH.
 func NewDecoder() *Decoder {
+	candidates := []string{decoderName}
 	if self, err := os.Executable(); err == nil {
-		if path := filepath.Join(filepath.Dir(self), decoderName); isProgram(path) {
+		candidates = []string{filepath.Join(filepath.Dir(self), decoderName), decoderName}
+	}
+	for _, name := range candidates {
+		if path, err := exec.LookPath(name); err == nil { // a program in the current directory is not trusted: that is exec.ErrDot
 			return &Decoder{path: path, Timeout: decodeTimeout}
 		}
 	}
-	path, err := exec.LookPath(decoderName)
-	if err != nil {
-		path = "" // this includes exec.ErrDot: a program in the current directory is not trusted
-	}
-	return &Decoder{path: path, Timeout: decodeTimeout}
-}
-
-func isProgram(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
+	return &Decoder{Timeout: decodeTimeout}
 }
 
 func (d *Decoder) Close() {

@@ -2,7 +2,6 @@ package servecmd
 
 import (
 	"context"
-	"io"
 	"log/slog"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -30,20 +29,18 @@ a schema in Postgres, and several hosts can serve the same stores. Create stores
 
 A host accepts the flags of a server ('keelson serve --help'), and applies them to every store. It refuses to start with a flag
 that it cannot support.`,
-	Foreign: &command.ForeignLine{Run: serveHost, FlagNames: config.FlagNames, WriteFlags: writeHostFlags},
+	Foreign: &command.ForeignLine{Run: serveHost, Sections: hostFlags},
 }
 
-const hostFlags = `  --trusted-ca-file FILE       the CAs for the clients that a store admits by --client-name
-  --admin-socket PATH          the socket for 'keelson store'; admin.sock in --data-dir if not given
-  --admin-ca-file FILE         the CAs for administrators, who may then use the client URLs
-  --idle-time DURATION         how long a store without connections stays loaded; 5m if not given
-  --datastore-connections N    maximum connections to Postgres, for all stores; 30 if not given
-  --listen-metrics-urls URLS   the host's /metrics, /livez and /readyz
-`
-
-func writeHostFlags(w io.Writer) error {
-	_, err := io.WriteString(w, hostFlags)
-	return err
+func hostFlags() []*command.Section {
+	return []*command.Section{{Title: "Flags for a host", Rows: []command.FlagHelp{
+		{Syntax: "--trusted-ca-file FILE", Text: "the CAs for the clients that a store admits by --client-name"},
+		{Syntax: "--admin-socket PATH", Text: "the socket for 'keelson store'; admin.sock in --data-dir if not given"},
+		{Syntax: "--admin-ca-file FILE", Text: "the CAs for administrators, who may then use the client URLs"},
+		{Syntax: "--idle-time DURATION", Text: "how long a store without connections stays loaded; 5m if not given"},
+		{Syntax: "--datastore-connections N", Text: "maximum connections to Postgres, for all stores; 30 if not given"},
+		{Syntax: "--listen-metrics-urls URLS", Text: "the host's /metrics, /livez and /readyz"},
+	}}}
 }
 
 func serveHost(ctx context.Context, p *command.Program, args []string) error {

@@ -3,7 +3,6 @@ package servecmd
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"strings"
 
@@ -27,7 +26,9 @@ var Kine = &command.Command{
 copies kine's data, and seals kine's table, so that kine can no longer read or write it.
 
 With SQLite, Keelson then keeps the file current. A copy of it is a backup, and kine can start on it after Keelson has stopped
-cleanly. KEELSON_KINE_FILE=off empties the file instead.`,
+cleanly. KEELSON_KINE_FILE=off empties the file instead.
+
+` + kineserver.VariablesHelp,
 	Foreign: kineLine(""),
 }
 
@@ -84,8 +85,10 @@ func kineLine(word string) *command.ForeignLine {
 		Run: func(ctx context.Context, p *command.Program, args []string) error {
 			return runKine(ctx, p, append(strings.Fields(word), args...))
 		},
-		FlagNames:  func() []string { return kineserver.FlagNames(word) },
-		WriteFlags: func(w io.Writer) error { return kineserver.WriteFlags(w, word) },
+		Sections: func() []*command.Section {
+			used, ignored := kineserver.Flags(word)
+			return []*command.Section{command.SectionOf("Flags", used), command.SectionOf("Accepted for compatibility with kine, but ignored", ignored)}
+		},
 	}
 }
 

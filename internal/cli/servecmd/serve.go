@@ -33,8 +33,18 @@ var Serve = &command.Command{
 		"keelson serve --data-dir /var/lib/keelson",
 		"keelson serve --data-dir /var/lib/keelson --backup-continuous 5s --backup-to /mnt/backups",
 	},
+	Usage: []string{"[flags]"},
+	Details: `etcd's flags keep their meaning. Each flag has an environment variable: --data-dir is KEELSON_DATA_DIR. The flags that
+etcd has also keep its variables, such as ETCD_DATA_DIR. The --experimental-* names of older etcd releases work too.`,
 	Synonyms: []string{"start", "run"},
-	Foreign:  &command.ForeignLine{Run: serve, FlagNames: config.FlagNames, WriteFlags: config.Help},
+	Foreign:  &command.ForeignLine{Run: serve, Sections: serverFlags},
+}
+
+func serverFlags() (sections []*command.Section) {
+	for _, g := range config.FlagGroups() {
+		sections = append(sections, command.SectionOf(g.Title, g.Flags))
+	}
+	return sections
 }
 
 // serve runs the server with etcd's command line.

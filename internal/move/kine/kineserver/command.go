@@ -55,7 +55,7 @@ func (p Program) Run(ctx context.Context, args []string) error {
 	switch {
 	case errors.Is(err, flag.ErrHelp) && p.OwnHelp:
 	case errors.Is(err, flag.ErrHelp):
-		_, err = fmt.Fprint(p.Stdout, usage, c.help())
+		_, err = fmt.Fprint(p.Stdout, help(word))
 	case err != nil:
 		err = UsageError{err}
 	case c.version:

@@ -158,9 +158,6 @@ func (c *commandLine) ignored() (names []string) {
 	return names
 }
 
-// usage begins the help of a program that embeds this command line.
-const usage = "Usage: kine [release | drop --yes | accept] [flags]\n\n"
-
 // commandLineOf returns the flags of the word after "kine", or those of the server for "".
 func commandLineOf(word string) *commandLine {
 	c := newCommandLine()
@@ -187,29 +184,33 @@ func (c *commandLine) setFormat(format string) error {
 	return nil
 }
 
-// FlagNames returns the names of the flags that may follow a word such as "drop", or those of the server for "".
-func FlagNames(word string) (names []string) {
-	commandLineOf(word).set.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
-	return names
-}
-
-// WriteFlags writes the help of those flags.
-func WriteFlags(w io.Writer, word string) error {
-	_, err := io.WriteString(w, commandLineOf(word).help())
-	return err
-}
-
-func (c *commandLine) help() string {
-	text := "Each of kine's flags has an environment variable, such as KINE_ENDPOINT. The flag overrides it.\n\n"
-	ignored := ""
-	c.set.VisitAll(func(f *flag.Flag) {
+// Flags returns the flags that the help shows for a word such as "drop", or for the server if that is "".
+func Flags(word string) (used, ignored []*flag.Flag) {
+	commandLineOf(word).set.VisitAll(func(f *flag.Flag) {
 		switch f.Usage {
 		case "":
 		case noEffect:
-			ignored += "  --" + f.Name + "\n"
+			ignored = append(ignored, f)
 		default:
-			text += strings.TrimSuffix("  --"+f.Name+"="+f.DefValue, "=") + "\n      " + f.Usage + "\n"
+			used = append(used, f)
 		}
 	})
-	return text + "\nThese flags are accepted, and have no effect:\n\n" + ignored
+	return used, ignored
+}
+
+// VariablesHelp is the paragraph of the help on the KINE_ variables.
+const VariablesHelp = "Each of kine's flags has an environment variable, such as KINE_ENDPOINT. The flag overrides it."
+
+// help returns the help of a program that embeds this command line.
+func help(word string) string {
+	text := "Usage: kine [release | drop --yes | accept] [flags]\n\n" + VariablesHelp + "\n\n"
+	used, ignored := Flags(word)
+	for _, f := range used {
+		text += strings.TrimSuffix("  --"+f.Name+"="+f.DefValue, "=") + "\n      " + f.Usage + "\n"
+	}
+	text += "\nThese flags are accepted, and have no effect:\n\n"
+	for _, f := range ignored {
+		text += "  --" + f.Name + "\n"
+	}
+	return text
 }
