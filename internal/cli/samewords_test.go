@@ -153,6 +153,10 @@ func TestCommandsReadTheVariableOfBackupTo(t *testing.T) {
 		{"KEELSON_BACKUP_TO=s3://bucket/shop", bucket, 0, "revision 4"},
 		{"KEELSON_BACKUP_TO=other", " --from " + place, 0, "revision 4"},
 		{"KEELSON_BACKUP_TO=" + place, " --from=", 2, "must not be empty"},
+		{"KEELSON_BACKUP_DIR=" + place, "", 2, "did you mean KEELSON_BACKUP_TO"},
+		{"ETCD_BACKUP_DIR=" + place, " --local", 2, "give --from, or set KEELSON_BACKUP_TO"},
+		{"ETCD_BACKUP_DIR=other", " --from " + place, 0, "revision 4"},
+		{"KEELSON_BACKUP_S3_BUCKET=bucket", bucket, 2, "did you mean KEELSON_BACKUP_TO"},
 	} {
 		for _, line := range []string{"restore --dry-run", "backup list", "backup verify"} {
 			wantOutput(t, strings.Fields(c.environ), line+c.flags, c.code, c.says)

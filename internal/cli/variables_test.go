@@ -40,6 +40,7 @@ func TestCommandsMissNoProtection(t *testing.T) {
 	const kine = "kine --endpoint=memory:// --metrics-bind-address=0 --server-cert-file=missing --server-key-file=missing"
 	for _, c := range []struct{ environ, args, says string }{
 		{"KEELSON_BACKUP_RECIPIENTS=age1x", backup, "did you mean KEELSON_BACKUP_RECIPIENT? Correct or remove it"},
+		{"ETCD_DATASTORE=postgres://db/keelson", "check", "did you mean KEELSON_DATASTORE? Correct or remove it"},
 		{"ETCD_BACKUP_RECIPIENT=age1x", backup, "did you mean KEELSON_BACKUP_RECIPIENT? Correct or remove it"},
 		{"KEELSON_BACKUP_RECIPIENTS=age1x", kine, "did you mean KEELSON_BACKUP_RECIPIENT? Correct or remove it"},
 		{"KINE_TRUSTED_CA_FILES=ca.crt", kine, "did you mean KINE_TRUSTED_CA_FILE?"},

@@ -20,7 +20,7 @@ import (
 func (s *Source) UseSettings(o *config.Options, getenv func(string) string) (own bool, _ error) {
 	s.borrowed.tried = true
 	server := o.BackupDestination().WithGetenv(getenv).Pinned()
-	switch err := s.checkEmpty(); {
+	switch err := s.checkUnnamed(); {
 	case err != nil:
 		return false, err
 	case s.place == "" && !server.IsSet():

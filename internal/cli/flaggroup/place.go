@@ -91,10 +91,19 @@ func (s *DestinationFlags) DefineSSE(f *command.Flags) {
 	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
 }
 
-// checkEmpty refuses an empty --from, because an unset shell variable must not select the server's backup.
-func (s *DestinationFlags) checkEmpty() error {
-	if s.place == "" && s.flags.Given("from") {
+// checkUnnamed is called before the server's backup is taken for a missing place. It returns an error if the user has tried to name one.
+func (s *DestinationFlags) checkUnnamed() error {
+	switch {
+	case s.place != "", s.flags.Given("from-backup"):
+		return nil
+	case s.flags.Given("from"): // probably an unset shell variable
 		return command.UsageError("--from must not be empty")
+	}
+	// Releases up to 0.6 read these. Scripts around etcd have them too, so they are refused only here.
+	for _, name := range []string{"ETCD_BACKUP_DIR", "ETCD_BACKUP_S3_BUCKET"} {
+		if s.flags.Program.Getenv(name) != "" {
+			return command.UsageError("%s is not read: give --%s, or set KEELSON_BACKUP_TO. If it is meant for another program, unset it", name, s.namingFlag())
+		}
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func (s *DestinationFlags) namingFlag() string {
 
 // borrowPlace takes the server's destination, if no flag or variable names one.
 func (s *DestinationFlags) borrowPlace() error {
-	if err := s.checkEmpty(); err != nil || s.place != "" || !Local(s.flags) {
+	if err := s.checkUnnamed(); err != nil || s.place != "" || !Local(s.flags) {
 		return err
 	}
 	flag := s.namingFlag()
