@@ -10,13 +10,13 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse([]string{"-all"})
-	if err != nil || !o.complete || len(o.tables) != 17 ||
+	if err != nil || !o.complete || len(o.tables) != 18 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
-		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
-		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 3 ||
-		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 3 ||
-		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 ||
+		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 2 ||
+		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 2 ||
+		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 2 ||
+		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 3 ||
 		len(o.tables[6].Loads) != len(load.Start("")) || len(o.tables[6].Servers) != 5 ||
 		len(o.tables[7].Loads) != len(load.Objects()) || len(o.tables[7].Servers) != 2 {
 		t.Errorf("with -all: %+v, %v, want everything", o, err)
@@ -74,8 +74,8 @@ func TestKeelsonFlagReplacesBinary(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 27 {
-		t.Errorf("%d servers are replaced, want 27", replaced)
+	if replaced != 28 {
+		t.Errorf("%d servers are replaced, want 28", replaced)
 	}
 }
 
