@@ -15,6 +15,8 @@ import (
 
 // fake is a Target in memory. A test can set the hooks to make the matching method fail or block.
 type fake struct {
+	Target // for the methods that this package does not call
+
 	mu    sync.Mutex
 	files map[string][]byte
 
@@ -81,6 +83,15 @@ func (f *fake) List(ctx context.Context) (all []Backup, err error) {
 		found[name] = int64(len(data))
 	}
 	return found.backups(), nil
+}
+
+func (f *fake) ListObjects(_ context.Context, _ string, fn func(string, int64)) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for name, data := range f.files {
+		fn(name, int64(len(data)))
+	}
+	return nil
 }
 
 func (f *fake) PutObject(ctx context.Context, name string, data []byte) error {

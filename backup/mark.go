@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"fmt"
 	"slices"
 )
 
@@ -39,17 +38,9 @@ func (l listing) backups() (all []Backup) {
 	return all
 }
 
-type objectPutter interface {
-	PutObject(ctx context.Context, name string, data []byte) error
-}
-
-// PutMark marks a backup. The target needs the method PutObject, as [Dir] and [S3] have it.
+// PutMark marks a backup.
 func PutMark(ctx context.Context, t Target, b Backup, mark Mark) error {
-	objects, ok := t.(objectPutter)
-	if !ok {
-		return fmt.Errorf("backup: %s cannot hold marks", t)
-	}
-	return objects.PutObject(ctx, b.Name()+string(mark), nil)
+	return t.PutObject(ctx, b.Name()+string(mark), nil)
 }
 
 // remove removes a backup, and then its marks and its lineage. Those mean nothing without it.

@@ -34,13 +34,12 @@ func (l listing) points() map[string]lineage.Point {
 }
 
 // putLineage stores the lineage of a backup that is about to be stored. It returns the backup's point, which is unknown if there is no
-// lineage, or if the target holds nothing but backups.
+// lineage.
 func putLineage(ctx context.Context, t Target, b Backup, l *lineage.Lineage) (lineage.Point, error) {
-	objects, ok := t.(objectPutter)
-	if b.Point = l.Point(); !ok || l == nil {
+	if b.Point = l.Point(); l == nil {
 		return lineage.Point{}, nil
 	}
-	return b.Point, objects.PutObject(ctx, b.pointName(), l.Encode())
+	return b.Point, t.PutObject(ctx, b.pointName(), l.Encode())
 }
 
 // ReadLineage returns the lineage of a listed backup. It is nil if the backup has none, or if the file is damaged.
@@ -62,11 +61,7 @@ func ReadLineage(ctx context.Context, t Target, b Backup) (*lineage.Lineage, err
 
 // removeStrays removes the lineages and marks whose backup is gone, or never arrived. A later one than made's may belong to an upload.
 func removeStrays(ctx context.Context, t Target, made Backup) {
-	lister, ok := t.(ObjectLister)
-	if !ok {
-		return
-	}
-	names, _ := namesIn(ctx, lister) // the next backup tries again
+	names, _ := namesIn(ctx, t) // the next backup tries again
 	all := names.backups()
 	for name := range names {
 		marked, isMark := strings.CutSuffix(name, string(Buried))

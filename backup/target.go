@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// Target stores backups. Its error messages include the target's location. Its methods return as soon as possible when ctx ends.
+// Target is a directory or a bucket that stores backups. Its error messages include the target's location. Its methods return as soon as possible when ctx ends.
 type Target interface {
 	// Put stores b.Size bytes from r under b.Name(). The name appears only when the backup is complete and durable.
 	// So after an error, the backup is either absent or complete.
@@ -21,6 +21,13 @@ type Target interface {
 	Sweep(ctx context.Context, cluster uint64) error
 	// String returns the target's path or URL, ending in a slash. Append a backup's name to get the backup's full location.
 	String() string
+
+	// These methods hold the other objects, such as marks and the continuous backup. archive.Objects has their contract.
+	// All objects share one set of names: Open and Remove must also reach what PutObject has stored. ListObjects must take any prefix.
+	PutObject(ctx context.Context, name string, data []byte) error
+	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
+	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
+	RemoveObject(ctx context.Context, name string) error
 }
 
 var (

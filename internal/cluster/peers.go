@@ -123,10 +123,7 @@ type service struct {
 	api *etcdv3.Server
 }
 
-var (
-	_ peer.Service = service{}
-	_ peer.Locator = service{}
-)
+var _ peer.Service = service{}
 
 // Deliver implements peer.Service.
 func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
@@ -138,7 +135,7 @@ func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
 	return err
 }
 
-// Located implements peer.Locator.
+// Located implements peer.Service.
 func (s service) Located(ctx context.Context, urls []string, position int64) {
 	s.recordPeerURLs(peer.From(ctx), peerLocation{urls, position})
 }

@@ -50,7 +50,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 		if _, err := s.opts.Store.Linearizable(ctx); err != nil {
 			return nil, grpcError(err)
 		}
-		if members, ok := s.opts.Members.(TwoStepMembers); ok {
+		if members := s.opts.Members; members != nil {
 			if err := members.AwaitMembersInEffect(ctx); err != nil {
 				return nil, grpcError(err)
 			}
@@ -85,10 +85,8 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 }
 
 func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddResponse, error) {
-	if managed, ok := s.opts.Members.(SelfManaged); ok {
-		if err := managed.RefusesAdd(); err != nil { // the advice of the other checks would mislead
-			return nil, err
-		}
+	if err := s.opts.Members.RefusesAdd(); err != nil { // the advice of the other checks would mislead
+		return nil, err
 	}
 	if _, err := s.checkSize(m); err != nil {
 		return nil, err
@@ -155,8 +153,8 @@ func (s *clusterServer) update(ctx context.Context, r *pb.MemberUpdateRequest) (
 	if _, ok := peerURLs(r.PeerURLs); !ok && s.known(r.ID) {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if m, ok := s.opts.Members.(interface{ RefusesUpdate() error }); ok && m.RefusesUpdate() != nil {
-		return nil, m.RefusesUpdate()
+	if err := s.opts.Members.RefusesUpdate(); err != nil {
+		return nil, err
 	}
 	members, err := s.opts.Members.Change(ctx, &mvcc.UpdateMember{ID: r.ID, PeerURLs: r.PeerURLs})
 	if err != nil {

@@ -34,6 +34,11 @@ type fakeMembers struct {
 
 func (f *fakeMembers) Members() []*pb.Member { return mvcc.Messages(f.ix.Members()) }
 
+func (f *fakeMembers) AwaitMembersInEffect(context.Context) error { return nil }
+func (f *fakeMembers) RefusesAdd() error                          { return nil }
+func (f *fakeMembers) RefusesUpdate() error                       { return nil }
+func (f *fakeMembers) LacksData() bool                            { return false }
+
 func (f *fakeMembers) ActiveSince(id uint64) time.Time {
 	if d, ok := f.active[id]; ok {
 		return time.Now().Add(-d)

@@ -30,18 +30,7 @@ func clientVersion(ctx context.Context) (string, error) {
 	return vs[0], nil
 }
 
-// SelfManaged is what the Members of a server that can run with --peers also implement.
-type SelfManaged interface {
-	// RefusesAdd returns why no member may be added by hand, or nil.
-	RefusesAdd() error
-	// LacksData reports whether this server's copy may be empty or partial. It may then lack the users too.
-	LacksData() bool
-}
-
-func (s *Server) lacksData() bool {
-	m, ok := s.opts.Members.(SelfManaged)
-	return ok && m.LacksData()
-}
+func (s *Server) lacksData() bool { return s.opts.Members != nil && s.opts.Members.LacksData() }
 
 func (s *Server) learnerServes(ctx context.Context, req any) bool {
 	switch r := req.(type) {

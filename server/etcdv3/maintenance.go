@@ -210,27 +210,20 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	return errSnapshotUnread
 }
 
-// SnapshotSender is a Snapshots that sends a snapshot while it makes it. See snapshot.Maker.Send.
-type SnapshotSender interface {
-	Send(ctx context.Context, start func(*etcdfile.Stream)) error
-}
-
 // makeSnapshot makes a snapshot, and calls start as soon as it can be read.
 //
 // With Options.FairSlots that is only when the snapshot is whole. So a slow reader holds no shared slot and no shared connection. And a
 // long load on a host's Postgres may have to begin again, which a stream cannot.
 func (s *maintenanceServer) makeSnapshot(ctx context.Context, start func(*etcdfile.Stream)) (err error) {
-	if sender, ok := s.opts.Snapshots.(SnapshotSender); ok && s.making == nil {
-		if err = sender.Send(ctx, start); errors.Is(err, io.ErrClosedPipe) {
+	if s.making == nil {
+		if err = s.opts.Snapshots.Send(ctx, start); errors.Is(err, io.ErrClosedPipe) {
 			return nil // the reader knows why it has left
 		}
 		return s.snapshotError(err)
 	}
 	var snap *etcdfile.Stream
 	open := func() { snap, err = s.opts.Snapshots.Open(ctx) }
-	if s.making == nil {
-		open()
-	} else if err := within(ctx, open, s.making.own, s.making.shared); err != nil {
+	if err := within(ctx, open, s.making.own, s.making.shared); err != nil {
 		return err
 	}
 	if err != nil {

@@ -26,11 +26,13 @@ type Members interface {
 	Change(ctx context.Context, request any) ([]*pb.Member, error)
 	// MoveLeader is called on the leader. It returns when the given voter has become the leader, or ctx ends.
 	MoveLeader(ctx context.Context, id uint64) error
-}
-
-// TwoStepMembers is what Members also implement if a change takes effect some time after the log has it.
-type TwoStepMembers interface {
+	// AwaitMembersInEffect waits until the members in the log are in effect, which may be some time after the log has them.
 	AwaitMembersInEffect(context.Context) error
+	// RefusesAdd and RefusesUpdate return why no client may add a member, or change a peer URL. Usually they return nil.
+	RefusesAdd() error
+	RefusesUpdate() error
+	// LacksData reports whether this server's copy may be empty or partial. It may then lack the users too.
+	LacksData() bool
 }
 
 // Progress holds the last Raft index that a member is known to have (Match), and the leader's last index (Last).

@@ -41,6 +41,8 @@ type Backend interface {
 type Snapshots interface {
 	// Open makes a snapshot that includes every write committed before the call. The caller must close the stream.
 	Open(ctx context.Context) (*etcdfile.Stream, error)
+	// Send is like Open, but passes the stream to start while it makes the snapshot. See snapshot.Maker.Send.
+	Send(ctx context.Context, start func(*etcdfile.Stream)) error
 }
 
 // Compactor scrubs (physically deletes) the log entries that compactions made unreachable.

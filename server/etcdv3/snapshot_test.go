@@ -43,6 +43,14 @@ func (s snapshots) Open(context.Context) (*etcdfile.Stream, error) {
 	return etcdfile.OpenStream(s.path)
 }
 
+func (s snapshots) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
+	stream, err := s.Open(ctx)
+	if err == nil {
+		start(stream)
+	}
+	return err
+}
+
 // sentSnapshot is a fake snapshot stream that records the messages sent to the client.
 type sentSnapshot struct {
 	grpc.ServerStream

@@ -25,10 +25,6 @@ type Store interface {
 	RevisionAt(ctx context.Context, e sqllog.Extent, unixMs int64) (rev, written int64, err error)
 	Changes(ctx context.Context, e sqllog.Extent, w sqllog.Wanted, fn func([]sqllog.Change) error) error
 	Rewound(ctx context.Context, e sqllog.Extent, rev int64, w sqllog.Wanted, fn func([]sqllog.Rewound) error) error
-}
-
-// Hider is a Store that restricts which keys a caller may read.
-type Hider interface {
 	// Hidden reports whether the range includes keys that the caller may not read.
 	Hidden(ctx context.Context, keys mvcc.Range) bool
 }
@@ -93,10 +89,9 @@ func (s *Service) turn(ctx context.Context, c *call, fn func(send sender) error)
 type sender func(message func() error) error
 
 func (s *Service) extentMessage(ctx context.Context, e sqllog.Extent, keys *historypb.Range) *historypb.Extent {
-	hider, _ := s.o.Store.(Hider)
 	return &historypb.Extent{
 		ClusterId: s.o.Cluster, MemberId: s.o.Member, Revision: e.Rev, CompactRevision: e.Compact, CompleteRevision: e.Complete,
-		Partial: hider != nil && hider.Hidden(ctx, mvcc.NewRange(keys.GetKey(), keys.GetRangeEnd())),
+		Partial: s.o.Store.Hidden(ctx, mvcc.NewRange(keys.GetKey(), keys.GetRangeEnd())),
 	}
 }
 

@@ -221,3 +221,5 @@ func TestRewound(t *testing.T) {
 		}
 	}
 }
+
+func (*fake) Hidden(context.Context, mvcc.Range) bool { return false }

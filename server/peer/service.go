@@ -37,10 +37,6 @@ type Service interface {
 	Publish(ctx context.Context, name string, clientURLs []string) error
 	// Hashes returns the hashes of the log at the given positions. It omits positions that are not in memory.
 	Hashes(ctx context.Context, positions []int64) ([]*peerpb.PositionHash, error)
-}
-
-// Locator is an optional interface of a Service. It receives the peer URLs that members announce.
-type Locator interface {
 	// Located receives the caller's URLs and the log position that set them. Located must not block.
 	// The URLs are well-formed, but may be unreachable.
 	Located(ctx context.Context, urls []string, position int64)
@@ -166,14 +162,13 @@ func readAhead[M any](ctx context.Context, recv func() (M, error)) (<-chan M, <-
 	return received, failed
 }
 
-// locate passes the caller's announced URLs to the Locator, if they are valid.
+// locate passes the caller's announced URLs to the Service, if they are valid.
 func (s *server) locate(ctx context.Context, at *peerpb.Whereabouts) {
-	l, ok := s.svc.(Locator)
-	if at == nil || !ok {
+	if at == nil {
 		return
 	}
 	if _, err := parseURLs(at.GetPeerUrls()); err == nil {
-		l.Located(ctx, at.GetPeerUrls(), at.GetPosition())
+		s.svc.Located(ctx, at.GetPeerUrls(), at.GetPosition())
 	}
 }
 

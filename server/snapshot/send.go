@@ -11,11 +11,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// dumper is a Store that tells what a snapshot will have. See sqllog.Store.Dump.
-type dumper interface {
-	Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
-}
-
 // errReplaced means that the log was replaced after a snapshot's first bytes were sent.
 var errReplaced = errors.New("the log was replaced while the snapshot was sent: try again")
 
@@ -23,14 +18,6 @@ var errReplaced = errors.New("the log was replaced while the snapshot was sent: 
 // Send returns when the snapshot is made, however slow the reader is. If Send fails after start, so does the stream.
 // Only a slow reader needs Options.Dir. So a server can still give its data away when its directory is deleted, full or read-only.
 func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
-	store, ok := m.o.Store.(dumper)
-	if !ok {
-		stream, err := m.Open(ctx)
-		if err == nil {
-			start(stream)
-		}
-		return err
-	}
 	return m.inTurn(ctx, func() (size int64, err error) {
 		var w *etcdfile.Writer
 		var meta *etcdfile.Meta
@@ -39,7 +26,7 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 				_ = w.Close() // Finish reports the errors that matter
 			}
 		}()
-		_, err = store.Dump(ctx, func(d *mvcc.Dump) (_ func(*mvcc.Row) error, err error) {
+		_, err = m.o.Store.Dump(ctx, func(d *mvcc.Dump) (_ func(*mvcc.Row) error, err error) {
 			if w != nil {
 				return nil, errReplaced
 			}

@@ -27,9 +27,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is the source of snapshots. See sqllog.Store.Snapshot.
+// Store is the source of snapshots. See sqllog.Store.
 type Store interface {
 	Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
+	Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 }
 
 // Options configures a Maker. All fields except Members are required.

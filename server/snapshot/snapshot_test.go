@@ -25,6 +25,10 @@ func (s scripted) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) er
 	return s(ctx, begin)
 }
 
+func (scripted) Dump(context.Context, func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
+	return nil, errors.ErrUnsupported // only Send calls it
+}
+
 func maker(dir string, s Store) *Maker {
 	return New(Options{Store: s, Dir: dir, Logger: slog.New(slog.DiscardHandler), Raft: func() (term, index uint64) { return 3, 9 }})
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 )
 
@@ -31,7 +30,7 @@ func (id LossID) mark() string { return "keelson-lost-" + id.String() + string(b
 
 // PrepareAccept returns a function that accepts a loss. The store is that of a continuous backup, or "" for snapshots.
 // The acceptance lies with its kind of backup, because a server's credentials may be good for only that kind.
-func PrepareAccept(ctx context.Context, place destination.Storage, store string, id LossID) (accept func() error, _ error) {
+func PrepareAccept(ctx context.Context, place backup.Target, store string, id LossID) (accept func() error, _ error) {
 	if store == "" {
 		all, err := source.Snapshots(ctx, place)
 		if err == nil && len(all) == 0 {

@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -158,7 +157,7 @@ func readAll(ctx context.Context, files []file, wholeBytes int64) []error {
 }
 
 // checkSnapshot returns backup.ErrAltered or etcdfile.ErrHash if a snapshot is damaged.
-func checkSnapshot(ctx context.Context, place destination.Storage, b backup.Backup, wholeBytes int64) error {
+func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wholeBytes int64) error {
 	const (
 		startBytes = 64 << 10 // covers the header of age
 		sector     = 512
@@ -187,7 +186,7 @@ func checkSnapshot(ctx context.Context, place destination.Storage, b backup.Back
 	return nil
 }
 
-func checkSum(ctx context.Context, place destination.Storage, b backup.Backup, want []byte) error {
+func checkSum(ctx context.Context, place backup.Target, b backup.Backup, want []byte) error {
 	stored, err := place.Open(ctx, b.Name())
 	if err != nil {
 		return err

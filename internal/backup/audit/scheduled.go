@@ -12,7 +12,6 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -24,7 +23,7 @@ import (
 type Schedule struct {
 	Runner *backup.Runner
 	// Place, Keep and Cluster are those of the Runner.
-	Place   destination.Storage
+	Place   backup.Target
 	Keep    backup.Keep
 	Cluster uint64
 	// Continuous is set if the store has a continuous backup too. A plain restore then takes that one.
@@ -253,7 +252,7 @@ func (s *scheduled) write(ctx context.Context, work func(context.Context) error)
 // probe tests whether the destination can be written. In a directory, Sweep removes a file that stays.
 func (s *scheduled) probe(ctx context.Context) error { return probeSnapshots(ctx, s.Place, s.Cluster) }
 
-func probeSnapshots(ctx context.Context, place destination.Storage, cluster uint64) error {
+func probeSnapshots(ctx context.Context, place backup.Target, cluster uint64) error {
 	name := fmt.Sprintf("keelson-%016x-probe-%08x.part", cluster, rand.Uint32())
 	if err := place.PutObject(ctx, name, []byte("\n")); err != nil {
 		return err

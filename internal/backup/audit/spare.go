@@ -6,9 +6,9 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
@@ -16,7 +16,7 @@ import (
 // Spare describes a server that has no store yet, but may come to be in charge of the backup.
 type Spare struct {
 	Settings
-	Place destination.Storage
+	Place backup.Target
 	// Continuous is set if the server would make a continuous backup, and not only snapshots.
 	Continuous bool
 }

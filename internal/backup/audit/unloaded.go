@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -16,7 +15,7 @@ import (
 
 // Unloaded describes a store that does not run.
 type Unloaded struct {
-	Place destination.Storage
+	Place backup.Target
 	// Store is the ID in its continuous backup, or 0 if it has only snapshots. The only store of a place counts under any ID.
 	Store archive.StoreID
 	// Reached is a revision that the continuous backup has had, or 0 if none is known.

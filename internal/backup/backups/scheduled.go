@@ -8,14 +8,13 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // A Schedule makes the scheduled snapshots of a store. Its methods are first called in this order.
 type Schedule interface {
 	// Open is store.Attachment.Open.
 	Open(*store.Store) error
-	// NewRunner returns the Runner, with its Keep and its Place. The Place is nil for an embedder's target that holds only snapshots.
+	// NewRunner returns the Runner, with its Keep and its Place.
 	NewRunner() audit.Schedule
 	// State describes the snapshots for the service Usage.
 	State() *usagepb.BackupState
@@ -29,7 +28,7 @@ type scheduled struct {
 
 	// offer sets these fields.
 	runner  atomic.Pointer[backup.Runner]
-	auditor *audit.Auditor // nil without a Place
+	auditor *audit.Auditor
 }
 
 func attachScheduled(to *store.Options, o Options, c *continuous) *scheduled {
@@ -45,23 +44,17 @@ func (s *scheduled) open(opened *store.Store) error {
 
 func (s *scheduled) offer() store.Offer {
 	schedule := s.opts.Schedule.NewRunner()
-	proof := condition.Always(condition.NotShown, "the program that embeds the server provides the destination")
-	if schedule.Place != nil {
-		schedule.Cluster = s.store.ClusterID()
-		if s.continuous != nil {
-			schedule.Continuous = s.continuous.Shipper
-		}
-		s.auditor = audit.Scheduled(auditOptions(s.store, s.opts.Audit), schedule)
-		proof = s.auditor.Prove
+	schedule.Cluster = s.store.ClusterID()
+	if s.continuous != nil {
+		schedule.Continuous = s.continuous.Shipper
 	}
+	s.auditor = audit.Scheduled(auditOptions(s.store, s.opts.Audit), schedule)
 	s.runner.Store(schedule.Runner)
-	return store.Offer{Metrics: schedule.Runner, Proofs: restoreProof("the snapshots", proof)}
+	return store.Offer{Metrics: schedule.Runner, Proofs: restoreProof("the snapshots", s.auditor.Prove)}
 }
 
 func (s *scheduled) run(ctx context.Context) error {
-	if s.auditor != nil {
-		defer s.auditor.Start(ctx)()
-	}
+	defer s.auditor.Start(ctx)()
 	return s.runner.Load().Run(ctx)
 }
 

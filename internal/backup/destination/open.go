@@ -10,17 +10,15 @@ import (
 )
 
 // Open returns the storage of d. It creates no directory, and sends no request.
-func (d Destination) Open() (Storage, error) {
+func (d Destination) Open() (backup.Target, error) {
 	if d.Dir() != "" {
 		return backup.NewReadDir(d.path), nil
 	}
-	return AsStorage(d.OpenTarget())
+	return d.OpenTarget()
 }
 
 // OpenTarget returns what a server writes its backups to. It does not access the place, which may hang or be unmounted. A directory is
 // created at its first use, and leaves room for the live data in storeDirs.
-//
-// The result is a Storage, unless Access.OpenS3 has returned a target that holds only snapshots.
 func (d Destination) OpenTarget(storeDirs ...string) (backup.Target, error) {
 	switch err := d.CheckClient(); {
 	case err != nil:
@@ -39,18 +37,6 @@ func (d Destination) Create() (backup.Target, error) {
 		return backup.OpenDir(d.path)
 	}
 	return d.OpenTarget()
-}
-
-// AsStorage takes the results of OpenTarget, and refuses a target that holds only snapshots.
-func AsStorage(target backup.Target, err error) (Storage, error) {
-	if err != nil {
-		return nil, err
-	}
-	storage, ok := target.(Storage)
-	if !ok {
-		return nil, fmt.Errorf("%s cannot hold a continuous backup", target)
-	}
-	return storage, nil
 }
 
 // Fetch makes the file that d names available on this machine. An object is downloaded into tempDir, and cleanup removes it.
@@ -92,7 +78,7 @@ func Patiently(ctx context.Context, warn func(error)) context.Context {
 }
 
 // OpenPatiently is like Open, and each read from a bucket is made Patiently. The reads of keelson at have the contexts of its clients.
-func (d Destination) OpenPatiently(warn func(error)) (Storage, error) {
+func (d Destination) OpenPatiently(warn func(error)) (backup.Target, error) {
 	storage, err := d.Open()
 	if err != nil || !d.InBucket() {
 		return storage, err
@@ -105,23 +91,23 @@ func (d Destination) OpenPatiently(warn func(error)) (Storage, error) {
 }
 
 type patient struct {
-	Storage
+	backup.Target
 	warn func(error)
 }
 
 func (p *patient) List(ctx context.Context) ([]backup.Backup, error) {
-	return p.Storage.List(Patiently(ctx, p.warn))
+	return p.Target.List(Patiently(ctx, p.warn))
 }
 
 func (p *patient) Open(ctx context.Context, name string) (io.ReadCloser, error) {
-	return p.Storage.Open(Patiently(ctx, p.warn), name)
+	return p.Target.Open(Patiently(ctx, p.warn), name)
 }
 
 func (p *patient) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
-	return p.Storage.ReadObject(Patiently(ctx, p.warn), name, offset, length)
+	return p.Target.ReadObject(Patiently(ctx, p.warn), name, offset, length)
 }
 
-// scanner is a Storage that can list without keeping the names. See backup.S3.ScanObjects.
+// scanner is a backup.Target that can list without keeping the names. See backup.S3.ScanObjects.
 type scanner interface {
 	ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error
 }

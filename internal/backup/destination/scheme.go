@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"context"
 	"errors"
 	"strconv"
 
@@ -13,7 +12,7 @@ const SchemeS3 = "s3"
 
 // Scheme is a kind of bucket. Its destinations are written as NAME://BUCKET/PREFIX.
 type Scheme struct {
-	// Open must return a Storage. To serve as a witness, that needs the methods of witness.BucketClient too.
+	// Open returns the client. To serve as a witness, that needs the methods of witness.BucketClient too.
 	Open Opener
 	// Pin returns the settings of S3 with the defaults that the variables and files of AWS name. Only s3:// has it.
 	Pin func(Access) S3Settings
@@ -23,18 +22,6 @@ type Scheme struct {
 
 // Opener returns the client for a folder in a bucket. It sends no request, because the server must start while the bucket is down.
 type Opener func(Destination) (backup.Target, error)
-
-// Storage is an open destination. It holds snapshots, and the objects of a continuous backup. archive.Objects has the contract of
-// the methods for objects, and backup.ListIn implements List.
-//
-// Both kinds share one set of names: Open and Remove must also reach what PutObject has stored. ListObjects must take any prefix.
-type Storage interface {
-	backup.Target
-	PutObject(ctx context.Context, name string, data []byte) error
-	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
-	RemoveObject(ctx context.Context, name string) error
-}
 
 var schemes = map[string]Scheme{}
 

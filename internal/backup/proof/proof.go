@@ -13,7 +13,6 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
@@ -22,7 +21,7 @@ import (
 
 // Options say what to prove.
 type Options struct {
-	Place destination.Storage
+	Place backup.Target
 	// Store chooses among several continuous backups. Timeline limits the proof to one timeline, without the snapshots. Optional.
 	Store, Timeline string
 	Identities      []age.Identity

@@ -7,7 +7,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 )
 
 // damageFolder has a file for each snapshot that keelson backup verify has found damaged. Only the file's name counts, and this is
@@ -23,7 +22,7 @@ func DamageMark(b backup.Backup) string {
 func ExcuseMark(b backup.Backup) string { return DamageMark(b) + "-excused" }
 
 // DamageMarks returns the names of the marks in a place.
-func DamageMarks(ctx context.Context, place destination.Storage) (map[string]bool, error) {
+func DamageMarks(ctx context.Context, place backup.Target) (map[string]bool, error) {
 	marks := map[string]bool{}
 	err := place.ListObjects(ctx, damageFolder, func(name string, _ int64) { marks[name] = true })
 	return marks, err

@@ -40,11 +40,7 @@ func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History,
 
 // ContinuousEncrypted reports whether a place has an encrypted continuous backup. Those of other stores count only if the given store,
 // which may be 0, has none.
-func ContinuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID) (bool, error) {
-	place, ok := target.(archive.Objects)
-	if !ok {
-		return false, nil
-	}
+func ContinuousEncrypted(ctx context.Context, place backup.Target, own archive.StoreID) (bool, error) {
 	switch catalog, err := archive.List(ctx, place); {
 	case err != nil:
 		return false, err

@@ -38,7 +38,7 @@ func stat(name string) (fs.FileInfo, error) {
 }
 
 // OpenPlace returns the place o.Name. It creates no directory. Reads from a bucket outlast an outage.
-func OpenPlace(o Options) (destination.Storage, error) {
+func OpenPlace(o Options) (backup.Target, error) {
 	d, err := o.at()
 	if err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func OpenPlace(o Options) (destination.Storage, error) {
 }
 
 // OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
-func OpenPlaceOf(o Options) (destination.Storage, error) {
+func OpenPlaceOf(o Options) (backup.Target, error) {
 	folder, file := path.Split(o.Name)
 	if _, isSnapshot := backup.Parse(file); isSnapshot {
 		o.Name = cmp.Or(folder, ".")

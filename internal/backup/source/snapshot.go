@@ -75,7 +75,7 @@ func (e *BesideCopyError) Error() string {
 func (e *BesideCopyError) Unwrap() error { return ErrWhichSnapshot }
 
 // ChooseSnapshot returns the snapshot that a restore takes from a sorted listing. With an error it returns the last one, if there is any.
-func ChooseSnapshot(ctx context.Context, place destination.Storage, all []backup.Backup) (last backup.Backup, notes []string, _ error) {
+func ChooseSnapshot(ctx context.Context, place backup.Target, all []backup.Backup) (last backup.Backup, notes []string, _ error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Mark == backup.Accepted })
 	if len(all) == 0 {
 		return last, nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
@@ -119,7 +119,7 @@ func lastOf(all []backup.Backup) backup.Backup {
 }
 
 // newestSnapshot opens the last of a place's snapshots, which are sorted.
-func newestSnapshot(ctx context.Context, place destination.Storage, all []backup.Backup, o Options) (*Source, error) {
+func newestSnapshot(ctx context.Context, place backup.Target, all []backup.Backup, o Options) (*Source, error) {
 	last, notes, err := ChooseSnapshot(ctx, place, all)
 	if err != nil {
 		return nil, err

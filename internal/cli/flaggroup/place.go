@@ -130,7 +130,7 @@ func (s *DestinationFlags) warnWithoutBucket() {
 }
 
 // Open returns the place that the flags name. It creates no directory.
-func (s *DestinationFlags) Open() (destination.Storage, error) {
+func (s *DestinationFlags) Open() (backup.Target, error) {
 	if err := s.borrowPlace(); err != nil {
 		return nil, err
 	}

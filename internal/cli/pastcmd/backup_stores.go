@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -24,7 +24,7 @@ type hostedJSON struct {
 }
 
 // listHosted returns the stores by name. Of those with one name, the oldest comes first.
-func listHosted(ctx context.Context, place destination.Storage) (stores []hostedJSON, _ error) {
+func listHosted(ctx context.Context, place backup.Target) (stores []hostedJSON, _ error) {
 	histories, err := (&catalogbackup.Backup{Place: place}).List(ctx)
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
 		for id, present := range histories[name].Stores {

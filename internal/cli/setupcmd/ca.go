@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
@@ -24,7 +24,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	read := func(place destination.Storage) error {
+	read := func(place backup.Target) error {
 		found, err := pki.ReadExcerpts(ctx, place)
 		c.founder.Excerpts = append(c.founder.Excerpts, found...)
 		return err
@@ -48,7 +48,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 }
 
 // openSourcePlace calls fn with the backup destination that --from is, or lies in. It does nothing for any other source.
-func (c *initCommand) openSourcePlace(fn func(destination.Storage) error) error {
+func (c *initCommand) openSourcePlace(fn func(backup.Target) error) error {
 	if c.source.from == "" {
 		return nil
 	}

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
@@ -123,7 +123,7 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 // checkOldBackup is for a place that holds a backup. The server would restore it, which only --ca asks for.
 func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	p := c.backupPlace()
-	err := c.listBackups(ctx, func(ctx context.Context, _ destination.Storage, catalog *archive.Catalog) error {
+	err := c.listBackups(ctx, func(ctx context.Context, _ backup.Target, catalog *archive.Catalog) error {
 		for _, store := range catalog.Stores {
 			mark, err := store.ReadMark(ctx)
 			if err = cmp.Or(err, restore.CheckSilent(ctx, store, mark, c.p.Machine)); err != nil {

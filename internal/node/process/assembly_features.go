@@ -1,7 +1,6 @@
 package process
 
 import (
-	"context"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/backups"
@@ -36,7 +35,6 @@ func (a *assembly) configureFeatures() error {
 			}
 			return ""
 		}
-		continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, continuous.Place) }
 	}
 	a.features.healing = a.healingOptions(continuous)
 	place := backupPlaceOf(f, a.host)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -25,11 +24,6 @@ type backupPlace struct {
 // openTarget returns the directory or bucket for backups. It does not access it. It may hang or be unmounted, and that must not delay
 // the server's start.
 func (p backupPlace) openTarget() (backup.Target, error) { return p.OpenTarget(p.storeDirs...) }
-
-// openObjects returns the directory or bucket of the continuous backup. It does no I/O there.
-func (p backupPlace) openObjects() (archive.Objects, error) {
-	return destination.AsStorage(p.openTarget())
-}
 
 // listSnapshots lists the scheduled backups in the place's target. Call archive.List first: it finds the parent directory, and a
 // missing directory is then an empty one.
@@ -50,11 +44,7 @@ func explainUnlisted(err error) error {
 	return fmt.Errorf("without the setting backup-recipient or backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
 }
 
-func snapshotsEncrypted(ctx context.Context, place archive.Objects) (bool, error) {
-	target, ok := place.(backup.Target)
-	if !ok {
-		return false, nil
-	}
+func snapshotsEncrypted(ctx context.Context, target backup.Target) (bool, error) {
 	all, err := source.Snapshots(ctx, target)
 	return backup.LastEncrypted(all, 0), explainUnlisted(err)
 }

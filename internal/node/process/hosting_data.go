@@ -40,7 +40,7 @@ func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 	if !place.IsSet() {
 		return nil, nil
 	}
-	return place.openObjects()
+	return place.openTarget()
 }
 
 // AuditBackup is audit.Unloaded.Evidence for a store. The host must have a place for backups.

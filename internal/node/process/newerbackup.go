@@ -94,11 +94,7 @@ func (c backupComparer) restore(source []string) remedy.Plan {
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
 func (c backupComparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.Store, error) {
-	place, ok := target.(archive.Objects)
-	if !ok {
-		return nil, nil
-	}
-	catalog, err := archive.List(ctx, place)
+	catalog, err := archive.List(ctx, target)
 	if err != nil {
 		return nil, err
 	}

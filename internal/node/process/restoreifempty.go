@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
@@ -38,7 +37,7 @@ type restorer struct {
 	// into is where the data go. It has the server's flags.
 	into restore.Target
 
-	backups    destination.Storage // nil until the first listing
+	backups    backup.Target // nil until the first listing
 	identities []age.Identity
 	logger     *slog.Logger
 

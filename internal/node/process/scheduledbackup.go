@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/machine"
@@ -80,8 +79,7 @@ func (b *scheduledBackups) State() *usagepb.BackupState {
 
 func (b *scheduledBackups) NewRunner() audit.Schedule {
 	b.runner = backup.NewRunner(b.runnerOptions())
-	place, _ := b.target.(destination.Storage)
-	return audit.Schedule{Runner: b.runner, Place: place, Keep: b.keep}
+	return audit.Schedule{Runner: b.runner, Place: b.target, Keep: b.keep}
 }
 
 func (b *scheduledBackups) runnerOptions() backup.Options {

@@ -2,6 +2,7 @@ package process
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -245,7 +246,9 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 	if s.Recipients, err = agekeys.Recipients(o.BackupRecipients); err != nil {
 		return nil, fmt.Errorf("--backup-recipient: %w", err)
 	}
-	s.Place, err = backupPlaceOf(o, host).openObjects()
+	target, err := backupPlaceOf(o, host).openTarget()
+	s.Place = target
+	s.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, target) }
 	return s, err
 }
 
@@ -325,12 +328,7 @@ func excerptsOf(f *config.Options, host Host) (pki.ExcerptStorage, error) {
 	if !place.IsSet() {
 		return nil, nil
 	}
-	target, err := place.openTarget()
-	if err != nil {
-		return nil, err
-	}
-	storage, _ := target.(pki.ExcerptStorage) // an embedder's target may hold only snapshots
-	return storage, nil
+	return place.openTarget()
 }
 
 // keeperOptionsOf returns the options that follow from the flags alone.

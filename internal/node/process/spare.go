@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/backup/audit"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -84,8 +83,8 @@ func (p *Process) spareBackupProof() condition.Proof {
 	if o.BackupContinuous == 0 && p.schedule == nil {
 		return condition.Always(condition.NotSetUp, "")
 	}
-	storage, err := destination.AsStorage(place.openTarget())
-	if err != nil { // an embedder's target may hold only snapshots
+	storage, err := place.openTarget()
+	if err != nil {
 		return condition.Always(condition.NotShown, "")
 	}
 	spare := audit.Spare{Settings: place.auditSettings(p.remedies, o.BackupIdentityFile, o.BackupRecipients), Place: storage, Continuous: o.BackupContinuous != 0}

@@ -14,11 +14,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// The API looks for these optional methods. The packages that implement them must not import it.
-var (
-	_ etcdv3.SnapshotSender = (*snapshot.Maker)(nil)
-	_ etcdv3.WatchObserver  = (*metrics.Metrics)(nil)
-)
+// The API looks for these optional methods. Package metrics must not import it.
+var _ etcdv3.WatchObserver = (*metrics.Metrics)(nil)
 
 func (s *Store) apiOptions() etcdv3.Options {
 	o := &s.opts

@@ -58,8 +58,6 @@ type Replicated interface {
 	Condition
 	Redundancy
 	etcdv3.Members
-	etcdv3.TwoStepMembers
-	etcdv3.SelfManaged
 	etcdv3.LeaderFinder
 	selfmanage.Sizer
 	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.

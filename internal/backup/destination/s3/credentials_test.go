@@ -86,7 +86,7 @@ func mock(t *testing.T) (url string) {
 }
 
 // openAt opens a bucket of another vendor. The mock is also its metadata service, so a broken guard shows as the key MACHINE.
-func openAt(mock, file, variables string) (destination.Storage, error) {
+func openAt(mock, file, variables string) (backup.Target, error) {
 	return destination.S3("backups", "").With(destination.Access{
 		S3:     destination.S3Settings{Endpoint: mock, Region: "here", CredentialsFile: file},
 		Getenv: env(variables + " AWS_EC2_METADATA_SERVICE_ENDPOINT=" + mock),
