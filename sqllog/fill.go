@@ -10,9 +10,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// RangeInto is like Range, but copies the values into memory of the caller, such as an encoded answer. layOut returns a slot for each
-// selected key, as long as its value (see Selection.LayOut). If the read is repeated, so is layOut. Unless RangeInto fails, it fills the
-// slots of the last call completely.
+// RangeInto selects the keys of r, and copies their values into memory of the caller, such as an encoded answer. The read is linearizable
+// unless r.Serializable is set.
+//
+// layOut returns a slot for each selected key, as long as its value (see Selection.LayOut). If the read is repeated, so is layOut. Unless
+// RangeInto fails, it fills the slots of the last call completely.
 func (s *Store) RangeInto(ctx context.Context, r *pb.RangeRequest, layOut func(*mvcc.Selection) [][]byte) error {
 	return s.read(ctx, r.Serializable, func(ix *mvcc.Index, values mvcc.Values) error {
 		if err := mayRead(ctx, ix, r.Key, r.RangeEnd); err != nil {

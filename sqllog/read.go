@@ -64,21 +64,6 @@ func (s *Store) readOnce(ctx context.Context, serializable bool, fn func(*mvcc.I
 	return fn(ix, func(positions []int64) ([][]byte, error) { return s.fetch(ctx, positions) })
 }
 
-// Range returns the keys that r selects, and their values. The values are shared and must not be modified. The read is
-// linearizable unless r.Serializable is set.
-func (s *Store) Range(ctx context.Context, r *pb.RangeRequest) (sel *mvcc.Selection, got [][]byte, err error) {
-	err = s.read(ctx, r.Serializable, func(ix *mvcc.Index, values mvcc.Values) error {
-		if err = mayRead(ctx, ix, r.Key, r.RangeEnd); err != nil {
-			return err
-		}
-		if sel, err = ix.Select(r, values); err == nil {
-			got, err = sel.Fetch(values)
-		}
-		return err
-	})
-	return sel, got, err
-}
-
 // ReadTxn answers a read-only transaction (see mvcc.ReadOnly).
 func (s *Store) ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, err error) {
 	err = s.read(ctx, mvcc.Serializable(r), func(ix *mvcc.Index, values mvcc.Values) error {

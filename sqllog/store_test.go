@@ -563,3 +563,15 @@ func testFailureEnds(t *testing.T, start starter) {
 		t.Error(err)
 	}
 }
+
+// Range returns the keys that r selects, and their values.
+func (s *Store) Range(ctx context.Context, r *pb.RangeRequest) (sel *mvcc.Selection, got [][]byte, err error) {
+	err = s.RangeInto(ctx, r, func(selected *mvcc.Selection) [][]byte {
+		sel, got = selected, selected.Slots()
+		for next, need := 0, 0; next < sel.Len(); {
+			_, next, need = sel.LayOut(make([]byte, 0, need), next, got)
+		}
+		return got
+	})
+	return sel, got, err
+}

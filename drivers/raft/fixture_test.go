@@ -305,3 +305,26 @@ func (c *cluster) same(a, b uint64, end drivers.End) {
 }
 
 var errSeen = errors.New("seen")
+
+// AwaitLeader waits until there is a leader.
+func (l *Log) AwaitLeader(ctx context.Context) error {
+	for {
+		leader, _, leading, changed := l.Leader()
+		if leading || leader != 0 {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-l.ctx.Done():
+			return drivers.ErrClosed
+		}
+	}
+}
+
+// Configure calls ConfigureIn with the current term.
+func (l *Log) Configure(ctx context.Context, want []Member) error {
+	_, term, _, _ := l.Leader()
+	return l.ConfigureIn(ctx, term, want)
+}

@@ -20,23 +20,6 @@ func (l *Log) Leader() (leader, term uint64, leading bool, changed <-chan struct
 	return n.leader.Load(), n.term.Load(), n.leading.Load(), changed
 }
 
-// AwaitLeader waits until there is a leader.
-func (l *Log) AwaitLeader(ctx context.Context) error {
-	for {
-		leader, _, leading, changed := l.Leader()
-		if leading || leader != 0 {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-l.ctx.Done():
-			return drivers.ErrClosed
-		}
-	}
-}
-
 // Transfer moves the leadership to the given voter, and waits until that voter leads. If ctx ends or an election timeout passes first,
 // Transfer returns drivers.ErrNoQuorum. To have the voter chosen automatically, use Resign or RotateLeadership.
 func (l *Log) Transfer(ctx context.Context, to uint64) error {

@@ -191,18 +191,14 @@ func (l *Log) appendFailure() error {
 // ReadFailure is sqlite.Log.ReadFailure, for the database.
 func (l *Log) ReadFailure() error { return l.current.Load().ReadFailure() }
 
-// Configure changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
-// changes. On a follower Configure returns drivers.ErrNotLeader, unless no change is needed.
+// ConfigureIn changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
+// changes. On a follower it returns drivers.ErrNotLeader, unless no change is needed.
 //
 // If there are other voters, a leader does not remove itself. It makes the other changes, and then transfers the leadership. If the
 // leader did remove itself, it could leave before the others learn that its removal is committed. They would still count the old leader
 // as a voter, and might lack a majority.
-func (l *Log) Configure(ctx context.Context, want []Member) error {
-	_, term, _, _ := l.Leader()
-	return l.ConfigureIn(ctx, term, want)
-}
-
-// ConfigureIn is like Configure, but proposes changes only in the given term. In a later term, the caller's member list may be out of date.
+//
+// It proposes changes only in the given term. In a later term, the caller's member list may be out of date.
 func (l *Log) ConfigureIn(ctx context.Context, term uint64, want []Member) error {
 	n := l.node.Load()
 	if n == nil {

@@ -75,7 +75,7 @@ type remoteLeader struct {
 // Answer implements etcdv3.Leader.
 func (l remoteLeader) Answer(ctx context.Context, method string, request []byte) (etcdv3.Answer, error) {
 	span := spans.RemoteOf(ctx)
-	a, err := l.net.ForwardCall(ctx, l.id, &peerpb.Call{
+	a, err := l.net.Forward(ctx, l.id, &peerpb.Call{
 		Method: method, Request: request, Caller: callerMessage(sqllog.CallerOf(ctx)), Certificate: sqllog.CertificateOf(ctx),
 		Traceparent: span.Parent, Tracestate: span.State,
 	})

@@ -35,11 +35,6 @@ func (l *List) UnmarshalJSON(data []byte) error {
 	return l.Set(list)
 }
 
-// Has reports whether the list allows the given word. As in etcd, an empty list or the entry "*" allows every word.
-func (l List) Has(word string) bool {
-	return len(l) == 0 || slices.Contains(l, "*") || slices.Contains(l, word)
-}
-
 // origins is a flag.Value for a List of CORS origins: either "*" or URLs.
 type origins struct{ list *List }
 

@@ -54,13 +54,13 @@ func (h *history) encodeAnswer(s *Server, r *pb.RangeRequest) *encoded {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	values, err := sel.Fetch(h.at)
+	var m *encoded
+	err = sel.FetchInto(func(sel *mvcc.Selection) (slots [][]byte) {
+		m, slots = s.layOutRange(sel)
+		return slots
+	}, func([]int64, [][]byte) bool { return false }, h.at)
 	if err != nil {
 		h.t.Fatal(err)
-	}
-	m, slots := s.layOutRange(sel)
-	for i := range values {
-		copy(slots[i], values[i])
 	}
 	return m
 }

@@ -8,9 +8,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"errors"
 	"fmt"
-	"math/big"
 	"net"
 	"net/url"
 	"os"
@@ -21,17 +19,11 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// ErrNoValidity is returned by SelfSigned if years is 0.
-var ErrNoValidity = errors.New("selfSignedCertValidity is invalid,it should be greater than 0")
-
 // KeyPair names a certificate and its key.
 type KeyPair struct{ CertFile, KeyFile string }
 
 // SelfSigned returns a self-signed certificate for the hosts of urls, stored in dir. It reuses an unexpired certificate.
 func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
-	if years == 0 {
-		return KeyPair{}, ErrNoValidity
-	}
 	pair := KeyPair{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
 	if found, err := tls.LoadX509KeyPair(pair.CertFile, pair.KeyFile); err == nil && time.Now().Before(found.Leaf.NotAfter) {
 		return pair, nil
@@ -50,12 +42,7 @@ func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 }
 
 func selfSigned(urls []url.URL, years uint, now time.Time) (cert, key []byte, err error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 128))
-	if err != nil {
-		return nil, nil, err
-	}
 	template := &x509.Certificate{
-		SerialNumber:          serial,
 		Subject:               pkix.Name{Organization: []string{"keelson"}},
 		NotBefore:             now,
 		NotAfter:              now.Add(time.Duration(years) * 365 * 24 * time.Hour),

@@ -266,7 +266,4 @@ func TestSelfSigned(t *testing.T) {
 	if _, err := SelfSigned(dir, urls, 1); err != nil || !served(t, listeners[0]).Equal(cert) {
 		t.Errorf("the existing certificate was replaced (%v)", err)
 	}
-	if _, err := SelfSigned(t.TempDir(), urls, 0); !errors.Is(err, ErrNoValidity) {
-		t.Errorf("validity of 0 years: got %v, want ErrNoValidity", err)
-	}
 }

@@ -47,13 +47,8 @@ func newForwarder(conn *grpc.ClientConn) *forwarder {
 }
 
 // Forward sends a call to another member and waits for the answer. The caller must not modify the request afterwards. The error is
-// ErrNotSent, ErrLost or ctx.Err().
-func (n *Network) Forward(ctx context.Context, to uint64, method string, request []byte) (*peerpb.Answer, error) {
-	return n.ForwardCall(ctx, to, &peerpb.Call{Method: method, Request: request})
-}
-
-// ForwardCall is like Forward, but takes a whole Call. It sets c.Id.
-func (n *Network) ForwardCall(ctx context.Context, to uint64, c *peerpb.Call) (*peerpb.Answer, error) {
+// ErrNotSent, ErrLost or ctx.Err(). Forward sets c.Id.
+func (n *Network) Forward(ctx context.Context, to uint64, c *peerpb.Call) (*peerpb.Answer, error) {
 	p := n.peer(to)
 	if p == nil {
 		return nil, ErrNotSent

@@ -23,7 +23,7 @@ func TestGiveUp(t *testing.T) {
 	reach(t, n, m, 1)
 	lost := make(chan error, 1)
 	go func() {
-		_, err := n.Forward(context.Background(), other, "slow", nil)
+		_, err := n.Forward(context.Background(), other, &peerpb.Call{Method: "slow"})
 		lost <- err
 	}()
 	await.Value(t, "the call", asked)
@@ -32,7 +32,7 @@ func TestGiveUp(t *testing.T) {
 		t.Error(err)
 	}
 	n.GiveUp(self) // an unknown peer is ignored
-	if a, err := n.Forward(t.Context(), other, "fast", nil); err != nil || string(a.GetResponse()) != "fast:" {
+	if a, err := n.Forward(t.Context(), other, &peerpb.Call{Method: "fast"}); err != nil || string(a.GetResponse()) != "fast:" {
 		t.Errorf("the next call: %v, %v", a, err)
 	}
 }

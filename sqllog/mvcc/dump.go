@@ -169,17 +169,6 @@ func (d *Dump) includes(v *Version) bool {
 	return kept
 }
 
-// State returns everything in the dump other than the rows. The result is an index without keys. It has the current and the compact
-// revision, and the leases, members, alarms, users and roles.
-//
-// The second result is false if the dump is incomplete. That happens if the compact revision is above the last revision of the added
-// entries.
-func (d *Dump) State() (ix *Index, ok bool) {
-	ix = d.state.Index(d.end)
-	ix.Compact = d.index.Compact
-	return ix, ix.Compact <= ix.Rev
-}
-
 // AppendRevision appends a revision in the key format of etcd's key bucket.
 func AppendRevision(buf []byte, main int64, sub int32, tombstone bool) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(main))

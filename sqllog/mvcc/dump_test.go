@@ -180,3 +180,14 @@ func TestDamagedValueFailsOnlyIfNeeded(t *testing.T) {
 		}
 	}
 }
+
+// State returns everything in the dump other than the rows. The result is an index without keys. It has the current and the compact
+// revision, and the leases, members, alarms, users and roles.
+//
+// The second result is false if the dump is incomplete. That happens if the compact revision is above the last revision of the added
+// entries.
+func (d *Dump) State() (ix *Index, ok bool) {
+	ix = d.state.Index(d.end)
+	ix.Compact = d.index.Compact
+	return ix, ix.Compact <= ix.Rev
+}

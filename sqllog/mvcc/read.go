@@ -154,18 +154,7 @@ func (ix *Index) Range(r *pb.RangeRequest, values Values) (*pb.RangeResponse, []
 // Len is the number of keys selected.
 func (sel *Selection) Len() int { return len(sel.items) }
 
-// Fetch returns the values of the selected keys, or nil if the request needs no values.
-func (sel *Selection) Fetch(values Values) ([][]byte, error) {
-	if sel.r.KeysOnly || len(sel.items) == 0 {
-		return nil, nil
-	}
-	if sel.tooLarge() {
-		return nil, ErrAnswerTooLarge
-	}
-	return fetchItems(sel.items, values)
-}
-
-// FetchInto is like Fetch, but copies the values into the slots that layOut returns. It first tries the shortcut "direct", which reports
+// FetchInto copies the values of the selected keys into the slots that layOut returns. It first tries the shortcut "direct", which reports
 // whether it has filled all slots.
 func (sel *Selection) FetchInto(layOut func(*Selection) [][]byte, direct func(positions []int64, slots [][]byte) bool, values Values) error {
 	if !sel.r.KeysOnly && sel.tooLarge() {
@@ -220,13 +209,6 @@ func fetchAt(positions []int64, items []item, values Values) ([][]byte, error) {
 	return got, nil
 }
 
-// Append appends the selected keys to buf, encoded as fields of a RangeResponse. It starts at index i of the selection, and stops when
-// the next key does not fit into buf's capacity. Append returns the index of that key, and the number of bytes that the key needs. The
-// values must come from sel.Fetch.
-func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
-	return sel.encode(buf, i, func(i int, slot []byte) { copy(slot, values[i]) })
-}
-
 // Slots returns an empty list for LayOut. It is nil if the answer has no values.
 func (sel *Selection) Slots() [][]byte {
 	if sel.r.KeysOnly {
@@ -235,13 +217,11 @@ func (sel *Selection) Slots() [][]byte {
 	return make([][]byte, len(sel.items))
 }
 
-// LayOut is like Append, but only leaves room for the values. It sets slots[i] to the room for key i, and does not clear that room.
+// LayOut appends the selected keys to buf, encoded as fields of a RangeResponse. It starts at index i of the selection, and stops when
+// the next key does not fit into buf's capacity. It returns the index of that key, and the number of bytes that the key needs.
+//
+// LayOut only leaves room for the values. It sets slots[i] to the room for key i, and does not clear that room.
 func (sel *Selection) LayOut(buf []byte, i int, slots [][]byte) (out []byte, next, need int) {
-	return sel.encode(buf, i, func(i int, slot []byte) { slots[i] = slot })
-}
-
-// encode is like LayOut, but passes the room for each value that is not empty to a callback.
-func (sel *Selection) encode(buf []byte, i int, value func(i int, slot []byte)) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
 		it := &sel.items[i]
@@ -259,7 +239,7 @@ func (sel *Selection) encode(buf []byte, i int, value func(i int, slot []byte)) 
 		buf = appendBeforeValue(binary.AppendUvarint(append(buf, tagKvs), uint64(n)), it.key, v, size)
 		if size > 0 {
 			buf = buf[:len(buf)+size]
-			value(i, buf[len(buf)-size:])
+			slots[i] = buf[len(buf)-size:]
 		}
 		buf = appendField(buf, tagLease, v.Lease)
 	}

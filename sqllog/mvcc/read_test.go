@@ -93,10 +93,6 @@ func checkEncodings(t *testing.T, s *testStore, r *pb.RangeRequest, want *pb.Ran
 	if r.KeysOnly || sel.Len() == 0 {
 		read = failingValues // such an answer must not touch the log
 	}
-	values, err := sel.Fetch(read)
-	assert.OK(t, err)
-	check("Append", encoded(t, sel, func(buf []byte, i int) ([]byte, int, int) { return sel.Append(buf, i, values) }))
-
 	for _, hasShortcut := range []bool{false, true} {
 		var parts [][]byte
 		assert.OK(t, sel.FetchInto(func(sel *Selection) [][]byte {
@@ -258,4 +254,16 @@ func TestListReservesWhatItNeeds(t *testing.T) {
 			t.Errorf("%v: %d keys have room for %d, and %d values for %d", r, sel.Len(), cap(sel.items), len(fills), cap(fills))
 		}
 	}
+}
+
+// Fetch returns the values of the selected keys.
+func (sel *Selection) Fetch(values Values) (got [][]byte, err error) {
+	err = sel.FetchInto(func(*Selection) [][]byte {
+		got = sel.Slots()
+		for i := range got {
+			got[i] = make([]byte, sel.items[i].v.Size)
+		}
+		return got
+	}, func([]int64, [][]byte) bool { return false }, values)
+	return got, err
 }

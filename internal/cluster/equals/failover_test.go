@@ -57,7 +57,7 @@ func TestFailover(t *testing.T) {
 	if err := put("more"); !errors.Is(err, drivers.ErrDiverged) {
 		t.Errorf("put: got %v, want ErrDiverged", err)
 	}
-	if _, _, err := n.Data.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), Serializable: true}); !errors.Is(err, drivers.ErrDiverged) {
+	if err := n.Data.RangeInto(t.Context(), &pb.RangeRequest{Key: []byte("k"), Serializable: true}, nil); !errors.Is(err, drivers.ErrDiverged) {
 		t.Errorf("a serializable read: %v", err)
 	}
 	if err := n.Store().LinearizableRead(t.Context()); err == nil {

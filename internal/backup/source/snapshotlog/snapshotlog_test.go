@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -51,7 +52,8 @@ func TestRevisions(t *testing.T) {
 			if ix := s.Index(); ix.Rev != want || l.Revision != want || ix.Compact != 2 || ix.Lease(7) == nil {
 				t.Fatalf("revision %d of %d: the index is at %d, the log at %d", asked, last, ix.Rev, l.Revision)
 			}
-			_, got, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("k")})
+			got := [][]byte{make([]byte, len(valueAt(want)))}
+			err = s.RangeInto(t.Context(), &pb.RangeRequest{Key: []byte("k")}, func(*mvcc.Selection) [][]byte { return got })
 			if assert.OK(t, err); !bytes.Equal(got[0], valueAt(want)) {
 				t.Errorf("revision %d of %d: got %.20q", asked, last, got[0])
 			}
