@@ -20,7 +20,7 @@ var (
 	// ErrEncrypted means that a key needs a password. The server has no flag for such a password.
 	ErrEncrypted = errors.New("the key is encrypted")
 	// ErrDamaged means that a block is truncated or is not valid PEM. The file may be half written.
-	ErrDamaged = errors.New("a PEM block is cut off, damaged, indented, or has lost a line break")
+	ErrDamaged = errors.New("a PEM block is cut off, damaged, indented, has lost a line break, or has an encoding or a byte order mark of its own")
 )
 
 // File is a PEM file as it was when it was read.
@@ -61,7 +61,9 @@ func ReadAs(path, name string) (*File, error) {
 		}
 	}
 	// pem.Decode skips a damaged block. It leaves a marker without a block, or the start of a marker at the end of the file.
-	markers := max(countLines(content, "-----BEGIN "), countLines(content, "-----END "))
+	// Without its zero bytes, the file also shows the markers of a block that was appended in another encoding.
+	narrow := strings.ReplaceAll(string(data), "\x00", "")
+	markers := max(countLines(content, "-----BEGIN "), countLines(content, "-----END "), countLines(narrow, "-----END "))
 	lastLine := content[strings.LastIndexByte(content, '\n')+1:]
 	cutInMarker := !f.empty && f.raw == nil && strings.HasPrefix("-----BEGIN ", lastLine)
 	if cutInMarker || markers > len(f.blocks) {

@@ -249,3 +249,20 @@ func TestRevoked(t *testing.T) {
 		}
 	}
 }
+
+// PowerShell appends UTF-16 to any file. The block in the other encoding must not be dropped without a word.
+func TestMixedEncodings(t *testing.T) {
+	plain := testcert.Root("root").PEM()
+	wide := "\xff\xfe" + strings.Join(strings.Split(plain, ""), "\x00") + "\x00"
+	for name, content := range map[string]string{
+		"UTF-16 after UTF-8": plain + wide, "UTF-8 after UTF-16": wide + plain, "two marks": "\ufeff" + plain + "\ufeff" + plain,
+	} {
+		path := filepath.Join(t.TempDir(), "ca.crt")
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Read(path); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%s: got %v, want ErrDamaged", name, err)
+		}
+	}
+}
