@@ -38,7 +38,6 @@ type Status struct {
 	Last, Commit, Applied uint64
 	// LastTerm is the term of the entry at Last.
 	LastTerm uint64
-	Learner  bool
 	Members  []Member
 	// Progress is keyed by member ID. It is empty on a follower.
 	Progress map[uint64]Progress
@@ -73,7 +72,6 @@ func (n *node) status() Status {
 	}
 	s.Last, _ = n.wal.LastIndex() // reads memory and cannot fail
 	s.LastTerm, _ = n.wal.Term(s.Last)
-	s.Learner = slices.Contains(s.Members, Member{n.id, true})
 	if n.state == raft.StateLeader {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			s.Progress[id] = Progress{Match: pr.Match, Active: n.active(id), Copying: pr.State == tracker.StateSnapshot}

@@ -78,6 +78,7 @@ func TestUnknownCommands(t *testing.T) {
 	for args, says := range map[string]string{
 		"help foo": `there is no command "foo"`, "foo": `there is no command "foo"`, "defrag --cluster": "Use 'etcdctl defrag'",
 		"endpoint health": "Use 'etcdctl endpoint'", "member update 1": "Use 'etcdctl member update'", "backup restore": "'keelson restore'?",
+		"downgrade --data-dir d": "restore the snapshot",
 	} {
 		if got := run(t, nil, strings.Fields(args)...); got.code != 2 || !strings.Contains(got.stderr, says) || got.stdout != "" {
 			t.Errorf("%s: got %+v, want %q", args, got, says)

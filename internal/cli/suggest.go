@@ -80,6 +80,9 @@ func suggestCommand(parent, word string) string {
 		return "Did you mean 'keelson reclaim'? It compacts, defragments, and disarms NOSPACE. 'keelson status' shows the alarms.\n" +
 			fmt.Sprintf("Use 'etcdctl %s' for that step alone.", typed)
 	}
+	if typed == "downgrade" {
+		return "To go back to an earlier release, restore the snapshot from before the upgrade with that release's binary."
+	}
 	if slices.Contains(etcdctlCommands, typed) {
 		return fmt.Sprintf("Use 'etcdctl %s': it works on Keelson as on etcd.", typed)
 	}

@@ -37,7 +37,7 @@ func TestFileNamesTheKey(t *testing.T) {
 		"name:\u00a0m1\nwal-dir: a":                           "replace it with a space",
 		"name:\u00a0m1":                                       "with a space after each colon",
 		"```yaml\nname: m1\n```":                              "line 1: found character that cannot start any token: '`'",
-		"name: \xe9t\xe9\n":                                   "invalid trailing UTF-8 octet (value: 116)",
+		"name: \xe9t\xe9\n":                                   "invalid trailing UTF-8 octet (value: 116): save the file as plain text in UTF-8",
 		"name=m1":                                             "expected a mapping of keys to values, such as \"name: m1\", with a space after each colon",
 	} {
 		_, _, err := Load(Input{Args: []string{"--config-file", writeFile(t, text)}})

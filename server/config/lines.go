@@ -127,6 +127,8 @@ func mistakeIn(path string, data []byte, err error) *FileError {
 	}
 	cause := syntax.Message
 	switch stop, begin, characters := syntax.Mark, syntax.ContextMark, []rune(string(data)); {
+	case syntax.Stage == yaml.ReaderStage:
+		cause += ": save the file as plain text in UTF-8"
 	case slices.Contains(characters, '\u00a0'): // it looks like a space, and the parser stops somewhere behind it
 		cause += ": the file has a no-break space (U+00A0), as text from a web page often does: replace it with a space"
 	case syntax.ContextMsg == "":

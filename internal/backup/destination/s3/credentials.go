@@ -64,7 +64,9 @@ func (a account) source() (backup.CredentialSource, error) {
 	switch {
 	case err == nil:
 		return backup.CredentialSource{Name: name, Get: a.readProfile}, nil
-	case a.CredentialsFile != "", misnamed, !missing && err != errNoKeys:
+	case misnamed, missing && a.CredentialsFile != "":
+		return backup.CredentialSource{}, fmt.Errorf("backup: %s: it lacks the profile", name)
+	case a.CredentialsFile != "", !missing && err != errNoKeys:
 		return backup.CredentialSource{}, fmt.Errorf("backup: %s: %v", name, err)
 	}
 	if role := a.containerRole(); role != nil {

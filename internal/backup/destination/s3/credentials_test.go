@@ -127,7 +127,7 @@ func TestCredentials(t *testing.T) {
 		{variables: "AWS_PROFILE=typo" + container, want: "profile typo"},
 		{file: "~/none", variables: variables, want: "no such file"},
 		{file: "~", want: "no regular file"},
-		{file: "~/token", variables: container, want: "profile default"},
+		{file: "~/token", variables: container, want: "profile default: it lacks the profile"},
 		{file: "~/empty", variables: container, want: "no aws_access_key_id"},
 		{file: "~/marked", want: "byte order mark"},
 		{file: "~/assumes", want: "role_arn needs"},
