@@ -42,6 +42,9 @@ func (c *Cluster) Contacts() (all []Contact, _ peer.Dialing) {
 	return all, c.dialing
 }
 
+// TooOld reports whether this member refuses another because of its release.
+func (c *Cluster) TooOld(id uint64) bool { return c.connections().TooOld(id) }
+
 // StillAnswers reports whether a member answers a call on a connection that is already open.
 func (c *Cluster) StillAnswers(ctx context.Context, id uint64) bool {
 	conn := c.Conn(id)

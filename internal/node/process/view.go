@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -98,8 +99,14 @@ func (p *Process) view(ctx context.Context) []byte {
 	p.away.update(p.given.Machine.Now(), connected)
 	for i, s := range others {
 		others[i].Connected, others[i].AwaySince = connected[s.Name], p.away.since(s.Name)
+		others[i].TooOld = p.refusesAsTooOld(s.Name)
 	}
 	return picture.View{Observer: p.given.Name, Self: p.ownDescription(), Others: others}.Encode()
+}
+
+func (p *Process) refusesAsTooOld(name string) bool {
+	c, ok := p.group.(*cluster.Cluster)
+	return ok && slices.ContainsFunc(c.Members(), func(m *pb.Member) bool { return m.Name == name && c.TooOld(m.ID) })
 }
 
 func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
@@ -188,6 +189,8 @@ func (j *judge) stepsFor(finding condition.Name, start remedy.Step) (steps []rem
 	var stopped, hanging []string
 	for _, name := range start.Machines {
 		switch m, cause := j.Named(name), j.causes[name]; {
+		case m != nil && m.anySighting(func(s Sighting) bool { return s.TooOld }):
+			steps = append(steps, remedy.Upgrade().On(name).Noting("It "+release.ErrTooOld.Error()))
 		case cause != "" && cause != finding && cause != condition.MemberAway: // member_away says only that it is missing
 			if !slices.ContainsFunc(steps, func(s remedy.Step) bool { return s.Target == string(cause) }) {
 				steps = append(steps, remedy.Follow(cause))

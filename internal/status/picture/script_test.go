@@ -79,7 +79,7 @@ type node struct {
 	seesNoBackup                 bool
 	blackHole, smallDisk         bool
 	largeRequests, neverRestores bool
-	otherPeerPort                bool
+	otherPeerPort, tooOld        bool
 	election                     time.Duration
 	waitsFor                     condition.Name
 	closed                       []string
@@ -117,6 +117,8 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.dnsHangs = true
 		case "hears-leader":
 			n.hearsLeader = true
+		case "too-old":
+			n.tooOld = true
 		case "pod":
 			n.pod = true
 		case "hangs":
@@ -268,6 +270,9 @@ func (w *world) viewOf(observer *node) View {
 		}
 		if n.masqueraded && w.leaderless { // only then does a connected member call
 			s.CallsFrom = "10.0.0.254"
+		}
+		if n.tooOld {
+			s.TooOld, s.Connected, s.AwaySince = true, false, noon.Add(-time.Hour)
 		}
 		if n.blackHole {
 			s.Runs, s.Self = false, nil

@@ -85,6 +85,8 @@ type Sighting struct {
 	Client Port `json:"client,omitzero"`
 	// Connected is set if the observer works with the machine now: as a member, or through the shared database.
 	Connected bool `json:"connected,omitempty"`
+	// TooOld is set if the observer refuses the machine because of its release.
+	TooOld bool `json:"too_old,omitempty"`
 	// Runs is set if the machine has answered the observer, or has called it just now.
 	Runs bool `json:"runs,omitempty"`
 	// CallsFrom is the IP address from which a server with the machine's key has just called.
