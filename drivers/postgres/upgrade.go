@@ -108,7 +108,7 @@ func (l *Log) switchSchema(ctx context.Context, c *pgconn.PgConn) error {
 	}
 	// Look for servers before the lock, which would stall them. A server of 0.1 or 0.2 would not survive the migration.
 	if err := l.checkUnused(ctx, c); errors.Is(err, drivers.ErrLocked) {
-		return fmt.Errorf("%w: %w", errRefused, err)
+		return fmt.Errorf("%w: %w. If they all run 0.6, wait a minute instead: they then migrate the tables", errRefused, err)
 	} else if err != nil {
 		return err
 	}
