@@ -46,8 +46,9 @@ func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
 			assert.OK(t, create(o, Identity{Cluster: 1, Member: 1}, marker(firstEntry, c.conf, drivers.End{}, 0)))
 			note := encodeCommitNote(c.noted)
 			assert.OK(t, os.WriteFile(datadir.Committed.Beside(o.Dir), note[:], 0o600))
-			w, err := wal.Open(o.wal())
+			w, err := wal.Read(o.wal())
 			assert.OK(t, err)
+			assert.OK(t, w.Repair())
 			var entries []*raftpb.Entry
 			for position := int64(1); position <= 4; position++ {
 				batch := &drivers.Batch{ID: endAt(position).Batch, Entries: []drivers.Entry{{Kind: 1, Meta: []byte("m")}}}

@@ -101,9 +101,6 @@ func (d Destination) Dir() string {
 	return d.path
 }
 
-// Bucket returns the bucket's name, or "" for a directory.
-func (d Destination) Bucket() string { return d.bucket }
-
 // Prefix returns what the names of all objects in the folder begin with. It is empty, or ends in a slash.
 func (d Destination) Prefix() string {
 	if prefix := strings.Trim(d.path, "/"); d.InBucket() && prefix != "" {

@@ -129,19 +129,3 @@ const KineSuffix = ".keelson"
 
 // takenOver is that directory for kine's usual file.
 const takenOver = "state.db" + KineSuffix
-
-// Locate returns the data directory of the store under dir, and the path of its database. The data directory is dir itself, or the one
-// that a takeover of kine's data has made there.
-func Locate(dir string) (dataDir, path string, err error) {
-	for _, dataDir := range []string{dir, filepath.Join(dir, takenOver)} {
-		path := Database.In(dataDir)
-		_, missing := os.Stat(path)
-		if missing == nil {
-			return dataDir, path, nil
-		}
-		if err == nil {
-			err = NoStore(dir, missing)
-		}
-	}
-	return "", "", err
-}

@@ -29,7 +29,7 @@ func TestWitnessBesideBackups(t *testing.T) {
 		defer server.Close()
 		host := Host{OpenS3: func(d destination.Destination) (backup.Target, error) {
 			return backup.OpenS3(backup.S3Options{
-				Bucket: d.Bucket(), Prefix: d.Prefix(), Machine: d.Access().Machine,
+				Bucket: d.S3Options().Bucket, Prefix: d.Prefix(), Machine: d.Access().Machine,
 				Endpoint: "http://" + l.Addr().String(), Credentials: backup.StaticKeys("id", "secret", ""),
 			})
 		}}

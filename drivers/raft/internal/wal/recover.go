@@ -18,23 +18,13 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// Open opens the log, repairs the effects of a crash, and syncs the result.
+// Read is the first half of opening a log, and Repair is the second. The comments of this package call both together Open.
 //
-// If the log is damaged, Open changes nothing and returns ErrCorrupt with the file and offset. If there is no log, Open returns
-// fs.ErrNotExist. Open may also return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
-func Open(o Options) (*WAL, error) {
-	w, err := Read(o)
-	if err != nil {
-		return nil, err
-	}
-	if err := w.Repair(); err != nil {
-		return nil, errors.Join(err, w.Close())
-	}
-	return w, nil
-}
-
-// Read is the first half of Open. It changes no segment, and the log refuses writes until Repair has succeeded. Until then the last
-// entries may not be on disk, so the caller must not store anything that depends on them.
+// Read changes no segment, and the log refuses writes until Repair has succeeded. Until then the last entries may not be on disk, so the
+// caller must not store anything that depends on them.
+//
+// If the log is damaged, Read returns ErrCorrupt with the file and offset. If there is no log, it returns fs.ErrNotExist. It may also
+// return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
 func Read(o Options) (*WAL, error) {
 	o = o.withDefaults()
 	o.files = opener{readOnly: o.ReadOnly, written: o.Written}
@@ -307,7 +297,7 @@ func (r *recovery) check(last *segment) error {
 	return nil
 }
 
-// Repair is the second half of Open. It does nothing if the log is read-only or already repaired.
+// Repair removes the effects of a crash, and syncs the result. It does nothing if the log is read-only or already repaired.
 func (w *WAL) Repair() error {
 	w.writing.Lock()
 	defer w.writing.Unlock()

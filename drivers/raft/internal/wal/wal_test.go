@@ -193,3 +193,15 @@ func TestLargeEntry(t *testing.T) {
 	}
 	must(w.Close())
 }
+
+// Open reads the log and repairs it.
+func Open(o Options) (*WAL, error) {
+	w, err := Read(o)
+	if err != nil {
+		return nil, err
+	}
+	if err := w.Repair(); err != nil {
+		return nil, errors.Join(err, w.Close())
+	}
+	return w, nil
+}
