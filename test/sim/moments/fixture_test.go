@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -113,7 +115,8 @@ func (s *site) write(count int64) {
 
 func (s *site) command(args ...string) {
 	var out bytes.Buffer
-	p := &command.Program{Args: append(args, s.flags...), Stdout: &out, Stderr: &out, Machine: s.machine}
+	from := strings.Replace(s.flags[0], "--backup-to=", "--from=", 1)
+	p := &command.Program{Args: slices.Concat(args, []string{from}, s.flags[1:]), Stdout: &out, Stderr: &out, Machine: s.machine}
 	if cli.Run(s.t.Context(), p) != 0 {
 		s.t.Fatalf("keelson %v: %s", args, &out)
 	}
