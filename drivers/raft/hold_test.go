@@ -195,6 +195,7 @@ func TestBackupUnderRunningServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.adopt(l)
 	put := func() error { return l.Append(t.Context(), l.Known().End, newBatch(1, segmentBytes/3)) }
 	if err := errors.Join(put(), l.Append(t.Context(), l.Known().End, newBatch(1, 10))); err != nil { // the second batch stays unsaved
 		t.Fatal(err)
