@@ -125,19 +125,21 @@ func mistakeIn(path string, data []byte, err error) *FileError {
 	if !ok {
 		return &FileError{Path: path, Line: lineNamedIn(all, err.Error()), Err: err}
 	}
-	cause := syntax.Message
+	line, cause := syntax.Mark.Line, syntax.Message
 	switch stop, begin, characters := syntax.Mark, syntax.ContextMark, []rune(string(data)); {
 	case syntax.Stage == yaml.ReaderStage:
 		cause += ": save the file as plain text in UTF-8"
 	case slices.Contains(characters, '\u00a0'): // it looks like a space, and the parser stops somewhere behind it
 		cause += ": the file has a no-break space (U+00A0), as text from a web page often does: replace it with a space"
 	case syntax.ContextMsg == "":
-	case stop != begin: // a colon or a quote is missed only in a later line
+	case strings.HasSuffix(syntax.ContextMsg, "simple key"), strings.HasSuffix(syntax.ContextMsg, "quoted scalar"):
+		line, cause = begin.Line, cause+" "+syntax.ContextMsg // the parser misses a colon or a quote only in a later line
+	case stop != begin:
 		cause += fmt.Sprintf(" %s that begins in line %d", syntax.ContextMsg, begin.Line)
 	case stop.Index < len(characters): // a tab is invisible in an editor
 		cause += fmt.Sprintf(": %q", characters[stop.Index])
 	}
-	return &FileError{Path: path, Line: syntax.Mark.Line, Err: errors.New(cause)}
+	return &FileError{Path: path, Line: line, Err: errors.New(cause)}
 }
 
 // rereadFile returns nothing for a pipe, which can be read only once.
