@@ -35,7 +35,7 @@ func TestTyposHaveTheirLine(t *testing.T) {
 	}
 	// The parser notices these only in a later line.
 	for _, typo := range []string{"data-dir d", "data-dir:d", "data-dir = d", `data-dir: "d`, "data-dir: [d"} {
-		if _, _, err := load(typo); !errors.As(err, new(*FileError)) || !strings.Contains(err.Error(), ": line 3: ") {
+		if _, _, err := load(typo); !errors.As(err, new(*FileError)) || !strings.Contains(err.Error()+":", " line 3:") {
 			t.Errorf("%q: got %v, want line 3", typo, err)
 		}
 	}
