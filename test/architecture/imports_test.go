@@ -203,7 +203,7 @@ var allowed = map[string]string{
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
 		internal/node/process internal/node/datastore server/config internal/backup/restore`,
-	"internal/cli/setupcmd": `drivers etcdfile internal/cli/local internal/move/kine/takeover
+	"internal/cli/setupcmd": `backup drivers etcdfile internal/cli/local internal/move/kine/takeover
 		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
 		internal/cli/display internal/etcdclient internal/move/standby internal/backup/audit
