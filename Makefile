@@ -7,7 +7,8 @@ GO   ?= go
 export CGO_ENABLED := 1
 
 # Debugging information costs an eighth of the time for compiling and linking. A debugger builds its own binary, and a release has none.
-export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS 2>/dev/null)
+# Without -trimpath, Go compiles all of Keelson again for each checkout.
+export GOFLAGS := -trimpath -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS 2>/dev/null)
 
 # The build tags of the server and its tests. CONTRIBUTING.md explains them.
 TAGS := $(shell cat cmd/keelson/build-tags)

@@ -2,10 +2,10 @@ package store
 
 import (
 	"go/ast"
-	"go/build"
 	"go/parser"
 	"go/token"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
@@ -16,14 +16,15 @@ import (
 const upstream = "k8s.io/apiserver/pkg/storage/testing"
 
 func TestEveryUpstreamFunctionIsCalled(t *testing.T) {
-	found, err := build.Import(upstream, ".", build.FindOnly)
+	found, err := exec.Command("go", "list", "-find", "-f", "{{.Dir}}", upstream).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	there := upstreamTests(t, found.Dir)
+	dir := strings.TrimSpace(string(found))
+	there := upstreamTests(t, dir)
 	called := calls(t, ".")
 	if len(there) < 60 {
-		t.Errorf("only %d tests found in %s: has it moved?", len(there), found.Dir)
+		t.Errorf("only %d tests found in %s: has it moved?", len(there), dir)
 	}
 	for _, name := range there {
 		if !slices.Contains(called, name) {
