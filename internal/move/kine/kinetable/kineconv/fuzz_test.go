@@ -27,6 +27,7 @@ func tableOf(plan, value []byte) (rows []kinetable.Change) {
 // FuzzConvert converts any rows. The result must be a history that etcd could have written, with the events that the Audit finds.
 func FuzzConvert(f *testing.F) {
 	f.Add([]byte("\x08\x00\x00\x00\x00\x02\x02\x3c\x0d\x00\x00\x00\x17\x00\x00\x00\x10\x02\x03\x00\x45\x04\x04\x00\x09\x00\x00\x00"), []byte("3|value"), uint8(4))
+	f.Add([]byte("\x08\x00\x00\x00\x10\x02\x02\x00"), []byte("value"), uint8(3)) // a delete at the compact revision
 	f.Fuzz(func(t *testing.T, plan, value []byte, at uint8) {
 		rows, compact := tableOf(plan[:min(len(plan), 400)], value), int64(at)
 		audit, current := NewAudit(compact), compact
@@ -49,8 +50,8 @@ func FuzzConvert(f *testing.F) {
 		})
 		for i, c := range rows {
 			replaced := slices.ContainsFunc(rows[i+1:], func(later kinetable.Change) bool { return later.Name == c.Name && later.ID <= compact })
-			if c.ID <= compact && (c.Deleted || replaced) {
-				continue // the query leaves out what compaction removes
+			if c.ID < compact && (c.Deleted || replaced) {
+				continue // the survey leaves out what compaction removes
 			}
 			if err := k.Add(&c); err != nil {
 				t.Fatal(err)
