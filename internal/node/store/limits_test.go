@@ -127,22 +127,15 @@ func TestFullStoreTakesItsFirstUsers(t *testing.T) {
 
 // Each change of a role stores the whole role again. Its old versions must go at once, or a few grants would fill the quota.
 func TestOldRolesAreScrubbed(t *testing.T) {
-	address, log := serveWithTranscript(t)
-	c, ctx := etcdtest.Client(t, clientv3.Config{Endpoints: []string{address}}), await.Context(t)
+	address, ctx := nt.ServeNode(t), await.Context(t)
+	c := etcdtest.Client(t, clientv3.Config{Endpoints: []string{address}})
 	nt.Must[*clientv3.AuthRoleAddResponse](t)(c.RoleAdd(ctx, "r"))
 	for i := range 40 { // the versions have 16 MB together, and the last one 0.8 MB
 		key := fmt.Sprint(i, strings.Repeat("k", 20<<10))
 		nt.Must[*clientv3.AuthRoleGrantPermissionResponse](t)(c.RoleGrantPermission(ctx, "r", key, "", clientv3.PermissionType(clientv3.PermRead)))
 	}
 	await.Until(t, "a scrub of the old versions", func() bool {
-		scrubbed := 0
-		for _, line := range log.lines("scrubbed the log") {
-			var n int
-			_, entries, _ := strings.Cut(line, "entries=")
-			nt.Must[int](t)(fmt.Sscan(entries, &n))
-			scrubbed += n
-		}
-		return scrubbed >= 35
+		return nt.Must[*clientv3.StatusResponse](t)(c.Status(ctx, address)).DbSizeInUse < 4<<20
 	})
 }
 
