@@ -93,16 +93,27 @@ func (b *busy) acknowledged() int64 {
 }
 
 // backUp copies the data directory and then stops the load. It returns the copy's directory and a revision that the copy must contain.
-// If a file disappears during the copy, backUp starts again, as kubeadm does.
+// If a file disappears during the copy, backUp starts again, as kubeadm does. So it does if a save began between the listing of the
+// files and their copy. The copy then lacks that save's journal, and keelson check may refuse it, as the manual says.
 func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir string, revision int64) {
 	defer b.stop()
 	for {
 		dir, revision = t.TempDir(), b.acknowledged()
-		if err := copyDir(b.DataDir, dir); !errors.Is(err, fs.ErrNotExist) {
-			assert.OK(t, err)
+		err := copyDir(b.DataDir, dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		assert.OK(t, err)
+		if hasJournal(dir) || !hasJournal(b.DataDir) {
 			return dir, revision
 		}
 	}
+}
+
+// hasJournal reports whether a save is unfinished. A server that has noticed a copy keeps the journal until the copy is over.
+func hasJournal(dataDir string) bool {
+	_, err := os.Stat(filepath.Join(dataDir, "member", "keelson.db-journal"))
+	return err == nil
 }
 
 func keelson(t *testing.T, args ...string) {
