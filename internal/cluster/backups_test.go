@@ -26,8 +26,8 @@ func TestHungBackupHangsNoAdvice(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := stopped(t, 2)
 		s.Empty(1)
-		s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
-		s.StartWith(0, "--backup-schedule=@yearly", "--backup-to=s3://backups", "--backup-s3-endpoint="+nt.FreeURL(t))
+		hung := hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
+		s.StartWith(0, "--backup-schedule=@yearly", "--backup-to="+nt.Bucket(t, hung))
 		refused(t, s, datadir.Recover, 0, "The backup may be newer, but its destination has not responded")
 		order(t, s, datadir.RecoverWithLoss, 0)
 		s.WantKeys("first", 0)

@@ -42,9 +42,7 @@ func siteWithBucket(t *testing.T) (*nt.Site, *bucketWitness) {
 		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Credentials: backup.StaticKeys("id", "secret", ""),
 	})
 	assert.OK(t, err)
-	s := nt.NewSite(t, 2, "--witness=s3://witness")
-	s.Bucket = client
-	return s, b
+	return nt.NewSite(t, 2, "--witness="+nt.Bucket(t, client)), b
 }
 
 func TestWitnessThatLetsTwoWin(t *testing.T) {

@@ -42,7 +42,6 @@ func settingsOf(o config.Options) settings {
 	if o.ConfigFile != "" {
 		site.File = restore.Absolute(o.ConfigFile)
 	}
-	place := o.BackupDestination().Fields()
 	return settings{
 		site:        site,
 		dataDir:     o.DataDir,
@@ -52,16 +51,26 @@ func settingsOf(o config.Options) settings {
 		adminFlag:   process.AdminFlag(o),
 		trust:       trustPaths{clientCA: o.ClientTLS.TrustedCAFile, adminCA: o.AdminCAFile, crl: o.ClientTLS.CRLFile, cert: o.ClientTLS.CertFile},
 		backup: backupSettings{
-			enabled:    o.BackupContinuous != 0 || o.BackupSchedule != "",
+			enabled:    o.MakesBackups(),
 			continuous: o.BackupContinuous,
 			recipients: o.BackupRecipients,
 			name:       o.BackupDestination().Absolute().String(),
-			place:      fmt.Sprintln(cmp.Or(place.Dir, place.URL), o.BackupS3Endpoint, place.Bucket, place.Prefix),
+			place:      placeName(&o),
 		},
 		idleTime:       o.IdleTime,
 		requestTimeout: o.RequestTimeout(),
 		pprof:          o.Pprof(),
 	}
+}
+
+// placeName returns backupSettings.place.
+func placeName(o *config.Options) string {
+	d := o.BackupDestination()
+	if !d.IsS3() {
+		return fmt.Sprintln(d.Setting(), o.BackupS3.Endpoint, "", "")
+	}
+	bucket, prefix := d.Bucket()
+	return fmt.Sprintln("", o.BackupS3.Endpoint, bucket, prefix)
 }
 
 // describeFlags returns the flags that lead a command to a store's data, and to its backup.
@@ -76,7 +85,7 @@ func describeFlags(o config.Options) (dataFlags, backupFlags []string) {
 	if o.Datastore != "" {
 		dataFlags = []string{"--datastore=" + shownDatastore(&o), "--datastore-name=" + o.DatastoreName}
 	}
-	if o.BackupContinuous == 0 && o.BackupSchedule == "" {
+	if !o.MakesBackups() {
 		return dataFlags, nil
 	}
 	d := o.BackupDestination()

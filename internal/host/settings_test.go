@@ -4,14 +4,15 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
 	o := config.Options{
-		BackupSchedule: "@daily", BackupTo: "s3://b//p/", BackupS3Endpoint: "host:9000",
-		BackupS3CredentialsFile: "/keys", BackupS3SSE: "AES256",
+		BackupSchedule: "@daily", BackupTo: "s3://b//p/",
+		BackupS3: destination.S3Settings{Endpoint: "host:9000", CredentialsFile: "/keys", SSE: "AES256"},
 	}
 	_, flags := describeFlags(o)
 	assert.Equal(t, strings.Join(flags, " "), "--from=s3://b/p/ --backup-s3-endpoint=host:9000")

@@ -40,7 +40,7 @@ func TestContinuousBackupOptions(t *testing.T) {
 		o, warnings := load(t, in)
 		keys, err := agekeys.Recipients(o.BackupRecipients)
 		if err != nil || fmt.Sprint(keys) != fmt.Sprint([]string{a, b}) || len(warnedFlags(warnings)) > 0 || o.BackupContinuous != 500*time.Millisecond ||
-			!o.RestoreIfEmpty || o.BackupTo+o.BackupIdentityFile+o.BackupStore+o.BackupS3SSE+o.BackupS3SSEKMSKeyID != "s3://bksaws:kmsi" {
+			!o.RestoreIfEmpty || o.BackupTo+o.BackupIdentityFile+o.BackupStore+o.BackupS3.SSE+o.BackupS3.SSEKMSKeyID != "s3://bksaws:kmsi" {
 			t.Errorf("%+v: got options %+v, warnings %v and error %v, want the given options", in, o, warnings, err)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"reflect"
 	"slices"
@@ -48,15 +49,38 @@ func parseDocument(data []byte) (_ document, warnings []Warning, _ error) {
 
 // read decodes the document into o.
 func (doc document) read(o *Options) error {
-	for field, value := range reflect.ValueOf(o).Elem().Fields() {
-		if !field.IsExported() {
-			continue
-		}
-		if err := doc.value(field.Tag.Get("json"), value.Addr().Interface()); err != nil {
+	for key, field := range o.Fields() {
+		if err := doc.value(key, field.Addr().Interface()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// Fields yields each key of the configuration file with its field in o.
+func (o *Options) Fields() iter.Seq2[string, reflect.Value] {
+	return fieldsOf(reflect.ValueOf(o).Elem())
+}
+
+// fieldsOf yields the fields of a struct by their keys. A field without a tag is a group, whose keys are on the level of the struct's own.
+func fieldsOf(v reflect.Value) iter.Seq2[string, reflect.Value] {
+	return func(yield func(string, reflect.Value) bool) {
+		for field, value := range v.Fields() {
+			switch key := field.Tag.Get("json"); key {
+			case "-":
+			case "":
+				for key, value := range fieldsOf(value) {
+					if !yield(key, value) {
+						return
+					}
+				}
+			default:
+				if !yield(key, value) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // value decodes the value of key, as readValue does. It does nothing if key is missing or null.

@@ -131,10 +131,8 @@ func fileKeys() map[string]bool {
 
 func keysOf(t reflect.Type) map[string]bool {
 	keys := map[string]bool{}
-	for f := range t.Fields() {
-		if key := f.Tag.Get("json"); key != "-" {
-			keys[key] = true
-		}
+	for key := range fieldsOf(reflect.New(t).Elem()) {
+		keys[key] = true
 	}
 	return keys
 }

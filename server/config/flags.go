@@ -298,13 +298,13 @@ func (f *flags) backups(o *Options) {
 		"To set the time zone, begin with CRON_TZ=Zone/Name. A backup that was missed while no server was running is made at startup. "+
 		"In a cluster only the leader makes backups.")
 	f.text(&o.BackupTo, backupTo, "The destination of backups: a directory, or s3://BUCKET/PREFIX in any S3 service.")
-	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of the S3 service. If empty: AWS_ENDPOINT_URL, the AWS profile's endpoint_url, or Amazon's.")
-	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
-	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "The S3 addressing style: virtual (bucket in the host name) or path. "+
+	f.text(&o.BackupS3.Endpoint, "backup-s3-endpoint", "The URL of the S3 service. If empty: AWS_ENDPOINT_URL, the AWS profile's endpoint_url, or Amazon's.")
+	f.text(&o.BackupS3.Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
+	f.text(&o.BackupS3.Addressing, "backup-s3-addressing", "The S3 addressing style: virtual (bucket in the host name) or path. "+
 		"If empty or auto: virtual for Amazon, Google and Alibaba, and path elsewhere.")
-	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "An AWS credentials file, which you can replace without a restart. The profile is AWS_PROFILE, or 'default'. "+
+	f.text(&o.BackupS3.CredentialsFile, "backup-s3-credentials-file", "An AWS credentials file, which you can replace without a restart. The profile is AWS_PROFILE, or 'default'. "+
 		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or an IAM role.")
-	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "CAs for the S3 service's certificate, in addition to the system's CAs.")
+	f.text(&o.BackupS3.CAFile, "backup-s3-trusted-ca-file", "CAs for the S3 service's certificate, in addition to the system's CAs.")
 	f.int(&o.BackupKeep, "backup-keep", "How many scheduled snapshots to keep. Older ones are removed after a new one was verified, unless "+
 		"--backup-keep-for keeps them. 0: only --backup-keep-for applies. If that is 0 too, all are kept.")
 	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled snapshot that is not older than this. This is also the retention period of the continuous backup.")
@@ -312,8 +312,8 @@ func (f *flags) backups(o *Options) {
 		"Repeat the flag, or separate keys by commas, for up to 32 keys. The secret key of any one of them decrypts the backups.")
 	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "Stop encrypting backups. If the existing backups are encrypted, a server that has neither "+
 		"this flag nor --backup-recipient uploads nothing.")
-	f.text(&o.BackupS3SSE, backupSSE, "Ask the bucket to encrypt each upload: AES256 (SSE-S3) or aws:kms (SSE-KMS). If empty, the bucket's default applies.")
-	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
+	f.text(&o.BackupS3.SSE, backupSSE, "Ask the bucket to encrypt each upload: AES256 (SSE-S3) or aws:kms (SSE-KMS). If empty, the bucket's default applies.")
+	f.text(&o.BackupS3.SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. Without this flag, such a server waits while a backup is there.")
 	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or 'keelson host': the file with the secret key for an encrypted backup, as age-keygen writes it.")
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+

@@ -55,38 +55,8 @@ type Options struct {
 	// PatrolInterval is how often the server reads the whole store in search of damage; 0 means never. The option exists only in Keelson.
 	PatrolInterval time.Duration `json:"patrol-interval"`
 
-	// BackupSchedule is a crontab(5) schedule; empty means no scheduled backups. The Backup options exist only in Keelson.
-	BackupSchedule string `json:"backup-schedule"`
-	// BackupTo is a directory or s3://BUCKET/PREFIX. The method BackupDestination parses it.
-	BackupTo string `json:"backup-to"`
-	// BackupS3Endpoint is the URL of the S3 server, and BackupS3Region is the region.
-	BackupS3Endpoint string `json:"backup-s3-endpoint"`
-	BackupS3Region   string `json:"backup-s3-region"`
-	// BackupS3CredentialsFile names an AWS credentials file. If no file is named, variables such as AWS_ACCESS_KEY_ID are used.
-	BackupS3CredentialsFile string `json:"backup-s3-credentials-file"`
-	// BackupS3CAFile holds additional CAs that verify the S3 server.
-	BackupS3CAFile string `json:"backup-s3-trusted-ca-file"`
-	// BackupKeep is how many of the newest backups to keep. Backups up to the age BackupKeepFor are kept too.
-	// If both fields are 0, no backup is deleted.
-	BackupKeep    int           `json:"backup-keep"`
-	BackupKeepFor time.Duration `json:"backup-keep-for"`
-	// BackupContinuous turns the continuous backup on. It is the longest wait before a change is uploaded; 0 means off.
-	BackupContinuous time.Duration `json:"backup-continuous"`
-	// BackupRecipients are the public keys of age that backups are encrypted to. An element may have several, separated by commas.
-	BackupRecipients []string `json:"backup-recipient"`
-	// BackupUnencrypted allows plain backups in a place whose newest backup is encrypted.
-	BackupUnencrypted bool `json:"backup-unencrypted"`
-	// BackupS3Addressing says where a URL has the bucket's name: "virtual", "path", or "auto" if it is empty.
-	BackupS3Addressing string `json:"backup-s3-addressing"`
-	// BackupS3SSE asks the bucket to encrypt each upload: "AES256" or "aws:kms". BackupS3SSEKMSKeyID names the key for "aws:kms".
-	BackupS3SSE         string `json:"backup-s3-sse"`
-	BackupS3SSEKMSKeyID string `json:"backup-s3-sse-kms-key-id"`
-	// RestoreIfEmpty makes a server without data restore the continuous backup at its start.
-	RestoreIfEmpty bool `json:"restore-if-empty"`
-	// BackupIdentityFile names a file with the secret keys of age that open encrypted backups.
-	BackupIdentityFile string `json:"backup-identity-file"`
-	// BackupStore is the ID of the store to restore, if the directory or bucket has the continuous backups of several.
-	BackupStore string `json:"backup-store"`
+	// Backup has the flags of the backups. They exist only in Keelson.
+	Backup
 
 	// StandbyOf has the client URLs of the source that this store copies and follows, as they were typed. Use StandbyEndpoints to
 	// connect. The Standby options exist only in Keelson.
@@ -123,7 +93,7 @@ type Options struct {
 	// InitialSize is the number of members that a new cluster of Peers has; 0 means all of them.
 	InitialSize uint `json:"initial-size"`
 	// Witness is a directory or s3://BUCKET/PREFIX that lets one of two members go on alone. It needs Peers. A bucket is reached with
-	// the BackupS3 options.
+	// the settings in BackupS3.
 	Witness string `json:"witness"`
 	// The next four options are read only by "keelson host". The help of their flags explains them.
 	AdminSocket          string        `json:"admin-socket"`

@@ -18,7 +18,7 @@ func TestWrittenFiles(t *testing.T) {
 			"ETCD_CONFIG_FILE=testdata/written/" + name + ".yaml", "ETCD_NAME=host", "ETCD_DATA_DIR=/var/lib/keelson/data",
 			"ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379", "ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379",
 		}})
-		got := fmt.Sprintln(o.Name, o.DataDir, o.PKIDir, o.BackupDestination(), o.Witness, o.BackupS3Endpoint, o.BackupContinuous, o.BackupKeepFor,
+		got := fmt.Sprintln(o.Name, o.DataDir, o.PKIDir, o.BackupDestination(), o.Witness, o.BackupS3.Endpoint, o.BackupContinuous, o.BackupKeepFor,
 			len(o.BackupRecipients), o.RestoreIfEmpty, o.Sync)
 		if got != want+"\n" {
 			t.Errorf("%s:\n got %swant %s", name, got, want)

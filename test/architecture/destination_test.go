@@ -26,7 +26,7 @@ func TestDestinationIsAValue(t *testing.T) {
 		{regexp.MustCompile(`\bbackup\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
 			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
-		{regexp.MustCompile(`\.BackupS3[A-Z]\w*\b`), "reads the loose options", []string{
+		{regexp.MustCompile(`\.BackupS3\.[A-Z]\w*\b`), "reads the loose options", []string{
 			"server/config",
 			"internal/cli/flaggroup/place.go", // the flags of the commands
 			"internal/host/settings.go",       // the stored name of the receipts

@@ -114,7 +114,7 @@ var allowed = map[string]string{
 	// TestStoreKnowsNoFeature keeps the features out.
 	"internal/node/store": `internal/status/health compact drivers internal/status/usage internal/protocol/usagepb internal/node/locks internal/node/quota internal/cluster/selfmanage internal/node/token server/etcdv3 server/history server/history/historypb
 		internal/lineage/raise server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/backup/backups": "backup internal/lineage/raise internal/node/store internal/backup/archive internal/backup/archive/ship internal/backup/audit internal/protocol/usagepb sqllog sqllog/mvcc",
+	"internal/backup/backups": "drivers etcdfile internal/backup/destination internal/backup/restore internal/backup/source internal/cluster internal/cluster/selfmanage internal/node/start internal/protocol/peerspb server/config backup internal/lineage/raise internal/node/store internal/backup/archive internal/backup/archive/ship internal/backup/audit internal/protocol/usagepb sqllog sqllog/mvcc",
 	"internal/damage/healing": "internal/node/store internal/damage/heal",
 	"internal/lineage/raise":  "sqllog/mvcc",
 	"internal/move/standby": `drivers etcdfile internal/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/status/health

@@ -21,6 +21,7 @@ var wiring = map[string]string{
 	"cluster/discovery":    "options.go",
 	"host":                 "host.go settings.go",
 	"node/instance":        "instance.go",
+	"backup/backups":       "backups.go checks.go newer.go",
 	"backup/timemachine":   "timemachine.go",
 	"move/kine/kineserver": "server.go variables.go",
 	"move/kine/inplace":    "inplace.go",

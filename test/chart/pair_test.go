@@ -31,8 +31,8 @@ func TestRenderWitness(t *testing.T) {
 		if opts.Witness != want.place || (opts.BackupContinuous != 0) != want.backup {
 			t.Errorf("%s is read as %+v, want %+v", values, opts, want)
 		}
-		if strings.Contains(values, access) && (opts.BackupS3Endpoint == "" || !slices.Contains(environ, "AWS_SECRET_ACCESS_KEY=")) {
-			t.Errorf("%s gives the endpoint %q and the variables %q, want the access to S3", values, opts.BackupS3Endpoint, environ)
+		if strings.Contains(values, access) && (opts.BackupS3.Endpoint == "" || !slices.Contains(environ, "AWS_SECRET_ACCESS_KEY=")) {
+			t.Errorf("%s gives the endpoint %q and the variables %q, want the access to S3", values, opts.BackupS3.Endpoint, environ)
 		}
 		servers := all.find(t, "^StatefulSet/").text
 		if got := strings.Count(servers, "claimName:"); got != want.claims {

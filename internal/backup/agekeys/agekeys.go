@@ -148,6 +148,15 @@ func Identities(file string) ([]age.Identity, error) {
 	return identities, nil
 }
 
+// Reread is like Identities, for a server that has started. It returns no keys for a pipe: the start has emptied it, and a second
+// read could block.
+func Reread(file string) ([]age.Identity, error) {
+	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() {
+		return nil, nil
+	}
+	return Identities(file)
+}
+
 // CheckPair checks that the identities open what is encrypted to the values of --backup-recipient. Without values it returns nil.
 func CheckPair(identities []age.Identity, values []string) error {
 	recipients, err := Recipients(values)

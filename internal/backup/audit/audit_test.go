@@ -76,9 +76,9 @@ type site struct {
 }
 
 func newSite(t *testing.T, count int, flags ...string) *site {
-	s := &site{Site: nt.NewSite(t, count, append(flags, "--backup-to=s3://bucket")...), t: t, dir: filepath.Join(t.TempDir(), "backup")}
+	s := &site{t: t, dir: filepath.Join(t.TempDir(), "backup")}
 	s.bucket = &bucket{Dir: backup.NewWriteDir(s.dir)}
-	s.Bucket = s.bucket
+	s.Site = nt.NewSite(t, count, append(flags, "--backup-to="+nt.Bucket(t, s.bucket))...)
 	s.running = s.All()
 	s.Start(s.running...)
 	s.Put(0, "first")
@@ -201,7 +201,7 @@ func TestLossOutlastsTheLeader(t *testing.T) {
 		s.accept()
 		s.want("kept")
 
-		s.Bucket = backup.NewWriteDir(t.TempDir())
+		s.Flags = append(s.Flags, "--backup-to="+nt.Bucket(t, backup.NewWriteDir(t.TempDir())))
 		s.Start(former)
 		s.Put(former, "k")
 		s.running = s.All()
@@ -461,7 +461,7 @@ func TestFollowerCouldNotTakeOver(t *testing.T) {
 			s.Start(follower)
 			s.Put(follower, "k")
 		}
-		s.Bucket = own
+		s.Flags = append(s.Flags, "--backup-to="+nt.Bucket(t, own))
 		restart()
 		s.want("kept")
 		own.readOnly.Store(true)

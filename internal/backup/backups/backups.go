@@ -3,63 +3,110 @@ package backups
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 
-	"github.com/keelson-io/keelson/internal/backup/archive/ship"
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/config"
 )
-
-// Options configures the backups of a store. The zero value is a store without backups.
-type Options struct {
-	// Continuous configures the continuous backup. Default: none.
-	Continuous *ship.Options
-	// AwaitData returns true as soon as the store has data that could be restored, and false if ctx ends first. The continuous backup
-	// needs it, and does not begin earlier.
-	AwaitData func(context.Context) bool
-	// Schedule makes the scheduled snapshots. Default: none.
-	Schedule Schedule
-	// Place is the name of the destination.
-	Place string
-	// Audit has the settings for the promise of a restore.
-	Audit audit.Settings
-}
 
 // Set is the backups of one store.
 type Set struct {
-	continuous *continuous // nil without Options.Continuous
-	scheduled  *scheduled  // nil without Options.Schedule
+	flags      *config.Options
+	remedies   *restore.Remedies
+	continuous *continuous // nil without --backup-continuous
+	scheduled  *scheduled  // nil without --backup-schedule
 }
 
-// Attach adds the backups to the store that is opened with the given options.
-func Attach(to *store.Options, o Options) *Set {
-	b := new(Set)
+// New checks the flags of the backups, so that a start refuses a wrong one before it waits for anything. It reads the files with a
+// bucket's credentials, but does not access the destination: that may hang or be unmounted.
+//
+// The remedies make the plans for the conditions of the backups. A caller that only checks the flags may pass nil.
+func New(flags *config.Options, remedies *restore.Remedies) (b *Set, err error) {
+	b = &Set{flags: flags, remedies: remedies}
+	if flags.BackupSchedule != "" {
+		if b.scheduled, err = newScheduled(b); err != nil {
+			return nil, err
+		}
+	}
+	if flags.BackupContinuous != 0 {
+		if b.continuous, err = newContinuous(b); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// Open returns the directory or bucket that a server writes its backups to, or nil if the flags name none. It does not access it.
+func Open(flags *config.Options) (backup.Target, error) {
+	place := flags.BackupDestination()
+	if !place.IsSet() {
+		return nil, nil
+	}
+	return place.OpenTarget(dataDirs(flags)...)
+}
+
+// dataDirs returns the directories with the server's live data. A backup on their disk must leave room for them.
+func dataDirs(flags *config.Options) []string {
+	switch {
+	case flags.Datastore != "":
+		return nil
+	case flags.WALDir != "":
+		return []string{flags.DataDir, flags.WALDir}
+	}
+	return []string{flags.DataDir}
+}
+
+// Server is what the backups need from the process, besides the flags.
+type Server struct {
+	// AwaitData returns true as soon as the store has data that could be restored, and false if ctx ends first. The continuous backup
+	// does not begin earlier.
+	AwaitData func(context.Context) bool
+	// Issuer returns the issuer of the server's certificate, for archive.Mark.
+	Issuer func() string
+	// HostedAs is the ID that a host gives its store in the continuous backup. It is 0 outside a host.
+	HostedAs archive.StoreID
+}
+
+func (s Server) hosted() bool { return s.HostedAs != 0 }
+
+// Attach adds the backups to the store that is opened with the given options. Call it once, right before the store is loaded.
+func (b *Set) Attach(to *store.Options, server Server) {
 	to.Reporting.Backups = b.States
-	if o.Continuous == nil && o.Schedule == nil {
+	if !b.flags.MakesBackups() {
 		to.Attach(store.Attachment{Offer: func() store.Offer {
 			return store.Offer{Proofs: restoreProof("the backup", condition.Always(condition.NotSetUp, "it has no backup"))}
 		}})
-		return b
+		return
 	}
-	if o.Continuous != nil {
-		b.continuous = attachContinuous(to, o)
+	if b.continuous != nil {
+		b.continuous.attach(to, server)
 	}
-	if o.Schedule != nil {
-		b.scheduled = attachScheduled(to, o, b.continuous)
+	if b.scheduled != nil {
+		b.scheduled.attach(to)
 	}
-	to.Reporting.RepairBackup = func() remedy.Plan { return audit.Repair(o.Place, b.failure()) }
-	return b
+	if !server.hosted() { // a host checks the disk once for all its stores
+		to.Attach(store.Attachment{Offer: func() store.Offer {
+			return store.Offer{Checks: []condition.Check{DiskCheck(b.flags, b.remedies)}}
+		}})
+	}
+	to.Reporting.RepairBackup = func() remedy.Plan { return audit.Repair(b.flags.BackupDestination().String(), b.failure()) }
 }
 
-func restoreProof(subject string, proof condition.Proof) []store.Prover {
-	return []store.Prover{{Promise: condition.Restore, Subject: subject, Run: proof}}
-}
-
-func auditOptions(s *store.Store, settings audit.Settings) audit.Options {
-	o := s.Options()
-	return audit.Options{Settings: settings, Store: s.Data, InCharge: s.Group.InCharge, Tenure: s.Tenure, Now: o.Machine.Now, Conditions: o.Conditions}
+// Continuous returns the directory or bucket of the continuous backup, or nil if that backup is off.
+func (b *Set) Continuous() backup.Target {
+	if b.continuous == nil {
+		return nil
+	}
+	return b.continuous.target
 }
 
 // failure returns the errors of the last attempts, or nil.
@@ -99,7 +146,7 @@ func (b *Set) Failing() bool {
 }
 
 // Covers reports whether the continuous backup is known to reach a position, and whether its last upload has failed.
-// Options.Continuous must be set.
+// The continuous backup must be on.
 func (b *Set) Covers(position int64) (covered, failing bool) {
 	_, failing = b.continuous.Progress()
 	return b.continuous.Covers(position), failing
@@ -114,4 +161,23 @@ func (b *Set) NotUploaded() error {
 		return nil
 	}
 	return b.continuous.notUploaded
+}
+
+// explainUnlisted explains a failed listing of the other kind of backup. The first backup of one kind takes its encryption from the other
+// kind, and all later ones follow it. So it waits for that listing, also if the credentials are good for only one kind.
+func explainUnlisted(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("without the setting backup-recipient or backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
+}
+
+// listSnapshots lists the scheduled backups in a destination. Call archive.List first: it finds the parent directory, and a
+// missing directory is then an empty one.
+func listSnapshots(ctx context.Context, place destination.Destination, target backup.Target) ([]backup.Backup, error) {
+	snapshots, err := target.List(ctx)
+	if !place.InBucket() && errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	return snapshots, err
 }

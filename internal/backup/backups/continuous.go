@@ -6,9 +6,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -17,8 +22,13 @@ import (
 
 // continuous is the continuous backup of a store.
 type continuous struct {
+	set        *Set
+	target     backup.Target
+	recipients []age.Recipient
+
+	// attach sets these fields.
 	*ship.Shipper
-	opts Options
+	server Server
 
 	// open sets these fields.
 	store   *store.Store
@@ -31,25 +41,47 @@ type continuous struct {
 	notUploaded error
 }
 
-func attachContinuous(to *store.Options, o Options) *continuous {
-	c := &continuous{Shipper: ship.New(*o.Continuous, to.Logger), opts: o}
+func newContinuous(b *Set) (c *continuous, err error) {
+	c = &continuous{set: b}
+	if c.recipients, err = agekeys.Recipients(b.flags.BackupRecipients); err != nil {
+		return nil, fmt.Errorf("--backup-recipient: %w", err)
+	}
+	c.target, err = Open(b.flags)
+	return c, err
+}
+
+func (c *continuous) attach(to *store.Options, server Server) {
+	f, remedies := c.set.flags, c.set.remedies
+	chosen, _ := archive.ParseStoreID(f.BackupStore) // NewRestorer has checked it
+	c.server = server
+	c.Shipper = ship.New(ship.Options{
+		Place: c.target, Interval: f.BackupContinuous, KeepFor: f.BackupKeepFor, Machine: f.Machine,
+		Recipients: c.recipients, Unencrypted: f.BackupUnencrypted, SnapshotsEncrypted: c.snapshotsEncrypted,
+		Conditions: to.Conditions, Buried: remedies.Timeline, Rival: remedies.Rival,
+		Issuer: server.Issuer, Chosen: chosen, NewStore: server.HostedAs,
+	}, to.Logger)
 	a := store.Attachment{Open: c.open, Run: c.run, Span: store.PastLastWrite, Offer: c.offer}
 	if _, ok := to.Group.(store.Replicated); ok {
 		a.Observe = c.observeLeader
 	}
 	to.Attach(a)
 	to.Hold = c.Shipper
-	return c
+}
+
+// snapshotsEncrypted reports whether the newest snapshot in the destination is encrypted.
+func (c *continuous) snapshotsEncrypted(ctx context.Context) (bool, error) {
+	all, err := source.Snapshots(ctx, c.target)
+	return backup.LastEncrypted(all, 0), explainUnlisted(err)
 }
 
 func (c *continuous) open(s *store.Store) error {
 	c.store = s
-	c.auditor = audit.Continuous(auditOptions(s, c.opts.Audit), c.Shipper)
+	c.auditor = audit.Continuous(c.set.auditOptions(s), c.Shipper)
 	o := s.Options()
 	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
 	source.Apart = c.auditor.Apart
-	if !o.Hosted { // a host writes one mark for all its stores
-		source.Members, source.Marked = c.members, audit.MarkReporter(o.Conditions, c.opts.Continuous.Place.String())
+	if !c.server.hosted() { // a host writes one mark for all its stores
+		source.Members, source.Marked = c.members, audit.MarkReporter(o.Conditions, c.target.String())
 	}
 	asked := s.Guard.AddBackup(c.recall)
 	source.Compare, source.Vanished = asked.Ask, asked.Forget
@@ -85,7 +117,7 @@ func (c *continuous) offer() store.Offer {
 
 // run keeps the backup until ctx ends, and then uploads the rest. It does so also if the store has stopped at once.
 func (c *continuous) run(ctx context.Context) error {
-	if !c.opts.AwaitData(ctx) {
+	if !c.server.AwaitData(ctx) {
 		return nil
 	}
 	// The end is noted before the last upload begins. Other servers may append more meanwhile, but this one has not acknowledged that.
@@ -98,7 +130,7 @@ func (c *continuous) run(ctx context.Context) error {
 	})
 	defer c.auditor.Start(running)()
 	err := c.Run(running)
-	if c.store.Options().Hosted {
+	if c.server.hosted() {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), store.StopTime)
 		defer cancel()
 		c.auditor.Finish(last)
@@ -112,7 +144,7 @@ func (c *continuous) run(ctx context.Context) error {
 }
 
 func (c *continuous) state() *usagepb.BackupState {
-	state := &usagepb.BackupState{IntervalMs: c.opts.Continuous.Interval.Milliseconds(), InCharge: c.store.Group.InCharge()}
+	state := &usagepb.BackupState{IntervalMs: c.set.flags.BackupContinuous.Milliseconds(), InCharge: c.store.Group.InCharge()}
 	if state.InCharge {
 		safeAt, failing := c.Progress()
 		state.LastUnixMs = max(safeAt.UnixMilli(), 0)
@@ -122,7 +154,8 @@ func (c *continuous) state() *usagepb.BackupState {
 	return state
 }
 
-// durableStore shows the continuous backup only what is on the disk (X7).
+// durableStore shows the continuous backup only what is on the disk. A crash may take back a relaxed write, and the backup would then
+// have a write that the store lacks.
 type durableStore struct{ *sqllog.Store }
 
 func (d durableStore) Index() *mvcc.Index { return d.Durability().Index }

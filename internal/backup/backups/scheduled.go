@@ -2,67 +2,226 @@ package backups
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
 	"sync/atomic"
+	"time"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// A Schedule makes the scheduled snapshots of a store. Its methods are first called in this order.
-type Schedule interface {
-	// Open is store.Attachment.Open.
-	Open(*store.Store) error
-	// NewRunner returns the Runner, with its Keep and its Place.
-	NewRunner() audit.Schedule
-	// State describes the snapshots for the service Usage.
-	State() *usagepb.BackupState
-}
-
-// scheduled runs a Schedule with its audit.
+// scheduled is the scheduled snapshots of a store.
 type scheduled struct {
-	opts       Options
-	continuous *continuous  // nil if the store has none
-	store      *store.Store // set by open
+	set      *Set
+	schedule backup.Schedule
+	target   backup.Target
+
+	// attach sets these fields.
+	log      store.Log
+	loadedAt time.Time     // when the store began to load
+	slots    chan struct{} // store.Shared.Snapshots; nil if there is no limit
+
+	// open sets these fields.
+	store  *store.Store
+	loaded int64 // the revision that was loaded, before any raise
 
 	// offer sets these fields.
 	runner  atomic.Pointer[backup.Runner]
 	auditor *audit.Auditor
+
+	// mayBeUnmounted is set if recall has found no snapshot from before the start, although the store is not new.
+	mayBeUnmounted atomic.Bool
 }
 
-func attachScheduled(to *store.Options, o Options, c *continuous) *scheduled {
-	s := &scheduled{opts: o, continuous: c}
-	to.Attach(store.Attachment{Open: s.open, Offer: s.offer, Run: s.run, Span: store.WithFront})
-	return s
-}
-
-func (s *scheduled) open(opened *store.Store) error {
-	s.store = opened
-	return s.opts.Schedule.Open(opened)
-}
-
-func (s *scheduled) offer() store.Offer {
-	schedule := s.opts.Schedule.NewRunner()
-	schedule.Cluster = s.store.ClusterID()
-	if s.continuous != nil {
-		schedule.Continuous = s.continuous.Shipper
+func newScheduled(b *Set) (s *scheduled, err error) {
+	s = &scheduled{set: b}
+	if s.schedule, err = backup.ParseSchedule(b.flags.BackupSchedule); err != nil {
+		return nil, fmt.Errorf("--backup-schedule: %w", err)
 	}
-	s.auditor = audit.Scheduled(auditOptions(s.store, s.opts.Audit), schedule)
-	s.runner.Store(schedule.Runner)
-	return store.Offer{Metrics: schedule.Runner, Proofs: restoreProof("the snapshots", s.auditor.Prove)}
+	s.target, err = Open(b.flags)
+	return s, err
 }
 
-func (s *scheduled) run(ctx context.Context) error {
-	defer s.auditor.Start(ctx)()
-	return s.runner.Load().Run(ctx)
+func (b *scheduled) attach(to *store.Options) {
+	b.log, b.loadedAt, b.slots = to.Log, time.Now(), to.Shared.Snapshots
+	to.Attach(store.Attachment{Open: b.open, Offer: b.offer, Run: b.run, Span: store.WithFront})
 }
 
-func (s *scheduled) state() *usagepb.BackupState {
-	if s.runner.Load() == nil {
+func (b *scheduled) open(s *store.Store) error {
+	b.store = s
+	b.loaded = s.Data.Index().Rev
+	s.Guard.AddBackup(b.recall)
+	return nil
+}
+
+func (b *scheduled) offer() store.Offer {
+	o := b.runnerOptions()
+	o.Logger.Info("scheduled backups are on", "schedule", b.set.flags.BackupSchedule, "target", b.target.String())
+	runner := backup.NewRunner(o)
+	audited := audit.Schedule{Runner: runner, Place: b.target, Keep: o.Keep, Cluster: o.Cluster}
+	if c := b.set.continuous; c != nil {
+		audited.Continuous = c.Shipper
+	}
+	b.auditor = audit.Scheduled(b.set.auditOptions(b.store), audited)
+	b.runner.Store(runner)
+	return store.Offer{Metrics: runner, Proofs: restoreProof("the snapshots", b.auditor.Prove)}
+}
+
+func (b *scheduled) run(ctx context.Context) error {
+	defer b.auditor.Start(ctx)()
+	return b.runner.Load().Run(ctx)
+}
+
+// state returns nil until the store serves. It gives the time from the newest backup until the next is due as the interval.
+func (b *scheduled) state() *usagepb.BackupState {
+	runner, clock := b.runner.Load(), b.set.flags.Machine
+	if runner == nil {
 		return nil
 	}
-	state := s.opts.Schedule.State()
-	state.InCharge = s.store.Group.InCharge()
+	state := &usagepb.BackupState{InCharge: b.store.Group.InCharge(), Failing: runner.Stats().Failed, Failure: audit.Cause(runner.Failure())}
+	from := b.schedule.Next(clock.Now())
+	if last, age := runner.Last(); !last.Time.IsZero() {
+		from = last.Time
+		if made := clock.Now().Add(-age); from.Sub(made) > time.Second { // the clock has gone back
+			from = made
+		}
+		state.LastUnixMs = max(from.UnixMilli(), 0)
+	}
+	state.IntervalMs = max(b.schedule.Next(from).Sub(from).Milliseconds(), 0)
 	return state
+}
+
+func (b *scheduled) runnerOptions() backup.Options {
+	f, snapshots := b.set.flags, b.store.Snapshots
+	places := backup.Places{Snapshots: snapshots.Dir(), Backups: f.BackupDestination().Dir(), Stores: dataDirs(f)}
+	return backup.Options{
+		Source: func(ctx context.Context) (*backup.Snapshot, error) {
+			release, err := b.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
+			if err != nil {
+				return nil, err
+			}
+			defer release()
+			taken := f.Machine.Now()
+			stream, state, err := snapshots.Take(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: state.Rev, Lineage: state.Lineage(), Taken: taken}, nil
+		},
+		Target: b.target, Schedule: b.schedule, Cluster: b.store.ClusterID(), Leads: b.store.Group.InCharge, Logger: b.store.Options().Logger,
+		Ready:    func(ctx context.Context) error { return b.checkRoom(ctx, places) },
+		Keep:     backup.Keep{Count: f.BackupKeep, For: f.BackupKeepFor},
+		Now:      f.Machine.Now,
+		Revision: func() int64 { return b.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: f.BackupRecipients,
+		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
+		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
+		KeepEncrypted: !f.BackupUnencrypted, Report: b.reportSnapshots,
+		OthersEncrypted: func(ctx context.Context) (bool, error) {
+			encrypted, err := source.ContinuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
+			return encrypted, explainUnlisted(err)
+		},
+	}
+}
+
+// loadedRevision returns the store's revision before it serves clients. It returns 0 if other members may be ahead.
+func (b *scheduled) loadedRevision() int64 {
+	members := b.store.Data.Index().Members()
+	alone := len(members) == 1 && members[0].ID == b.store.MemberID()
+	ownLog := b.set.flags.Datastore == "" // a shared log has every acknowledged write
+	if ownLog && !alone && !b.set.flags.ForceNewCluster {
+		return 0
+	}
+	return b.loaded
+}
+
+func (b *scheduled) committedRevision(ctx context.Context) (int64, error) {
+	ix, err := b.store.Data.Linearizable(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return ix.Rev, nil
+}
+
+// reportSnapshots sets the conditions of the scheduled backups.
+func (b *scheduled) reportSnapshots(f backup.Findings) {
+	conditions := b.store.Options().Conditions
+	if f.Buried != nil {
+		b.learnOfBuried(f.Buried)
+		text := f.Buried.Error()
+		if f.Unmarked {
+			text += ". This cannot be recorded in the backup's destination, so a restart may forget it"
+		}
+		conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Plan: b.set.remedies.Snapshot(f.Buried.Backup)})
+	} else {
+		conditions.Clear(condition.BuriedSnapshot)
+	}
+	if f.Unencrypted {
+		conditions.Set(condition.Condition{
+			Name: condition.SnapshotsUnencrypted, Text: "the backups in this destination are encrypted, but this server has no key to encrypt for, so it makes none",
+			Plan: ship.EncryptionPlan(),
+		})
+	} else {
+		conditions.Clear(condition.SnapshotsUnencrypted)
+	}
+}
+
+func verifyBackupHash(r io.Reader) error {
+	err := etcdfile.VerifyHash(r)
+	if errors.Is(err, etcdfile.ErrHash) {
+		return fmt.Errorf("%w: %w", backup.ErrAltered, err)
+	}
+	return err
+}
+
+// checkRoom checks that there is space for a snapshot, and for its copy in a backup directory. Scheduled backups run unattended,
+// so they must not fill a disk that the store may need.
+func (b *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
+	size, err := b.snapshotSize(ctx)
+	if err != nil {
+		return err
+	}
+	// Create only the snapshot directory here. The server owns that directory, but not the backup directory.
+	if err := syncdir.MkdirAll(places.Snapshots); err != nil {
+		return err
+	}
+	return places.Room(size)
+}
+
+// snapshotSize estimates the size of a snapshot. A snapshot omits compacted history and unused space. If the driver reports the
+// exact number of bytes in use, the result is at most that number.
+func (b *scheduled) snapshotSize(ctx context.Context) (int64, error) {
+	needs := etcdfile.EstimateSize(b.store.Data.Index().Versions())
+	if _, estimated := b.log.(drivers.Estimator); estimated {
+		return needs, nil
+	}
+	_, inUse, err := b.log.Size(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return min(inUse, needs), nil
+}
+
+// awaitSnapshotSlot waits until the host has room for making a snapshot. The caller must call release, unless there is an error.
+func (b *scheduled) awaitSnapshotSlot(ctx context.Context) (release func(), err error) {
+	if b.slots == nil {
+		return func() {}, nil
+	}
+	select {
+	case b.slots <- struct{}{}:
+		return func() { <-b.slots }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }

@@ -17,21 +17,28 @@ type Access struct {
 	Getenv func(name string) string
 	// Machine replaces the system's network and wall clock. Only tests set it.
 	Machine machine.Machine
-	// OpenS3 takes the place of the registered client of s3://. Only tests set it.
-	OpenS3 Opener
 }
 
-// S3Settings has the values of the flags that begin with --backup-s3. Package s3 and backup.S3Options explain them.
+// S3Settings has the values of the flags that begin with --backup-s3. The tags are the keys of the configuration file.
 type S3Settings struct {
-	Endpoint, Region, Addressing string
-	CredentialsFile, CAFile      string
-	SSE, SSEKMSKeyID             string
+	// Endpoint is the URL of the S3 server, and Region is the region.
+	Endpoint string `json:"backup-s3-endpoint"`
+	Region   string `json:"backup-s3-region"`
+	// Addressing says where a URL has the bucket's name: "virtual", "path", or "auto" if it is empty.
+	Addressing string `json:"backup-s3-addressing"`
+	// CredentialsFile names an AWS credentials file. If no file is named, variables such as AWS_ACCESS_KEY_ID are used.
+	CredentialsFile string `json:"backup-s3-credentials-file"`
+	// CAFile holds additional CAs that verify the S3 server.
+	CAFile string `json:"backup-s3-trusted-ca-file"`
+	// SSE asks the bucket to encrypt each upload: "AES256" or "aws:kms". SSEKMSKeyID names the key for "aws:kms".
+	SSE         string `json:"backup-s3-sse"`
+	SSEKMSKeyID string `json:"backup-s3-sse-kms-key-id"`
 }
 
 // With returns d with the means to reach it. It implements invariant 3.
 func (d Destination) With(a Access) Destination {
 	if !d.IsS3() {
-		a.S3, a.OpenS3 = S3Settings{}, nil
+		a.S3 = S3Settings{}
 	}
 	d.access = a
 	return d

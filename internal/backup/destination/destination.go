@@ -101,6 +101,14 @@ func (d Destination) Dir() string {
 	return d.path
 }
 
+// Bucket returns the name of the bucket, and the prefix as it was given. Both are empty for a directory.
+func (d Destination) Bucket() (name, prefix string) {
+	if !d.InBucket() {
+		return "", ""
+	}
+	return d.bucket, d.path
+}
+
 // Prefix returns what the names of all objects in the folder begin with. It is empty, or ends in a slash.
 func (d Destination) Prefix() string {
 	if prefix := strings.Trim(d.path, "/"); d.InBucket() && prefix != "" {
@@ -174,36 +182,4 @@ func absolute(path string) string {
 // may hang. SameBucket compares the services too.
 func (d Destination) SameName(other Destination) bool {
 	return d.IsSet() && d.Absolute().String() == other.Absolute().String()
-}
-
-// Fields is a destination as the nameplate and the name of a host's receipts spell it. One of Dir, Bucket and URL is set.
-type Fields struct {
-	Dir string
-	// Bucket and Prefix are those of S3.
-	Bucket, Prefix string
-	// URL is for all other schemes. Destination takes whatever Parse accepts there.
-	URL string
-}
-
-// Fields returns d in that spelling.
-func (d Destination) Fields() Fields {
-	switch {
-	case d.IsS3():
-		return Fields{Bucket: d.bucket, Prefix: d.path}
-	case d.InBucket():
-		return Fields{URL: d.Setting()}
-	}
-	return Fields{Dir: d.path}
-}
-
-// Destination returns what the fields name. That is no destination if the URL is invalid, or has a scheme that this program lacks.
-func (f Fields) Destination() Destination {
-	switch {
-	case f.Dir != "":
-		return Dir(f.Dir)
-	case f.Bucket != "":
-		return S3(f.Bucket, f.Prefix)
-	}
-	d, _ := Parse(f.URL)
-	return d
 }

@@ -73,7 +73,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		for _, printed := range []string{d.String(), d.Setting(), d.Fields().Destination().String()} {
+		for _, printed := range []string{d.String(), d.Setting()} {
 			if again, err := Parse(printed); err != nil || again.String() != d.String() {
 				t.Errorf("%q is printed as %q, which is read as %q, %v", text, printed, again, err)
 			}

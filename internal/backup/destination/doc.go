@@ -1,7 +1,7 @@
 // Package destination names the place where backups or a witness are kept: a directory, or a folder in a bucket.
 // A [Destination] is parsed, printed, inherited and opened here and nowhere else. The package must not know what is stored there.
 //
-// The options name a destination by --backup-to or --witness, and the flags of S3. server/config/destination.go converts them.
+// The options name a destination by --backup-to or --witness, and the flags of S3. server/config/backup.go converts them.
 // All other code takes the value.
 //
 // A kind of bucket is a [Scheme], which registers itself. Package destination/s3 is the example, and CONTRIBUTING.md has the steps.

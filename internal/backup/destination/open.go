@@ -24,7 +24,7 @@ func (d Destination) OpenTarget(storeDirs ...string) (backup.Target, error) {
 	case err != nil:
 		return nil, err
 	case d.InBucket():
-		return d.opener()(d)
+		return schemes[d.scheme].Open(d)
 	case d.IsSet():
 		return backup.NewWriteDir(d.path).Beside(storeDirs...), nil
 	}

@@ -37,15 +37,8 @@ var errNoS3 = errors.New(`this binary has no client for S3: give a directory, or
 
 // CheckClient returns an error if d is in a bucket whose client this program lacks.
 func (d Destination) CheckClient() error {
-	if d.InBucket() && d.opener() == nil {
+	if d.InBucket() && schemes[d.scheme].Open == nil {
 		return errNoS3 // no other scheme is known without its client
 	}
 	return nil
-}
-
-func (d Destination) opener() Opener {
-	if d.access.OpenS3 != nil {
-		return d.access.OpenS3
-	}
-	return schemes[d.scheme].Open
 }

@@ -46,11 +46,11 @@ func (s *DestinationFlags) DefineBucket(f *command.Flags) {
 	o := &s.Server
 	o.Machine = f.Program.Machine
 	f.Under("Flags for a bucket", func() {
-		f.Server("--backup-s3-endpoint URL", "the S3 service; Amazon's if not given", &o.BackupS3Endpoint)
-		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3Region)
-		f.Server("--backup-s3-addressing KIND", "the S3 addressing style: virtual (bucket in the host name) or path", &o.BackupS3Addressing)
-		f.Server("--backup-s3-credentials-file FILE", "an AWS credentials file; AWS's usual credential sources if not given", &o.BackupS3CredentialsFile)
-		f.Server("--backup-s3-trusted-ca-file FILE", "additional CAs for the S3 service's certificate", &o.BackupS3CAFile)
+		f.Server("--backup-s3-endpoint URL", "the S3 service; Amazon's if not given", &o.BackupS3.Endpoint)
+		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3.Region)
+		f.Server("--backup-s3-addressing KIND", "the S3 addressing style: virtual (bucket in the host name) or path", &o.BackupS3.Addressing)
+		f.Server("--backup-s3-credentials-file FILE", "an AWS credentials file; AWS's usual credential sources if not given", &o.BackupS3.CredentialsFile)
+		f.Server("--backup-s3-trusted-ca-file FILE", "additional CAs for the S3 service's certificate", &o.BackupS3.CAFile)
 	})
 }
 
@@ -87,8 +87,8 @@ func (s *DestinationFlags) DefineToWrite(f *command.Flags) {
 // DefineSSE defines the flags that a bucket may demand for each upload.
 func (s *DestinationFlags) DefineSSE(f *command.Flags) {
 	s.writes = true
-	f.Server("--backup-s3-sse KIND", "ask the bucket to encrypt the upload: AES256 or aws:kms", &s.Server.BackupS3SSE)
-	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
+	f.Server("--backup-s3-sse KIND", "ask the bucket to encrypt the upload: AES256 or aws:kms", &s.Server.BackupS3.SSE)
+	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3.SSEKMSKeyID)
 }
 
 // checkUnnamed is called before the server's backup is taken for a missing place. It returns an error if the user has tried to name one.
@@ -114,7 +114,7 @@ func (s *DestinationFlags) complete() error {
 	o.BackupTo = s.place
 	overridden := s.flags.Given(s.namingFlag()) && s.flags.InEnviron(s.namingFlag())
 	if overridden && !o.BackupDestination().IsS3() && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
-		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", "" // their variables are meant for the bucket of the overridden variable
+		o.BackupS3.SSE, o.BackupS3.SSEKMSKeyID = "", "" // their variables are meant for the bucket of the overridden variable
 	}
 	return o.ValidateBackupTarget()
 }

@@ -149,7 +149,7 @@ func (s *DestinationFlags) inherit(d destination.Destination, server destination
 	access := d.Inherit(server).Access()
 	s.borrowed.getenv = access.Getenv
 	if d.IsS3() {
-		s.Server.SetS3Settings(access.S3)
+		s.Server.BackupS3 = access.S3
 	}
 }
 

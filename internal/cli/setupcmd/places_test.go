@@ -12,7 +12,7 @@ import (
 // No member runs in this test. It would see the same paths as the machine that joins, and write into the empty directory.
 func TestBareMountPointIsRefused(t *testing.T) {
 	s := setup{opts: config.Options{BackupContinuous: time.Second}}
-	empty := destination.Fields{Dir: t.TempDir()}.Destination()
+	empty := destination.Dir(t.TempDir())
 	for _, p := range []place{{at: empty}, {at: empty, witness: true}} {
 		want := p.String() + " is empty on this machine"
 		if err := s.checkShared(t.Context(), p); err == nil || !strings.Contains(err.Error(), want) {

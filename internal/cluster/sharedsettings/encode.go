@@ -74,9 +74,9 @@ func makePortable(o *config.Options, getenv func(string) string) (paths map[stri
 	o.BackupTo = backups.Absolute().Setting()
 	o.Witness = cmp.Or(witness.Absolute().Dir(), o.Witness)
 	if d, ok := destination.FirstS3(backups, witness); ok {
-		o.SetS3Settings(d.WithGetenv(getenv).Pinned().Access().S3)
+		o.BackupS3 = d.WithGetenv(getenv).Pinned().Access().S3
 	}
-	s3 := o.BucketAccess().S3
+	s3 := o.BackupS3
 	paths = map[string]string{
 		BucketCA: s3.CAFile, BackupIdentity: o.BackupIdentityFile, RootPassword: o.InitialRootPasswordFile,
 		StandbyCA: o.StandbyCAFile, StandbyCert: o.StandbyCertFile, StandbyKey: o.StandbyKeyFile,
@@ -111,10 +111,8 @@ func usesMachine(credentials []byte) bool {
 // fieldsOf returns the fields by their keys in a configuration file.
 func fieldsOf(o *config.Options) map[string]any {
 	fields := map[string]any{}
-	for field, value := range reflect.ValueOf(o).Elem().Fields() {
-		if key := field.Tag.Get("json"); key != "-" {
-			fields[key] = value.Interface()
-		}
+	for key, value := range o.Fields() {
+		fields[key] = value.Interface()
 	}
 	return fields
 }

@@ -95,7 +95,7 @@ func TestValuesArrive(t *testing.T) {
 	}
 	text, _ := json.Marshal(file)
 	newcomer := load(t, "--config-file", write(t, string(text)))
-	member.BackupS3Endpoint = "https://s3.example"
+	member.BackupS3.Endpoint = "https://s3.example"
 	got := fieldsOf(&newcomer)
 	for key, want := range fieldsOf(&member) {
 		if !reflect.DeepEqual(got[key], want) {
@@ -124,7 +124,7 @@ func TestSettingsOfAReleaseArrive(t *testing.T) {
 
 func TestFilesArrive(t *testing.T) {
 	o := load(t)
-	o.BackupS3CredentialsFile, o.BackupS3CAFile = write(t, BucketCredentials), write(t, BucketCA)
+	o.BackupS3.CredentialsFile, o.BackupS3.CAFile = write(t, BucketCredentials), write(t, BucketCA)
 	o.BackupIdentityFile, o.InitialRootPasswordFile = write(t, BackupIdentity), write(t, RootPassword)
 	o.StandbyCAFile, o.StandbyCertFile, o.StandbyKeyFile = write(t, StandbyCA), write(t, StandbyCert), write(t, StandbyKey)
 	o.AuthToken = "jwt,pub-key=" + write(t, JWTPublicKey) + ",sign-method=RS256,priv-key=" + write(t, JWTPrivateKey)
@@ -140,7 +140,7 @@ func TestFilesArrive(t *testing.T) {
 	const process = "[default]\ncredential_process = /opt/keys\n"
 	inUTF16 := "\xff\xfe" + strings.Join(strings.Split(process, ""), "\x00") + "\x00"
 	for _, credentials := range []string{process, inUTF16} {
-		o.BackupS3CredentialsFile = write(t, credentials)
+		o.BackupS3.CredentialsFile = write(t, credentials)
 		if got, ok := send(t, o, nil).Files[BucketCredentials]; ok {
 			t.Errorf("credentials that need the member's machine have travelled: %q", got)
 		}
@@ -191,7 +191,7 @@ func FuzzDecode(f *testing.F) {
 func TestProfileIsPinned(t *testing.T) {
 	o, profile := load(t, "--backup-to=s3://bucket/prod", "--backup-continuous=5s"), write(t, "[default]\nendpoint_url = https://s3.test\nca_bundle = /ca\n")
 	paths, err := makePortable(&o, func(name string) string { return map[string]string{"AWS_CONFIG_FILE": profile}[name] })
-	if err != nil || o.BackupS3Endpoint != "https://s3.test" || paths[BucketCA] != "/ca" {
-		t.Errorf("got the endpoint %q, the files %v and %v", o.BackupS3Endpoint, paths, err)
+	if err != nil || o.BackupS3.Endpoint != "https://s3.test" || paths[BucketCA] != "/ca" {
+		t.Errorf("got the endpoint %q, the files %v and %v", o.BackupS3.Endpoint, paths, err)
 	}
 }

@@ -44,8 +44,8 @@ type assembly struct {
 	// configure sets these fields.
 	tokens       token.Provider
 	rootPassword string
-	tracer       Tracer            // nil without tracing
-	schedule     *scheduleSettings // nil without a backup schedule
+	tracer       Tracer // nil without tracing
+	backups      *backups.Set
 
 	// starter.openLog sets these fields.
 	walDir   io.Closer // the --wal-dir, locked; nil if there is none
@@ -61,10 +61,9 @@ type assembly struct {
 	features features
 
 	// openStore sets these fields.
-	healer  *healing.Healer
-	backups *backups.Set
-	store   *store.Store
-	front   *front
+	healer *healing.Healer
+	store  *store.Store
+	front  *front
 
 	closed bool
 }
@@ -104,7 +103,7 @@ func (a *assembly) configure(tenantID string) (err error) {
 			return err
 		}
 	}
-	a.schedule, err = scheduleSettingsOf(&a.opts, a.host)
+	a.backups, err = backups.New(&a.opts, &a.remedies)
 	return err
 }
 

@@ -1,8 +1,6 @@
 package process
 
 import (
-	"time"
-
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/damage/healing"
@@ -15,42 +13,23 @@ import (
 // features has the settings of what an assembly attaches to its store. A role may change them before openStore.
 type features struct {
 	healing heal.Options
-	backups backups.Options
+	backups backups.Server
 	// evidence has the checks and proofs of the process itself: of its settings, files, certificates and connections.
 	evidence store.Offer
 }
 
 // configureFeatures translates the flags for the features.
-func (a *assembly) configureFeatures() error {
-	f := &a.opts
-	continuous, err := continuousOptionsOf(f, a.host)
-	if err != nil {
-		return err
-	}
-	if continuous != nil {
-		continuous.Conditions, continuous.Buried, continuous.Rival = a.conditions, a.remedies.Timeline, a.remedies.Rival
-		continuous.Issuer = func() string {
-			if chain := readCertificates(f.ClientTLS.CertFile); len(chain) > 0 {
-				return chain[0].Issuer.String()
-			}
-			return ""
+func (a *assembly) configureFeatures() {
+	a.features.healing = a.healingOptions()
+	a.features.backups.Issuer = func() string {
+		if chain := readCertificates(a.opts.ClientTLS.CertFile); len(chain) > 0 {
+			return chain[0].Issuer.String()
 		}
-	}
-	a.features.healing = a.healingOptions(continuous)
-	place := backupPlaceOf(f, a.host)
-	a.features.backups = backups.Options{
-		Continuous: continuous,
-		Place:      place.String(),
-		Audit:      place.auditSettings(a.remedies, f.BackupIdentityFile, f.BackupRecipients),
-	}
-	a.features.backups.Audit.Keyless = len(f.BackupRecipients) == 0 && !f.BackupUnencrypted
-	if !a.hosted && (continuous != nil || a.schedule != nil) {
-		a.check(place.diskCheck(a.remedies))
+		return ""
 	}
 	if db, ok := a.log.(tunedDatabase); ok {
 		a.check(checkDurability(db))
 	}
-	return nil
 }
 
 // members returns the members that the open store records.
@@ -82,13 +61,7 @@ func (a *assembly) attachFeatures(o *store.Options) {
 	b := a.features.backups
 	// No moment before a standby's first whole copy could be restored.
 	b.AwaitData = standby.Attach(o, standbyOf(&a.opts), a.remedies.StartOver)
-	if a.schedule != nil {
-		b.Schedule = &scheduledBackups{
-			scheduleSettings: *a.schedule, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,
-			loadedAt: time.Now(), hasFiles: hasFiles(&a.opts), slots: o.Shared.Snapshots,
-		}
-	}
-	a.backups = backups.Attach(o, b)
+	a.backups.Attach(o, b)
 
 	o.Attach(a.trustAttachment())
 	o.Attachments = append(o.Attachments, a.host.Attachments...)

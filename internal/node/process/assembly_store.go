@@ -59,9 +59,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		Tracer:           a.tracer,
 		GRPC:             a.grpcOptions(shared.Answers),
 	}
-	if err := a.configureFeatures(); err != nil {
-		return store.Options{}, err
-	}
+	a.configureFeatures()
 	client := clientOf(f)
 	if a.host.OwnsProcess && usesDatabase(f) && f.BackupDestination().IsSet() {
 		client.Restore = []remedy.Step{a.remedies.IntoEmpty()}

@@ -2,28 +2,26 @@ package process
 
 import (
 	"errors"
-	"os"
 	"slices"
 
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// healingOptions translates the flags for the healer. The argument is nil without a continuous backup.
-func (a *assembly) healingOptions(continuous *ship.Options) heal.Options {
+// healingOptions translates the flags for the healer.
+func (a *assembly) healingOptions() heal.Options {
 	f := &a.opts
 	o := heal.Options{Encrypted: len(f.BackupRecipients) > 0}
-	if continuous != nil {
-		o.Place = continuous.Place
-		o.Identities = func() ([]age.Identity, error) { return rereadIdentities(f.BackupIdentityFile) }
+	if place := a.backups.Continuous(); place != nil {
+		o.Place = place
+		o.Identities = func() ([]age.Identity, error) { return agekeys.Reread(f.BackupIdentityFile) }
 	}
-	if continuous != nil || a.schedule != nil {
+	if f.MakesBackups() {
 		o.SourceFlags = f.BackupDestination().ReadFlags()
 	}
 	o.Rebuild = a.rebuildSteps(o.SourceFlags)
@@ -54,21 +52,13 @@ func (a *assembly) rebuildSteps(source []string) []remedy.Step {
 	}
 }
 
-// rereadIdentities returns no keys for a pipe, which the start has emptied.
-func rereadIdentities(file string) ([]age.Identity, error) {
-	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() {
-		return nil, nil
-	}
-	return agekeys.Identities(file)
-}
-
 // checkHealingKey refuses a wrong key at the start, and not only on the day of the damage. --restore-if-empty has its own check.
 func (a *assembly) checkHealingKey() error {
 	f := &a.opts
 	if f.BackupIdentityFile == "" || f.BackupContinuous == 0 || f.RestoreIfEmpty {
 		return nil
 	}
-	keys, err := rereadIdentities(f.BackupIdentityFile)
+	keys, err := agekeys.Reread(f.BackupIdentityFile)
 	if err != nil {
 		return err
 	}

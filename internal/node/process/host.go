@@ -8,7 +8,6 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -40,8 +39,6 @@ type Host struct {
 	Spellings map[string]string
 	// ShareConditions gets the list of conditions before each start, so that the caller can read it while the server waits. Optional.
 	ShareConditions func(*condition.List)
-	// OpenS3 takes the place of the registered client of s3://. Only tests set it.
-	OpenS3 destination.Opener
 	// Attachments are the program's own features of the store. Optional.
 	Attachments []store.Attachment
 	// Connect takes the place of the driver for Postgres. Only the simulator sets it.
@@ -58,13 +55,6 @@ func notifySupervisor(logger *slog.Logger) {
 // schema returns the place of the store in the database of --datastore.
 func (h Host) schema(o *config.Options) datastore.Schema {
 	return datastore.SchemaOf(o, h.Database, h.Logger)
-}
-
-// reaching returns d with the program's own client for S3, if it has one.
-func (h Host) reaching(d destination.Destination) destination.Destination {
-	access := d.Access()
-	access.OpenS3 = h.OpenS3
-	return d.With(access)
 }
 
 // connect opens the log of --datastore.

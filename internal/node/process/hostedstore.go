@@ -128,9 +128,7 @@ func (s *HostedStore) hostedOptions() (store.Options, error) {
 	o.Dirs = nil // the disk is the host's concern
 	o.Dormant = s.tenant.Dormant
 	o.GRPC = append(o.GRPC, grpc.ReadBufferSize(hostedReadBuffer), grpc.ChainUnaryInterceptor(s.tenant.Intercept...))
-	if c := s.features.backups.Continuous; c != nil {
-		c.NewStore = s.tenant.BackupStore()
-	}
+	s.features.backups.HostedAs = s.tenant.BackupStore()
 	return o, nil
 }
 

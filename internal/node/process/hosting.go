@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"runtime"
 
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/host/fair"
@@ -66,10 +67,7 @@ func (h *Hosting) Check() error {
 	if _, err := tokensOf(&h.opts, token.Options{Logger: h.host.Logger}); err != nil {
 		return err
 	}
-	if _, err := continuousOptionsOf(&h.opts, h.host); err != nil {
-		return err
-	}
-	_, err := scheduleSettingsOf(&h.opts, h.host)
+	_, err := backups.New(&h.opts, nil)
 	return err
 }
 

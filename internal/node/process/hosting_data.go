@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -36,17 +37,13 @@ func (h *Hosting) RestoreTarget(t Tenant) restore.Target {
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
 func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 	o := h.Flags(Tenant{ID: folder})
-	place := backupPlaceOf(&o, h.host)
-	if !place.IsSet() {
-		return nil, nil
-	}
-	return place.openTarget()
+	return backups.Open(&o)
 }
 
 // AuditBackup is audit.Unloaded.Evidence for a store. The host must have a place for backups.
 func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) condition.Evidence {
 	o := h.Flags(t)
-	place, err := backupPlaceOf(&o, h.host).Open() // it creates no folder
+	place, err := o.BackupDestination().Open() // it creates no folder
 	if err != nil {
 		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination cannot be opened: " + audit.Cause(err)}
 	}
@@ -60,7 +57,7 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) cond
 // BackupDiskCheck returns the check of the disk that has the backups of all stores.
 func (h *Hosting) BackupDiskCheck() condition.Check {
 	o := h.Flags(Tenant{})
-	return backupPlaceOf(&o, h.host).diskCheck(restore.Remedies{Flags: &o})
+	return backups.DiskCheck(&o, &restore.Remedies{Flags: &o})
 }
 
 // Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.

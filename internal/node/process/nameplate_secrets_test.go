@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -13,8 +14,8 @@ func TestNameplateHasNoSecret(t *testing.T) {
 	for _, o := range []config.Options{
 		{Datastore: "postgres://u:SECRET@db/k?sslpassword=SECRET"},
 		{Datastore: "host=db password=SECRET"},
-		{BackupS3Endpoint: "https://u:SECRET@s3"},
-		{BackupTo: "s3://b", BackupS3Endpoint: "https://u:SECRET@s3"},
+		{BackupS3: destination.S3Settings{Endpoint: "https://u:SECRET@s3"}},
+		{BackupTo: "s3://b", BackupS3: destination.S3Settings{Endpoint: "https://u:SECRET@s3"}},
 		{BackupTo: "s3://u:SECRET@b"},
 		{BackupIdentityFile: key},
 		{BackupRecipients: []string{key}},

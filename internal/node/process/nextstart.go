@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -39,7 +40,7 @@ func (n NextStart) Obstacles(ctx context.Context) []condition.Condition {
 	}
 	if err == nil && !n.Runs && o.PKIDir != "" { // a running keeper reports its files itself
 		keeper := keeperOptionsOf(o)
-		keeper.Backup, _ = excerptsOf(o, Host{}) // the plan only names it
+		keeper.Backup, _ = backups.Open(o) // the plan only names it
 		if plan, err := pki.CheckStart(keeper); err != nil {
 			return restartUnsafe("the next start would fail: "+err.Error(), plan).Against
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
@@ -27,7 +28,7 @@ func (a *assembly) openKeeper(describe func(context.Context, pki.Question) pki.D
 	}
 	o := keeperOptionsOf(f)
 	o.Logger, o.Conditions, o.Settings, o.Describe = a.logger, a.conditions, a.sharedSettings, describe
-	if o.Backup, err = excerptsOf(f, a.host); err != nil {
+	if o.Backup, err = backups.Open(f); err != nil {
 		return err
 	}
 	if a.keeper, err = pki.OpenKeeper(o); err != nil {

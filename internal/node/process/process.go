@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -88,7 +89,7 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.configure(""); err != nil {
 		return err
 	}
-	if err := p.starter.useBackupFlags(); err != nil {
+	if err := p.starter.openRestorer(); err != nil {
 		return err
 	}
 	if err := p.checkWitness(ctx); err != nil {
@@ -146,7 +147,7 @@ func (p *Process) checkWitness(ctx context.Context) error {
 	if p.opts.Witness == "" || p.starter.facts.Ended.To != "" {
 		return nil
 	}
-	place, err := witnessOf(&p.opts, p.host)
+	place, err := witnessOf(&p.opts)
 	if err != nil {
 		return fmt.Errorf("--witness: %w", err)
 	}
@@ -159,20 +160,10 @@ func (p *Process) memberOptions() (cluster.Options, error) {
 	if err != nil || len(o.Flags.Peers()) == 0 {
 		return o, err
 	}
-	if o.Witness, err = witnessOf(&p.opts, p.host); err != nil {
+	if o.Witness, err = witnessOf(&p.opts); err != nil {
 		return o, fmt.Errorf("--witness: %w", err)
 	}
-	if place := backupPlaceOf(&p.opts, p.host); place.IsSet() {
-		comparer := backupComparer{
-			place:          place,
-			continuous:     p.opts.BackupContinuous != 0,
-			storeID:        p.opts.BackupStore,
-			restoreIfEmpty: p.opts.RestoreIfEmpty,
-			flags:          o.Flags,
-			identityFile:   absoluteIfSet(p.opts.BackupIdentityFile),
-		}
-		o.CompareBackup = comparer.compare
-	}
+	o.CompareBackup = backups.Comparer(&p.opts, o.Flags)
 	return o, nil
 }
 

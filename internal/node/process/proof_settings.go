@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/node/datadir"
@@ -250,7 +251,7 @@ type startStep struct {
 func errorOf[T any](_ T, err error) error { return err }
 
 func (p *settingsProof) steps(o *config.Options) []startStep {
-	s3 := o.BucketAccess().S3
+	s3 := o.BackupS3
 	all := []startStep{
 		{nil, func() error {
 			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
@@ -286,9 +287,9 @@ func checkIdentities(file string, recipients []string) error {
 
 // openPlaces reads the credentials of the buckets. It sends no request.
 func (p *settingsProof) openPlaces(o *config.Options) error {
-	err := cmp.Or(errorOf(scheduleSettingsOf(o, p.host)), errorOf(continuousOptionsOf(o, p.host)), errorOf(witnessOf(o, p.host)))
+	err := cmp.Or(errorOf(backups.New(o, nil)), errorOf(witnessOf(o)))
 	if err == nil && o.RestoreIfEmpty {
-		_, err = backupPlaceOf(o, p.host).Open()
+		_, err = o.BackupDestination().Open()
 	}
 	return err
 }

@@ -2,9 +2,8 @@ package process
 
 import (
 	"context"
-	"errors"
 
-	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -18,7 +17,7 @@ func Restorer(opts config.Options, host Host) (func(ctx context.Context, store s
 	}
 	a := newAssembly(opts, host)
 	s := newStarter(a, waitReporterOf(&opts, host), a.clusterOptions)
-	if err := s.useBackupFlags(); err != nil {
+	if err := s.openRestorer(); err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, store string) error {
@@ -38,23 +37,10 @@ func Restorer(opts config.Options, host Host) (func(ctx context.Context, store s
 	}, nil
 }
 
-// useBackupFlags lets the start look into the backup's destination. The restorer keeps the options: the store's name and the cluster's
-// token may be chosen after the flags were checked.
-func (s *starter) useBackupFlags() error {
-	o := &s.opts
-	switch {
-	case o.RestoreIfEmpty && o.InMemory():
-		return errors.New("--restore-if-empty is not possible with a store in memory: use a data directory or Postgres")
-	case o.RestoreIfEmpty && o.Discovers():
-		return errors.New("--restore-if-empty is not possible with discovery: name the members in --initial-cluster")
-	case o.InMemory() || !o.BackupDestination().IsSet():
-		return nil
-	}
-	s.restorer = &restorer{
-		place: backupPlaceOf(o, s.host), into: s.restoreTarget(), logger: s.logger,
-		watch: restore.Watch{Interval: o.BackupContinuous, Machine: o.Machine},
-	}
-	return s.restorer.check()
+// openRestorer lets the start look into the backup's destination.
+func (s *starter) openRestorer() (err error) {
+	s.restorer, err = backups.NewRestorer(s.restoreTarget(), &s.remedies)
+	return err
 }
 
 // followRoll takes up a changed list of machines. Answers and terms that were about the old list no longer count.

@@ -2,7 +2,6 @@ package process
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,10 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
@@ -188,68 +184,13 @@ func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
 	return dirs
 }
 
-func backupPlaceOf(o *config.Options, host Host) backupPlace {
-	place := backupPlace{Destination: host.reaching(o.BackupDestination())}
-	if hasFiles(o) {
-		place.storeDirs = []string{o.DataDir}
-		if o.WALDir != "" {
-			place.storeDirs = append(place.storeDirs, o.WALDir)
-		}
-	}
-	return place
-}
-
 // witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
-func witnessOf(o *config.Options, host Host) (witness.Backend, error) {
+func witnessOf(o *config.Options) (witness.Backend, error) {
 	d, err := o.WitnessDestination()
 	if err != nil || !d.IsSet() {
 		return nil, err
 	}
-	return witness.Open(host.reaching(d))
-}
-
-// scheduleSettingsOf checks the flags of the scheduled backups. It returns nil without a schedule.
-func scheduleSettingsOf(o *config.Options, host Host) (s *scheduleSettings, err error) {
-	if o.BackupSchedule == "" {
-		return nil, nil
-	}
-	s = &scheduleSettings{
-		machine:      o.Machine,
-		scheduleText: o.BackupSchedule,
-		place:        backupPlaceOf(o, host),
-		keep:         backup.Keep{Count: o.BackupKeep, For: o.BackupKeepFor},
-		recipients:   o.BackupRecipients,
-		unencrypted:  o.BackupUnencrypted,
-		forced:       o.ForceNewCluster,
-	}
-	if s.schedule, err = backup.ParseSchedule(o.BackupSchedule); err != nil {
-		return nil, fmt.Errorf("--backup-schedule: %w", err)
-	}
-	if s.target, err = s.place.openTarget(); err != nil {
-		return nil, err
-	}
-	return s, nil
-}
-
-// continuousOptionsOf translates the flags of the continuous backup. It returns nil if that backup is off.
-func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err error) {
-	if o.BackupContinuous == 0 {
-		return nil, nil
-	}
-	s = &ship.Options{
-		Interval:    o.BackupContinuous,
-		KeepFor:     o.BackupKeepFor,
-		Unencrypted: o.BackupUnencrypted,
-		Machine:     o.Machine,
-	}
-	s.Chosen, _ = archive.ParseStoreID(o.BackupStore) // restoreIfEmpty.check has checked it
-	if s.Recipients, err = agekeys.Recipients(o.BackupRecipients); err != nil {
-		return nil, fmt.Errorf("--backup-recipient: %w", err)
-	}
-	target, err := backupPlaceOf(o, host).openTarget()
-	s.Place = target
-	s.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, target) }
-	return s, err
+	return witness.Open(d)
 }
 
 // setRaftDefaults sets each Raft snapshot option that is 0 to its default value, and logs the change, as etcd does.
@@ -320,15 +261,6 @@ func clientURLSettingsOf(o *config.Options, host Host) clientURLSettings {
 		addressSettings: addressSettingsOf(o), machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
 		listenURLs: o.ListenClientURLs, advertiseURLs: o.AdvertiseClientURLs, otherURLs: slices.Concat(o.ListenPeerURLs, o.ListenMetricsURLs),
 	}
-}
-
-// excerptsOf returns the keeper's place in the backup, or nil. It does not access it.
-func excerptsOf(f *config.Options, host Host) (pki.ExcerptStorage, error) {
-	place := backupPlaceOf(f, host)
-	if !place.IsSet() {
-		return nil, nil
-	}
-	return place.openTarget()
 }
 
 // keeperOptionsOf returns the options that follow from the flags alone.

@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -43,7 +42,7 @@ func (p *Process) watchSpare(ctx context.Context, settings settingsProof) (stop 
 	settings.others = nil
 	prove(condition.Restart, "the settings", settings.prove)
 	prove(condition.Restart, "the machine", func(context.Context, condition.Effort) condition.Evidence { return p.proveRoom(&settings) })
-	prove(condition.Restore, "the backup", p.spareBackupProof())
+	prove(condition.Restore, "the backup", p.backups.SpareProof())
 	var running sync.WaitGroup
 	running.Go(func() {
 		for wait.Sleep(ctx, spareInterval) {
@@ -75,27 +74,6 @@ func (p *Process) askSpare(ctx context.Context, q condition.Question) *picture.N
 		return &picture.NoBackup{Place: place.Absolute().String()}
 	}
 	return new(picture.NoBackup)
-}
-
-func (p *Process) spareBackupProof() condition.Proof {
-	o := &p.given
-	place := backupPlaceOf(o, p.host)
-	if o.BackupContinuous == 0 && p.schedule == nil {
-		return condition.Always(condition.NotSetUp, "")
-	}
-	storage, err := place.openTarget()
-	if err != nil {
-		return condition.Always(condition.NotShown, "")
-	}
-	spare := audit.Spare{Settings: place.auditSettings(p.remedies, o.BackupIdentityFile, o.BackupRecipients), Place: storage, Continuous: o.BackupContinuous != 0}
-	spare.Keyless = len(o.BackupRecipients) == 0 && !o.BackupUnencrypted
-	disk := place.diskCheck(p.remedies)
-	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
-		if found := disk(ctx); len(found) > 0 && found[0].Name == condition.BackupUnmounted {
-			return condition.KeptUnless(found...)
-		}
-		return spare.Prove(ctx, effort)
-	}
 }
 
 // proveRoom tests what a spare does not use yet: its client port, and the disk for its data.

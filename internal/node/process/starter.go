@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
@@ -40,7 +41,7 @@ type starter struct {
 	waiting *waitReporter
 	// memberOptions is called when the options are first needed, because it may write certificates into the data directory.
 	memberOptions func() (cluster.Options, error)
-	restorer      *restorer // nil without a destination for backups
+	restorer      *backups.Restorer // nil without a destination for backups
 	// beginWaiting is called when the gate holds the server, so that probes are answered. Optional.
 	beginWaiting func(context.Context) error
 
@@ -424,7 +425,7 @@ func (s *starter) listBackup(ctx context.Context) error {
 	if err := s.enterState(ctx); err != nil {
 		return err
 	}
-	f.Backup = s.restorer.look(ctx)
+	f.Backup = s.restorer.Look(ctx)
 	switch {
 	case !f.HasPeerPort:
 	case f.RestoreIfEmpty && f.Backup.Found:
@@ -439,7 +440,7 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 	f := &s.facts
 	switch {
 	case step.Action == start.Restore:
-		err = s.restorer.restore(ctx, s.waiting)
+		err = s.restorer.Restore(ctx, s.waiting.report)
 	case step.Admission != nil:
 		s.logger.Info("the cluster runs, and expects this member: it gets its data from the leader, not from the backup")
 		err = s.restoreTarget().Clear(ctx)
@@ -452,7 +453,7 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 	}
 	f.MayBeEmpty = step.Action == start.Begin && step.Admission == nil
 	if f.MayBeEmpty && f.RestoreIfEmpty {
-		s.logger.Info("the destination holds no backup: nothing is restored", "place", s.restorer.place.String())
+		s.logger.Info("the destination holds no backup: nothing is restored", "place", s.opts.BackupDestination().String())
 	}
 	s.leaveState()
 	f.Admission = step.Admission

@@ -16,8 +16,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -32,8 +30,6 @@ type Site struct {
 	Members
 	// Flags are given to every server.
 	Flags []string
-	// Bucket is what a --backup-to with s3:// opens.
-	Bucket backup.Target
 	// Logs has the log of each server since its last start.
 	Logs []*testlog.Log
 
@@ -123,8 +119,7 @@ func (s *Site) StartWith(i int, more ...string) {
 	}, s.Flags, more)})
 	assert.OK(s.t, err)
 	s.Logs[i] = new(testlog.Log)
-	bucket := s.Bucket
-	host := process.Host{Logger: s.Logs[i].Logger(), OpenS3: func(destination.Destination) (backup.Target, error) { return bucket, nil }}
+	host := process.Host{Logger: s.Logs[i].Logger()}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {

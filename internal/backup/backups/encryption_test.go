@@ -1,4 +1,4 @@
-package process
+package backups
 
 import (
 	"context"
@@ -19,7 +19,7 @@ func (d unlistedDir) List(context.Context) ([]backup.Backup, error) { return nil
 
 func TestFirstBackupWaitsForTheListingOfTheOtherKind(t *testing.T) {
 	for failure, want := range map[error]error{syscall.EIO: syscall.EIO, context.Canceled: context.Canceled, syscall.EACCES: syscall.EACCES, fs.ErrNotExist: nil} {
-		if _, err := snapshotsEncrypted(t.Context(), unlistedDir{err: failure}); !errors.Is(err, want) {
+		if _, err := (&continuous{target: unlistedDir{err: failure}}).snapshotsEncrypted(t.Context()); !errors.Is(err, want) {
 			t.Errorf("after %q: got %v, want %v", failure, err, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package process
+package backups
 
 import (
 	"cmp"
@@ -8,37 +8,41 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It needs no key, and compares no clocks.
 
-// backupComparer has the flags for that comparison, and for the advice that follows from it.
-type backupComparer struct {
-	place          backupPlace
-	continuous     bool
-	storeID        string // --backup-store
-	restoreIfEmpty bool
-	identityFile   string
-	flags          cluster.Flags
+// comparer has the flags for that comparison, and for the advice that follows from it.
+type comparer struct {
+	flags  *config.Options
+	member cluster.Flags
 }
 
-// compare implements cluster.Options.CompareBackup.
-func (c backupComparer) compare(ctx context.Context, own cluster.DataExtent) *peerspb.Backup {
-	found, err := c.findNewer(ctx, own)
-	if err != nil {
-		return &peerspb.Backup{Unknown: "it cannot be read: " + err.Error()}
+// Comparer returns cluster.Options.CompareBackup for a member. It returns nil if the flags name no destination.
+func Comparer(flags *config.Options, member cluster.Flags) func(context.Context, cluster.DataExtent) *peerspb.Backup {
+	if !flags.BackupDestination().IsSet() {
+		return nil
 	}
-	return found
+	return func(ctx context.Context, own cluster.DataExtent) *peerspb.Backup {
+		found, err := comparer{flags, member}.findNewer(ctx, own)
+		if err != nil {
+			return &peerspb.Backup{Unknown: "it cannot be read: " + err.Error()}
+		}
+		return found
+	}
 }
 
 // findNewer compares a member's data with the continuous backup and the snapshots.
-func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (*peerspb.Backup, error) {
-	target, err := c.place.openTarget()
+func (c comparer) findNewer(ctx context.Context, own cluster.DataExtent) (*peerspb.Backup, error) {
+	place := c.flags.BackupDestination()
+	target, err := Open(c.flags)
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +50,7 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := c.place.listSnapshots(ctx, target)
+	snapshots, err := listSnapshots(ctx, place, target)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +60,7 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 	switch {
 	case b != nil:
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		plan = c.restore(c.place.FileFlags(b.Name()))
+		plan = c.restore(place.FileFlags(b.Name()))
 	case t != nil:
 		newest := t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
@@ -65,10 +69,11 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		}
 		lacked := lackedBy(s, t)
 		found.Newer += lacked
-		plan = c.restore(append(c.place.ReadFlags(), "--backup-store="+s.ID.String(), "--timeline="+t.ID.String()))
-		if c.restoreIfEmpty && !c.flags.Installation.Installed() && t == s.Timelines[0] && lacked == "" {
+		plan = c.restore(append(place.ReadFlags(), "--backup-store="+s.ID.String(), "--timeline="+t.ID.String()))
+		startRestoresIt := c.flags.RestoreIfEmpty && t == s.Timelines[0] && lacked == ""
+		if startRestoresIt && !c.member.Installation.Installed() {
 			// Such a restore needs all peers. The second way also works if a machine is lost.
-			anew := selfmanage.StartAnew(c.flags.Peers())
+			anew := selfmanage.StartAnew(c.member.Peers())
 			anew[0].Steps[len(anew[0].Steps)-1].Note = "Once all are running, they restore it"
 			plan = anew.Or(plan)
 		}
@@ -78,30 +83,30 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 }
 
 // restore returns the plan that continues from a backup. source has the flags that choose it.
-func (c backupComparer) restore(source []string) remedy.Plan {
-	site := c.flags.Site()
-	if c.identityFile != "" {
-		source = append(source, "--backup-identity-file="+c.identityFile)
+func (c comparer) restore(source []string) remedy.Plan {
+	site := c.member.Site()
+	if key := c.flags.BackupIdentityFile; key != "" {
+		source = append(source, "--backup-identity-file="+restore.Absolute(key))
 	}
 	if !site.Installed() {
 		source = append(source, "--data-dir="+site.DataDir)
 		if c.flags.WALDir != "" {
-			source = append(source, "--wal-dir="+absoluteIfSet(c.flags.WALDir))
+			source = append(source, "--wal-dir="+restore.Absolute(c.flags.WALDir))
 		}
 	}
-	return site.Restore(c.flags.Peers(), source)
+	return site.Restore(c.member.Peers(), source)
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
-func (c backupComparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.Store, error) {
+func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.Store, error) {
 	catalog, err := archive.List(ctx, target)
 	if err != nil {
 		return nil, err
 	}
-	if own.Store != 0 || !c.continuous || len(catalog.Stores) == 0 {
+	if own.Store != 0 || c.flags.BackupContinuous == 0 || len(catalog.Stores) == 0 {
 		return catalog.Store(archive.StoreID(own.Store)), nil
 	}
-	s, err := catalog.Choose(c.storeID)
+	s, err := catalog.Choose(c.flags.BackupStore)
 	if err != nil {
 		return nil, fmt.Errorf("this member does not know the ID of its store: %w", err)
 	}

@@ -1,4 +1,4 @@
-package process
+package backups
 
 import (
 	"cmp"
@@ -13,10 +13,13 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -31,11 +34,18 @@ type postponed struct{ error }
 
 func (e postponed) Unwrap() error { return e.error }
 
-// restorer looks into the backup's destination during one start, and restores it with --restore-if-empty.
-type restorer struct {
-	place backupPlace
+// IsPostponed reports whether Restorer.Restore has failed because of the destination. The server then waits, and tries again.
+func IsPostponed(err error) bool {
+	return errors.As(err, new(*archive.BadObjectError)) || errors.As(err, new(postponed)) || errors.Is(err, restore.ErrSource)
+}
+
+// A Restorer looks into the backup's destination during one start, and restores it with --restore-if-empty. It holds the secret keys
+// and a listing, so the caller should drop it after the start.
+type Restorer struct {
 	// into is where the data go. It has the server's flags.
-	into restore.Target
+	into     restore.Target
+	remedies *restore.Remedies
+	place    destination.Destination
 
 	backups    backup.Target // nil until the first listing
 	identities []age.Identity
@@ -45,26 +55,42 @@ type restorer struct {
 	watch   restore.Watch
 }
 
-// check refuses what would fail on the day of a loss, even if the server has data now. It does not touch the place.
-func (r *restorer) check() (err error) {
-	o := r.into.Flags
-	if !o.RestoreIfEmpty {
-		return nil
+// NewRestorer returns nil if the server has no destination to look into. It refuses flags that would fail on the day of a loss, even
+// if the server has data now. It does not access the destination.
+//
+// The Restorer keeps into.Flags, because the store's name and the cluster's token may be chosen later.
+func NewRestorer(into restore.Target, remedies *restore.Remedies) (*Restorer, error) {
+	o := into.Flags
+	switch {
+	case o.RestoreIfEmpty && o.InMemory():
+		return nil, errors.New("--restore-if-empty is not possible with a store in memory: use a data directory or Postgres")
+	case o.RestoreIfEmpty && o.Discovers():
+		return nil, errors.New("--restore-if-empty is not possible with discovery: name the members in --initial-cluster")
+	case o.InMemory() || !o.BackupDestination().IsSet():
+		return nil, nil
 	}
-	if _, err := r.place.Open(); err != nil {
-		return err
+	r := &Restorer{
+		into: into, remedies: remedies, place: o.BackupDestination(), logger: into.Logger,
+		watch: restore.Watch{Interval: o.BackupContinuous, Machine: o.Machine},
+	}
+	if !o.RestoreIfEmpty {
+		return r, nil
+	}
+	_, err := r.place.Open()
+	if err != nil {
+		return nil, err
 	}
 	if _, err := archive.ParseStoreID(o.BackupStore); err != nil && o.BackupStore != "" {
-		return fmt.Errorf("--backup-store: %w", err)
+		return nil, fmt.Errorf("--backup-store: %w", err)
 	}
 	if r.identities, err = agekeys.Identities(o.BackupIdentityFile); err != nil {
-		return err
+		return nil, err
 	}
-	return agekeys.CheckPair(r.identities, o.BackupRecipients)
+	return r, agekeys.CheckPair(r.identities, o.BackupRecipients)
 }
 
-// look carries out the listing of start.ListBackup.
-func (r *restorer) look(ctx context.Context) *start.Backup {
+// Look carries out the listing of start.ListBackup.
+func (r *Restorer) Look(ctx context.Context) *start.Backup {
 	store, err := r.listBackup(ctx)
 	b := &start.Backup{Found: store != nil, Unusable: err}
 	o := r.into.Flags
@@ -86,7 +112,7 @@ func (r *restorer) look(ctx context.Context) *start.Backup {
 }
 
 // listBackup lists the place. It returns nil and no error only if the place holds no backup of any kind.
-func (r *restorer) listBackup(ctx context.Context) (_ *archive.Store, err error) {
+func (r *Restorer) listBackup(ctx context.Context) (_ *archive.Store, err error) {
 	if r.backups == nil {
 		if r.backups, err = r.place.Open(); err != nil {
 			return nil, unreadableError{err}
@@ -106,7 +132,7 @@ func (r *restorer) listBackup(ctx context.Context) (_ *archive.Store, err error)
 	case len(catalog.Strays) > 0:
 		return nil, fmt.Errorf("%s holds objects that may be the rest of a backup, such as %q. %s", r.backups, catalog.Strays[0], source.StartEmpty)
 	}
-	scheduled, err := r.place.listSnapshots(ctx, r.backups)
+	scheduled, err := listSnapshots(ctx, r.place, r.backups)
 	switch {
 	case err != nil:
 		return nil, unreadableError{err}
@@ -142,7 +168,8 @@ func (e *onlySnapshotsError) Error() string {
 	return "the destination holds only scheduled snapshots; the newest is " + e.place + e.newest.Name()
 }
 
-func (r *restorer) restore(ctx context.Context, waiting *waitReporter) error {
+// Restore restores the backup that Look has found. It tells report of its progress.
+func (r *Restorer) Restore(ctx context.Context, report func(string)) error {
 	from, err := source.FromListing(r.catalog, source.Options{Store: r.into.Flags.BackupStore, Identities: source.Keys(r.identities)})
 	if err != nil {
 		return err
@@ -158,7 +185,7 @@ func (r *restorer) restore(ctx context.Context, waiting *waitReporter) error {
 		From: from, Seen: reached, Admit: refuseMoved,
 		Opened: func(s *source.State) {
 			r.logger.Warn("restoring the backup", "store", s.Store.String(), "timeline", s.Timeline, "moment", s.At.String())
-			waiting.report("restoring the backup")
+			report("restoring the backup")
 			for _, note := range s.Notes {
 				r.logger.Warn(note)
 			}
@@ -167,7 +194,7 @@ func (r *restorer) restore(ctx context.Context, waiting *waitReporter) error {
 			if time.Since(logged) >= restoreLogInterval {
 				logged = time.Now()
 				r.logger.Info(step, "keys", done, "of", total)
-				waiting.report(fmt.Sprintf("%s: %d of %d keys", step, done, total))
+				report(fmt.Sprintf("%s: %d of %d keys", step, done, total))
 			}
 		},
 		Confirm: func() error {
@@ -206,4 +233,70 @@ func refuseMoved(ix *mvcc.Index) error {
 			"If the source is lost for good, remove --standby-of, and restore the backup with keelson restore")
 	}
 	return nil
+}
+
+// Explain takes a reason why the start waits. It returns the condition that the reason amounts to, or "", and the operator's choices.
+func (r *Restorer) Explain(why error) (name condition.Name, _ remedy.Plan) {
+	switch {
+	case source.PassesOver(why), errors.As(why, new(*onlySnapshotsError)), errors.Is(why, start.ErrBackedUp):
+		name = condition.NewerBackup
+	case errors.Is(why, restore.ErrInUse):
+		name = condition.BackupInUse
+	case errors.Is(why, archive.ErrSeveralStores):
+		name = condition.SeveralStores
+	}
+	return name, r.waysOn(why, name)
+}
+
+// waysOn returns the plan for a reason, whose condition has this name. It returns nil if the reason needs none, or has its own advice.
+func (r *Restorer) waysOn(why error, name condition.Name) remedy.Plan {
+	o, remedies := r.into.Flags, r.remedies
+	const wantEmpty = "you want an empty store"
+	beginEmpty := append(remedies.Elsewhere(), remedies.AllowEmpty()...)
+
+	if newer, ok := errors.AsType[*source.NewerSnapshotError](why); ok {
+		return remedy.Do(restore.SnapshotStep(o, newer.Snapshot)).
+			OrIf("you do not need its writes", remedies.Accept("discard them", "--snapshot="+newer.Snapshot.Name())).
+			Losing("the writes that only that snapshot has")
+	}
+	if buried, ok := errors.AsType[*archive.BuriedError](why); ok {
+		t := buried.Buried[0]
+		return remedy.If("you do not need the buried writes", remedies.Accept("discard them", r.acceptFlags(t)...)).Losing("the buried writes").
+			OrIf("you need them", restore.TimelineStep(o, r.watch.Extent.Store, t.ID)).Losing("the writes that only the newest timeline has")
+	}
+	if only, ok := errors.AsType[*onlySnapshotsError](why); ok {
+		return remedy.Do(restore.SnapshotStep(o, only.newest)).OrIf(wantEmpty, beginEmpty...)
+	}
+	var plan remedy.Plan
+	switch {
+	case errors.As(why, new(unreadableError)):
+		return remedy.If(wantEmpty, beginEmpty...)
+	case name != "" && !o.RestoreIfEmpty:
+		return remedy.If("the earlier store is lost", remedies.Newest()...).OrIf(wantEmpty, beginEmpty...)
+	case name == condition.BackupInUse:
+		return remedy.If("this server is to have a store of its own", beginEmpty...).
+			OrIf("it is to replace the whole store", remedy.StopOther("every server of the store that writes to "+r.place.String()))
+	case name == condition.SeveralStores:
+		for _, store := range r.catalog.Stores {
+			plan = plan.OrIf(fmt.Sprintf("you want the store that reaches %s", store.Timelines[0].Reached), remedies.Change("backup-store", store.ID.String())...)
+		}
+	case name == condition.NewerBackup: // two histories contest the backup
+		id := r.watch.Extent.Store
+		for _, t := range r.catalog.Store(id).Timelines {
+			if t.Head() != nil || t.Trunk != nil {
+				plan = plan.OrIf(fmt.Sprintf("you want the timeline %s, which reaches %s", t.ID, t.Reached), restore.TimelineStep(o, id, t.ID)).
+					Losing("the writes that only the other timelines have")
+			}
+		}
+	}
+	return plan
+}
+
+// acceptFlags returns the flags that give up a timeline of the last listing. The command needs the key to find a branch that has no note.
+func (r *Restorer) acceptFlags(t *archive.Timeline) []string {
+	flags := []string{"--backup-store=" + r.watch.Extent.Store.String(), "--timeline=" + t.ID.String()}
+	if key := r.into.Flags.BackupIdentityFile; t.Trunk != nil && key != "" {
+		flags = append(flags, "--backup-identity-file="+restore.Absolute(key))
+	}
+	return flags
 }

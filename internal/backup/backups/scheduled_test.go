@@ -1,6 +1,7 @@
-package process
+package backups
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"math"
@@ -14,6 +15,14 @@ import (
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 )
+
+// sizes is a fake log that reports the bytes in use.
+type sizes struct {
+	store.Log
+	inUse int64
+}
+
+func (s *sizes) Size(context.Context) (int64, int64, error) { return s.inUse, s.inUse, nil }
 
 // estimated is a fake log that only estimates its data size, as Postgres does.
 type estimated struct{ *sizes }
@@ -41,13 +50,13 @@ func TestSnapshotSize(t *testing.T) {
 		t.Error(err)
 	}
 	for inUse, want := range map[int64][2]int64{math.MaxInt64: {size, 2 * size}, size / 3: {size / 3, size / 3}} {
-		got, err := (&scheduledBackups{store: &store.Store{Data: data}, log: &sizes{inUse: inUse}}).snapshotSize(t.Context())
+		got, err := (&scheduled{store: &store.Store{Data: data}, log: &sizes{inUse: inUse}}).snapshotSize(t.Context())
 		if err != nil || got < want[0] || got > want[1] {
 			t.Errorf("with %d in use: %d, %v; the snapshot takes %d", inUse, got, err, size)
 		}
 	}
 	// snapshotSize must ignore a size that the log only estimates. A database that has lost its statistics reports almost no bytes.
-	if got, err := (&scheduledBackups{store: &store.Store{Data: data}, log: estimated{&sizes{inUse: 8192}}}).snapshotSize(t.Context()); err != nil || got < size || got > 2*size {
+	if got, err := (&scheduled{store: &store.Store{Data: data}, log: estimated{&sizes{inUse: 8192}}}).snapshotSize(t.Context()); err != nil || got < size || got > 2*size {
 		t.Errorf("with an estimated size: got %d, %v; the snapshot takes %d", got, err, size)
 	}
 }

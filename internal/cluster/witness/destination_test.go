@@ -1,4 +1,4 @@
-package process
+package witness_test
 
 import (
 	"errors"
@@ -11,8 +11,9 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/destination"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/test/kit/bubble"
+	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 )
 
@@ -27,17 +28,17 @@ func TestWitnessBesideBackups(t *testing.T) {
 		l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: simbucket.New("backups")}
 		go server.Serve(l)
 		defer server.Close()
-		host := Host{OpenS3: func(d destination.Destination) (backup.Target, error) {
-			return backup.OpenS3(backup.S3Options{
-				Bucket: d.S3Options().Bucket, Prefix: d.Prefix(), Machine: d.Access().Machine,
-				Endpoint: "http://" + l.Addr().String(), Credentials: backup.StaticKeys("id", "secret", ""),
-			})
-		}}
+		client, err := backup.OpenS3(backup.S3Options{
+			Bucket: "backups", Prefix: "p", Machine: bubble.Machine(t),
+			Endpoint: "http://" + l.Addr().String(), Credentials: backup.StaticKeys("id", "secret", ""),
+		})
+		check(err)
 		const name = "witness-v1/0000000000000001/pact/1"
-		for _, where := range []string{t.TempDir(), "s3://backups/p"} {
-			ctx, o := t.Context(), &config.Options{Witness: where, Machine: bubble.Machine(t)}
-			o.BackupTo = where
-			place, err := witnessOf(o, host)
+		for _, where := range []string{t.TempDir(), nt.Bucket(t, client)} {
+			ctx := t.Context()
+			d, err := destination.Parse(where)
+			check(err)
+			place, err := witness.Open(d)
 			check(err)
 			if _, err := place.Read(ctx, name); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("%s: a missing record: %v", where, err)
@@ -47,12 +48,12 @@ func TestWitnessBesideBackups(t *testing.T) {
 				t.Errorf("%s: the second creation: %v", where, err)
 			}
 
-			target, err := backupPlaceOf(o, host).openTarget()
+			target, err := d.OpenTarget()
 			check(err)
 			check(target.Sweep(ctx, 1))
 			snapshots, err := target.List(ctx)
 			check(err)
-			listed, err := archive.List(ctx, target.(archive.Objects))
+			listed, err := archive.List(ctx, target)
 			check(err)
 			if len(snapshots)+len(listed.Stores)+len(listed.Strays) > 0 {
 				t.Errorf("%s seems to have backups: %v, %+v", where, snapshots, listed)
@@ -66,10 +67,10 @@ func TestWitnessBesideBackups(t *testing.T) {
 
 func TestWitnessWithoutS3Client(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "unmounted", "w")
-	if place, err := witnessOf(&config.Options{Witness: missing, BackupTo: "s3://other"}, Host{}); err != nil || place.String() != missing {
+	if place, err := witness.Open(destination.Dir(missing)); err != nil || place.String() != missing {
 		t.Errorf("a directory: got %v, %v", place, err)
 	}
-	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupTo: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "embed/s3") {
+	if _, err := witness.Open(destination.S3("bucket", "")); err == nil || !strings.Contains(err.Error(), "embed/s3") {
 		t.Errorf("a bucket: got %v", err)
 	}
 }

@@ -1,0 +1,33 @@
+package nodetest
+
+import (
+	"crypto/rand"
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/destination"
+)
+
+// buckets has the client for each name that Bucket has made up.
+var buckets sync.Map
+
+func init() {
+	destination.Register("test", destination.Scheme{Open: func(d destination.Destination) (backup.Target, error) {
+		name, _ := d.Bucket()
+		client, ok := buckets.Load(name)
+		if !ok {
+			return nil, fmt.Errorf("no test has the bucket %s", d)
+		}
+		return client.(backup.Target), nil
+	}})
+}
+
+// Bucket returns a URL for --backup-to or --witness. The servers of this process reach it through the client, until the test ends.
+func Bucket(t testing.TB, client backup.Target) string {
+	name := rand.Text()
+	buckets.Store(name, client)
+	t.Cleanup(func() { buckets.Delete(name) })
+	return "test://" + name
+}
