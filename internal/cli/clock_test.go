@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -164,7 +164,7 @@ func TestBoardNamesItsNewestSnapshot(t *testing.T) {
 
 func TestBoardReportsACertificateOfTheFuture(t *testing.T) {
 	cert := &x509.Certificate{NotBefore: time.Now().AddDate(50, 0, 0), NotAfter: time.Now().AddDate(51, 0, 0)}
-	if got := process.DescribeExpiry(cert); !strings.Contains(got, "clock") {
+	if got := selfcheck.DescribeExpiry(cert); !strings.Contains(got, "clock") {
 		t.Errorf("got %q, want a hint at the clock", got)
 	}
 }

@@ -39,8 +39,6 @@ type Options struct {
 	Listen func() ([]*listen.Listener, error)
 	// Dialing has the settings for connections to the other members.
 	Dialing peer.Dialing
-	// Loaded is called when the store is loaded, and before Raft starts. It carries out the last steps of package start.
-	Loaded func(context.Context, *Cluster) error
 
 	// Witness is --witness. It turns on the rules of drivers/raft/PAIR.md, and needs --peers.
 	Witness witness.Backend
@@ -70,12 +68,11 @@ type Cluster struct {
 	strangers chan uint64
 
 	clientURLs func() []string
-	whenLoaded func(context.Context, *Cluster) error
 	small      bool
 	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
 	founders *mvcc.Bootstrap
 
-	// Start sets these parts of the store.
+	// Bind sets these parts of the store.
 	lessor      *lessor.Lessor
 	tracer      store.Tracer // nil without tracing
 	leadersPart func(method string) store.LeadersPart
@@ -102,10 +99,10 @@ type Cluster struct {
 func raftOptions(o Flags, path, dir string, logger *slog.Logger) raft.Options {
 	return raft.Options{
 		Database: sqlite.Options{Path: path, Logger: logger}, Dir: dir, Logger: logger, Machine: o.Machine,
-		HeartbeatInterval: o.HeartbeatInterval,
-		ElectionTimeout:   o.ElectionTimeout,
+		HeartbeatInterval: o.Heartbeat(),
+		ElectionTimeout:   o.Election(),
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
-		Timeout: o.RequestTimeout, NoDirectIO: o.NoDirectIO, SaveRarely: o.Relaxed,
+		Timeout: o.RequestTimeout(), NoDirectIO: o.NoDirectIO, SaveRarely: o.Relaxed(),
 	}
 }
 
@@ -141,7 +138,7 @@ func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents
 	c := &Cluster{
 		replica: r, links: newLinks(r), port: peerPort{listen: o.Listen, needed: make(chan struct{})},
 		rivalry: &rivalry{list: o.Conditions}, reports: &removalReports{heard: map[uint64]bool{}},
-		clientURLs: o.ClientURLs, whenLoaded: o.Loaded, small: o.Small, configuring: make(lock, 1), gone: make(chan struct{}),
+		clientURLs: o.ClientURLs, small: o.Small, configuring: make(lock, 1), gone: make(chan struct{}),
 	}
 	c.noLeader.Store(new(make(chan struct{})))
 	c.corrupted.Store(new(make(chan struct{})))
@@ -212,8 +209,8 @@ func (c *Cluster) Describe() *start.Store {
 	return &start.Store{Index: c.store.Index(), Cluster: id.Cluster, Member: id.Member, HasRaftLog: hasRaftLog, HadRaftLog: c.log.HadRaftLog()}
 }
 
-// Start implements store.Lifecycle. It starts Raft.
-func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
+// Bind implements store.Lifecycle. Between Bind and Start, the last steps of package start may call Describe, Adopt and Force.
+func (c *Cluster) Bind(s *store.Store) {
 	c.store = s.Data
 	c.guard = s.Guard
 	c.leadersPart = s.LeadersPart
@@ -226,9 +223,11 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	} else if c.log.EndUncertain() {
 		c.logger.Warn("writes after this revision may be missing here. A crash alone loses no acknowledged write, but a failing disk can", "last-certain-revision", ix.Rev)
 	}
-	if err := c.whenLoaded(ctx, c); err != nil {
-		return err
-	}
+}
+
+// Start implements store.Lifecycle. It starts Raft.
+func (c *Cluster) Start(ctx context.Context) error {
+	ix := c.store.Index()
 	if c.manager != nil {
 		c.manager.loaded(ix)
 	}

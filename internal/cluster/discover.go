@@ -10,7 +10,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cluster/discovery"
 	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/server/config"
 )
 
 // Discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead. It needs that
@@ -33,9 +32,7 @@ func (o *Options) Discover(ctx context.Context, dir *datadir.Contents) error {
 	case data:
 		return nil
 	}
-	list, err := discovery.Find(ctx, discovery.Options{
-		Source: opts.Discovery, Name: opts.Name, PeerURLs: opts.AdvertisePeerURLs, Joins: opts.ClusterState == config.ClusterStateExisting,
-	}, o.Logger)
+	list, err := discovery.Find(ctx, &opts.Founding, o.Logger)
 	if err != nil {
 		return err
 	}
@@ -43,8 +40,8 @@ func (o *Options) Discover(ctx context.Context, dir *datadir.Contents) error {
 		return fmt.Errorf("write the discovered cluster: %w", err)
 	}
 	opts.InitialCluster = list
-	if opts.Discovery.Domain != "" && !opts.HasPeerCA {
-		o.requireName(opts.Discovery.Domain)
+	if opts.DNSCluster != "" && !opts.HasPeerCA {
+		o.requireName(opts.DNSCluster)
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ func (c *Cluster) compareMembers(ctx context.Context) error {
 	logs := time.Tick(logCheck)
 	databases := time.Tick(o.CorruptCheckTime) // nil unless the interval is positive
 	var compactions <-chan time.Time
-	if o.CompactHashCheck {
+	if o.Gates.Enabled("CompactHashCheck") {
 		compactions = time.Tick(o.CompactHashCheckTime)
 	}
 	var checked int64 // the compact revision at the last complete comparison of the databases
@@ -103,7 +103,7 @@ func (c *Cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 		r.Positions = append(r.Positions, h.Position)
 		hashes[h.Position] = map[uint64]uint64{c.Self().Member: h.Sum}
 	}
-	asking, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout)
+	asking, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout())
 	defer cancel()
 	var mu sync.Mutex
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
@@ -213,7 +213,7 @@ func formatAnswers[A any](answers map[uint64]A) map[string]string {
 // initialCheck compares an existing database with those of the other members before Raft starts, as etcd does.
 // The check skips members that are unreachable, lag, or have another compact revision.
 func (c *Cluster) initialCheck(ctx context.Context) error {
-	if !c.flags.InitialCorruptCheck || len(c.store.Index().Members()) == 0 {
+	if !c.flags.Gates.Enabled("InitialCorruptCheck") || len(c.store.Index().Members()) == 0 {
 		return nil
 	}
 	self := fmt.Sprintf("%x", c.Self().Member)

@@ -2,32 +2,27 @@ package cluster
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/cluster/discovery"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // Flags has the flags that a member reads. config.Options explains each field that has no comment here.
 type Flags struct {
 	Machine machine.Machine
 	datadir.Dirs
-	Founding
-	RaftTuning
-	CorruptionChecks
+	config.Founding
+	settings.Store
+	Gates config.Gates
 
-	ForceNewCluster     bool
-	ForceNewClusterBump uint64
 	// HasPeerCA is set with --peer-trusted-ca-file.
 	HasPeerCA bool
 	// HasPeerPort is start.Settings.HasPeerPort.
@@ -43,69 +38,22 @@ type Flags struct {
 	Installation selfmanage.Installation
 }
 
-// Founding says who this member is, and with which others it begins.
-type Founding struct {
-	Name                string
-	AdvertisePeerURLs   config.URLs
-	InitialCluster      string
-	InitialClusterToken string
-	ClusterState        string
-	Discovery           discovery.Source
-}
-
-// RaftTuning has the times and sizes of the Raft log.
-type RaftTuning struct {
-	HeartbeatInterval, ElectionTimeout, RequestTimeout time.Duration
-	SnapshotCount, SnapshotCatchUpEntries              uint64
-	PreVote, NoDirectIO, Relaxed                       bool
-}
-
-// CorruptionChecks says when the members compare their databases.
-type CorruptionChecks struct {
-	CorruptCheckTime, CompactHashCheckTime time.Duration
-	// These fields are the feature gates of the same names.
-	InitialCorruptCheck, CompactHashCheck bool
-}
-
 // FlagsOf picks a member's flags from those of the server.
 func FlagsOf(o *config.Options) Flags {
 	peers, _ := selfmanage.ParsePeers(o.Peers) // none without the flag
 	others, _ := o.Others()                    // the caller has checked them
 	hasOwnURL := len(o.ListenPeerURLs) > 0 && o.AdvertisePeerURLs.String() != config.Default().AdvertisePeerURLs.String()
 	return Flags{
-		Machine: o.Machine,
-		Dirs:    datastore.Dirs(o),
-		Founding: Founding{
-			Name:                o.Name,
-			AdvertisePeerURLs:   o.AdvertisePeerURLs,
-			InitialCluster:      o.InitialCluster,
-			InitialClusterToken: o.InitialClusterToken,
-			ClusterState:        o.ClusterState,
-			Discovery:           discovery.Source{Service: o.Discovery, Domain: o.DNSCluster, SRVName: o.DNSClusterServiceName},
-		},
-		RaftTuning: RaftTuning{
-			HeartbeatInterval:      time.Duration(o.HeartbeatInterval) * time.Millisecond,
-			ElectionTimeout:        time.Duration(o.ElectionTimeout) * time.Millisecond,
-			RequestTimeout:         o.RequestTimeout(),
-			SnapshotCount:          o.SnapshotCount,
-			SnapshotCatchUpEntries: o.SnapshotCatchUpEntries,
-			PreVote:                o.PreVote,
-			Relaxed:                o.Relaxed(),
-			NoDirectIO:             o.NoDirectIO,
-		},
-		CorruptionChecks: CorruptionChecks{
-			CorruptCheckTime:     o.CorruptCheckTime,
-			CompactHashCheckTime: o.CompactHashCheckTime,
-			InitialCorruptCheck:  o.FeatureGates.Enabled("InitialCorruptCheck"),
-			CompactHashCheck:     o.FeatureGates.Enabled("CompactHashCheck"),
-		},
-		ForceNewCluster:     o.ForceNewCluster,
-		ForceNewClusterBump: o.ForceNewClusterBump,
-		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
-		HasPeerPort:         o.Datastore == "" && o.Peers == "" && (len(others) > 0 || hasOwnURL),
-		peers:               peers,
-		hasWitness:          o.Witness != "",
-		InitialSize:         o.InitialSize,
+		Machine:     o.Machine,
+		Dirs:        datastore.Dirs(o),
+		Founding:    o.Founding,
+		Store:       o.Store,
+		Gates:       o.FeatureGates,
+		HasPeerCA:   o.PeerTLS.TrustedCAFile != "",
+		HasPeerPort: o.Datastore == "" && o.Peers == "" && (len(others) > 0 || hasOwnURL),
+		peers:       peers,
+		hasWitness:  o.Witness != "",
+		InitialSize: o.InitialSize,
 	}
 }
 
@@ -148,7 +96,7 @@ func (f *Flags) otherURLs() (urls []string) {
 			urls = append(urls, p.URL)
 		}
 	}
-	founders, _ := f.asConfig().Founders() // the caller has checked them
+	founders, _ := f.Founders() // the caller has checked them
 	for name, theirs := range founders {
 		if name != f.Name {
 			urls = append(urls, theirs.Strings()...)
@@ -159,12 +107,12 @@ func (f *Flags) otherURLs() (urls []string) {
 
 // Settings returns the flags that decide a start.
 func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
-	others, _ := f.asConfig().Others() // the caller has checked them
+	others, _ := f.Others() // the caller has checked them
 	peers := f.Peers()
 	s := start.Settings{
 		Name: f.Name, DataDir: f.DataDir, Site: f.Site(), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
 		Peers: peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", peers, f.initialSize(), restoreIfEmpty),
-		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
+		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.Discovers() && f.InitialCluster == "",
 		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty, HasPeerPort: f.HasPeerPort,
 	}
 	if f.Roll != nil {
@@ -180,22 +128,4 @@ func (f *Flags) Site() selfmanage.Site {
 		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.Roll != nil,
 		InKubernetes: f.Peers().InKubernetes(), Namespace: f.Peers().Namespace(),
 	}
-}
-
-// The rules for founders are in the packages datastore and config, which the commands use too.
-// The methods below pass the flags on in the form that those packages take.
-
-func (f *Founding) asConfig() *config.Options {
-	return &config.Options{
-		Name: f.Name, AdvertisePeerURLs: f.AdvertisePeerURLs,
-		InitialCluster: f.InitialCluster, InitialClusterToken: f.InitialClusterToken, ClusterState: f.ClusterState,
-		Discovery: f.Discovery.Service, DNSCluster: f.Discovery.Domain,
-	}
-}
-
-func (f *Founding) verify(ctx context.Context) error { return f.asConfig().VerifyBootstrap(ctx) }
-func (f *Founding) hasDefaultClusterID() bool        { return f.asConfig().HasDefaultClusterID() }
-
-func (f *Founding) founders() (founders *mvcc.Bootstrap, self uint64, err error) {
-	return datastore.Founding(f.asConfig())
 }

@@ -15,7 +15,7 @@ func TestClusterIDOfSingleServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := founder(t.Context(), FlagsOf(&opts).Founding)
+		m, err := founder(t.Context(), new(FlagsOf(&opts)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/membership"
@@ -30,7 +31,7 @@ func (c *Cluster) bootstrap(ctx context.Context, o raft.Options, step start.Step
 		return c.found(o)
 	case step.Action == start.Found:
 		return c.foundAlone(ctx, o)
-	case step.AsFounder && c.flags.verify(ctx) == nil:
+	case step.AsFounder && c.flags.VerifyBootstrap(ctx, c.flags.Machine) == nil:
 		_, _ = c.loadFounders() // a member with a Raft log can also learn them from the others
 	}
 	return nil
@@ -51,7 +52,7 @@ func (c *Cluster) join(o raft.Options, a *peerspb.Admission) error {
 // foundAlone makes this server the only member of a new cluster. assumeLeadership later records the member in the log.
 // Unlike Cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
-	id, err := founder(ctx, c.flags.Founding)
+	id, err := founder(ctx, &c.flags)
 	if err != nil {
 		return err
 	}
@@ -61,8 +62,8 @@ func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 // founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
 // With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
 // The random ID is stored in the log, and members that are added later use it too. restore.Dir follows the same rule.
-func founder(ctx context.Context, o Founding) (raft.Identity, error) {
-	if err := o.verify(ctx); err != nil {
+func founder(ctx context.Context, o *Flags) (raft.Identity, error) {
+	if err := o.VerifyBootstrap(ctx, o.Machine); err != nil {
 		return raft.Identity{}, err
 	}
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
@@ -70,7 +71,7 @@ func founder(ctx context.Context, o Founding) (raft.Identity, error) {
 		return raft.Identity{}, err
 	}
 	id := raft.Identity{Cluster: uint64(cluster), Member: uint64(founders[0].ID)}
-	if o.hasDefaultClusterID() {
+	if o.HasDefaultClusterID() {
 		id.Cluster = rand.Uint64()
 	}
 	return id, nil
@@ -82,7 +83,7 @@ func (c *Cluster) Adopt(ctx context.Context) (err error) {
 	var id raft.Identity
 	if m := c.store.Index().Member(); m != nil {
 		id = raft.Identity{Cluster: m.ClusterID, Member: m.ID}
-	} else if id, err = founder(ctx, c.flags.Founding); err != nil {
+	} else if id, err = founder(ctx, &c.flags); err != nil {
 		return err
 	}
 	if c.flags.WALDir != "" {
@@ -98,7 +99,7 @@ func (c *Cluster) warnUnusedWALDir() {
 
 // loadFounders takes the initial members from the flags, and returns this server's ID among them.
 func (c *Cluster) loadFounders() (self uint64, err error) {
-	if c.founders, self, err = c.flags.founders(); err == nil {
+	if c.founders, self, err = datastore.Founding(&c.flags.Founding); err == nil {
 		c.seed(c.founders.Members)
 	}
 	return self, err

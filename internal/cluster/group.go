@@ -158,6 +158,9 @@ func (c *Cluster) Resize(ctx context.Context, members int) (selfmanage.Size, err
 	return c.manager.resize(ctx, members)
 }
 
+// ListedPeers returns the servers of --peers, or of the list of machines. They include the spares.
+func (c *Cluster) ListedPeers() selfmanage.Peers { return c.flags.Peers() }
+
 func (c *Cluster) WantedMembers() int {
 	if c.manager == nil {
 		return 0

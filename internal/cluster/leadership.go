@@ -157,7 +157,7 @@ func (c *Cluster) singleFounder() *mvcc.Bootstrap {
 // abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
 // leader change. The delay lets the former leader learn and report the outcome of these requests.
 func (c *Cluster) abandonOldLeaders(ctx context.Context) error {
-	grace := c.flags.ElectionTimeout
+	grace := c.flags.Election()
 	var last uint64
 	for {
 		leader, _, _, moved := c.log.Leader()
@@ -185,7 +185,7 @@ const leaderlessElections = 3
 
 // detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd uses the same delay.
 func (c *Cluster) detectNoLeader(ctx context.Context) error {
-	timeout := leaderlessElections * c.flags.ElectionTimeout
+	timeout := leaderlessElections * c.flags.Election()
 	for {
 		leader, leading, moved := c.leader()
 		if leader == 0 && !leading {

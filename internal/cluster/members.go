@@ -41,7 +41,7 @@ func (c *Cluster) Removing() bool {
 
 // Progress implements etcdv3.Members.
 func (c *Cluster) Progress(id uint64) (etcdv3.Progress, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
 	defer cancel()
 	s, err := c.log.Status(ctx)
 	switch p, known := s.Progress[id]; {
@@ -95,10 +95,10 @@ var errOnlyCopy = status.Error(codes.FailedPrecondition, "keelson: this member h
 // AwaitMembersInEffect waits until Raft's configuration matches the members in the log. Until then Raft may need the vote of a removed
 // member. So nobody must learn earlier that the member can be switched off.
 func (c *Cluster) AwaitMembersInEffect(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout())
 	defer cancel()
 	for !c.membersInEffect() {
-		if !wait.Sleep(ctx, c.flags.HeartbeatInterval/10) {
+		if !wait.Sleep(ctx, c.flags.Heartbeat()/10) {
 			return drivers.ErrNoQuorum
 		}
 	}

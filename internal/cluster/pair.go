@@ -285,7 +285,7 @@ func (p *pair) awaitCounted(ctx context.Context) bool {
 				return true
 			}
 		}
-		if !wait.Sleep(ctx, p.flags.HeartbeatInterval/2) {
+		if !wait.Sleep(ctx, p.flags.Heartbeat()/2) {
 			return false
 		}
 	}

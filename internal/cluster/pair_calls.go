@@ -74,7 +74,7 @@ func (p *pair) handOver(ctx context.Context) {
 		if partner == 0 || isAway {
 			return
 		}
-		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
+		asking, cancel := context.WithTimeout(ctx, p.flags.Election())
 		other, err := p.look(asking, partner)
 		cancel()
 		switch {
@@ -88,7 +88,7 @@ func (p *pair) handOver(ctx context.Context) {
 			p.member.resign(ctx)
 			_, err = callPartner(p, partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Leave(ctx, new(peerspb.LookRequest)) })
 		}
-		if !wait.Sleep(ctx, p.flags.HeartbeatInterval/10) {
+		if !wait.Sleep(ctx, p.flags.Heartbeat()/10) {
 			p.logger.Warn("the partner has not taken over before this member's stop", "error", cmp.Or(err, ctx.Err()))
 			return
 		}
@@ -144,7 +144,7 @@ func (x pairService) Leave(ctx context.Context, _ *peerspb.LookRequest) (*peersp
 	}
 	// The lock keeps configure from seeing the change between its look at the voters and its own change.
 	err := p.member.whileConfiguring(ctx, func() error {
-		ctx, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout/2)
+		ctx, cancel := context.WithTimeout(ctx, p.flags.Election()/2)
 		defer cancel()
 		if _, err := p.store.Linearizable(ctx); err != nil { // a new leader drops changes until it has committed an entry
 			return err

@@ -47,7 +47,7 @@ func (c *Cluster) removedBy(id uint64) {
 // checkRemovalReport logs an error if the given member belongs to a second cluster. In an ordinary removal, a follower's report may
 // merely arrive before the leader's. A linearizable read tells the cases apart: it sees every removal that this cluster has committed.
 func (c *Cluster) checkRemovalReport(id uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
 	defer cancel()
 	outcome := checked
 	disproved := false

@@ -64,7 +64,7 @@ const minLeaderTimeout = 3 * time.Second
 // leaderTimeout returns how long a member waits for a leader: three election timeouts, as in etcd. The result is at least 3 seconds.
 // That leaves time for a removed member to receive several reports of its removal.
 func (r *replica) leaderTimeout() time.Duration {
-	return max(leaderlessElections*r.flags.ElectionTimeout, minLeaderTimeout)
+	return max(leaderlessElections*r.flags.Election(), minLeaderTimeout)
 }
 
 // absent is datastore.Absent for a member that may be of a pair.

@@ -31,7 +31,7 @@ func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	founders, self, err := datastore.Founding(&opts)
+	founders, self, err := datastore.Founding(&opts.Founding)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +228,7 @@ func (m members) identity(t *testing.T, i int) raft.Identity {
 	if err != nil {
 		t.Fatal(err)
 	}
-	founders, self, err := datastore.Founding(&opts)
+	founders, self, err := datastore.Founding(&opts.Founding)
 	if err != nil {
 		t.Fatal(err)
 	}

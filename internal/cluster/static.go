@@ -33,7 +33,7 @@ func (s *static) believeRemoval(by uint64, delay time.Duration) {
 
 // fetchMembers asks the other servers in --initial-cluster.
 func (s *static) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
-	urls, err := s.flags.asConfig().Founders()
+	urls, err := s.flags.Founders()
 	if err != nil {
 		return nil, err
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/listen"
@@ -176,10 +177,10 @@ func AskPeers(ctx context.Context, o Options, own *peerspb.State, end *peerspb.E
 
 // Founders checks --initial-cluster, and returns it without answers.
 func Founders(ctx context.Context, f Flags) (*start.Founders, error) {
-	if err := f.verify(ctx); err != nil {
+	if err := f.VerifyBootstrap(ctx, f.Machine); err != nil {
 		return nil, err
 	}
-	initial, self, err := f.founders()
+	initial, self, err := datastore.Founding(&f.Founding)
 	if err != nil {
 		return nil, err
 	}

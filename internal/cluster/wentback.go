@@ -37,7 +37,7 @@ func (c *Cluster) RaiseTerm(term uint64) {
 // leaveLowTerm is called on the leader. It reports whether an election has begun.
 func (c *Cluster) leaveLowTerm(ctx context.Context, term uint64) bool {
 	lowest := c.lowestTerm.Load()
-	if term >= lowest || c.flags.Relaxed || !c.forceDone() {
+	if term >= lowest || c.flags.Relaxed() || !c.forceDone() {
 		return false
 	}
 	c.logger.Info("raising the Raft term above all that clients may have seen", "from", term, "above", lowest)

@@ -114,7 +114,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		s.Revision = ix.Rev
 		s.Promises = t.hosted.Conditions().Latest()
 		s.Keys = ix.Keys()
-		s.Quota = max(store.Limits.QuotaBytes, 0)
+		s.Quota = max(store.Settings.QuotaBackendBytes, 0)
 		s.Requests = traffic.Requests
 		s.Writes = traffic.Writes
 		s.ClientBytes = store.ClientBytes()

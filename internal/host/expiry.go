@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -32,7 +32,7 @@ func (x expiry) conditions(store string) []condition.Condition {
 		if cert == nil {
 			return
 		}
-		if text := process.DescribeExpiry(cert); text != "" {
+		if text := selfcheck.DescribeExpiry(cert); text != "" {
 			texts = append(texts, what+" "+text)
 			flags = append(flags, replace...)
 		}

@@ -91,7 +91,7 @@ func TestRefusesWhatEtcdRefuses(t *testing.T) {
 		t.Run(a.args, func(t *testing.T) {
 			o, _, err := Load(Input{Args: strings.Fields(a.args)})
 			if err == nil {
-				err = o.VerifyBootstrap(context.Background())
+				err = o.VerifyBootstrap(context.Background(), o.Machine)
 			}
 			// Keelson may add the expected form to etcd's text.
 			if err == nil || err.Error() != a.says && !strings.HasPrefix(err.Error(), a.says+": --") {

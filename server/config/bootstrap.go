@@ -8,11 +8,33 @@ import (
 	"slices"
 	"sort"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
+
+// Founding says who this member is, and with which others it begins.
+type Founding struct {
+	// Name is this member's name, the key of its entry in InitialCluster.
+	Name string `json:"name"`
+	// AdvertisePeerURLs identify this member to the others. The member ID derives from them.
+	AdvertisePeerURLs URLs `json:"initial-advertise-peer-urls"`
+	// InitialCluster is the membership to begin with, as name=url[,name=url...].
+	InitialCluster string `json:"initial-cluster"`
+	// ClusterState is ClusterStateNew to create a cluster, or ClusterStateExisting to join one.
+	ClusterState string `json:"initial-cluster-state"`
+	// InitialClusterToken distinguishes clusters that have the same members. The member IDs and the cluster ID derive from this token.
+	InitialClusterToken string `json:"initial-cluster-token"`
+	// DNSCluster is the domain whose SRV records list the initial cluster.
+	// DNSClusterServiceName is appended to the service name in those records.
+	DNSCluster            string `json:"discovery-srv"`
+	DNSClusterServiceName string `json:"discovery-srv-name"`
+	// Discovery configures the discovery service: a separate etcd cluster through which the initial members find each other.
+	Discovery Discovery `json:"discovery-config"`
+}
 
 // VerifyBootstrap checks that the initial cluster lists this member with its advertised peer URLs.
 // It resolves host names if necessary. Call it only for a member without data, because a stored member list overrides the flags.
-func (o *Options) VerifyBootstrap(ctx context.Context) error {
+func (o *Founding) VerifyBootstrap(ctx context.Context, m machine.Machine) error {
 	c, err := o.initial()
 	if err != nil {
 		return fmt.Errorf("error setting up initial cluster: %w", err)
@@ -21,7 +43,7 @@ func (o *Options) VerifyBootstrap(ctx context.Context) error {
 		return fmt.Errorf("couldn't find local name %q in the initial cluster configuration", o.Name)
 	}
 	if o.ClusterState == ClusterStateNew {
-		if err := o.advertiseMatches(ctx, c[o.Name]); err != nil {
+		if err := o.advertiseMatches(ctx, m, c[o.Name]); err != nil {
 			return err
 		}
 	}
@@ -32,7 +54,7 @@ func (o *Options) VerifyBootstrap(ctx context.Context) error {
 }
 
 // initial returns the initial cluster. Until discovery has found the other members, the result holds only this member, as in etcd.
-func (o *Options) initial() (cluster, error) {
+func (o *Founding) initial() (cluster, error) {
 	if o.Discovers() && o.InitialCluster == "" {
 		return cluster{o.Name: o.AdvertisePeerURLs}, nil
 	}
@@ -40,14 +62,14 @@ func (o *Options) initial() (cluster, error) {
 }
 
 // Others returns the sorted names of the other members of the initial cluster.
-func (o *Options) Others() ([]string, error) {
+func (o *Founding) Others() ([]string, error) {
 	c, err := o.Founders()
 	delete(c, o.Name)
 	return slices.Sorted(maps.Keys(c)), err
 }
 
 // Founders returns the initial cluster: the peer URLs by member name.
-func (o *Options) Founders() (map[string]URLs, error) {
+func (o *Founding) Founders() (map[string]URLs, error) {
 	c, err := o.initial()
 	if err != nil {
 		return nil, fmt.Errorf("error setting up initial cluster: %w", err)
@@ -56,10 +78,10 @@ func (o *Options) Founders() (map[string]URLs, error) {
 }
 
 // advertiseMatches returns an error unless the advertised peer URLs match this member's URLs in the initial cluster.
-func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
+func (o *Founding) advertiseMatches(ctx context.Context, m machine.Machine, initial URLs) error {
 	advertised := o.AdvertisePeerURLs.Strings()
 	sort.Strings(advertised)
-	why := o.sameURLs(ctx, o.AdvertisePeerURLs, initial)
+	why := sameURLs(ctx, m, o.AdvertisePeerURLs, initial)
 	if why == nil {
 		return nil
 	}
@@ -75,18 +97,18 @@ func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 }
 
 // sameURLs returns an error unless both lists resolve to the same addresses.
-func (o *Options) sameURLs(ctx context.Context, a, b URLs) error {
+func sameURLs(ctx context.Context, m machine.Machine, a, b URLs) error {
 	if len(a) != len(b) {
 		return fmt.Errorf("len(%q) != len(%q)", a.Strings(), b.Strings())
 	}
 	if differing(a, b) < 0 {
 		return nil
 	}
-	a, err := o.resolved(ctx, a)
+	a, err := resolved(ctx, m, a)
 	if err != nil {
 		return err
 	}
-	if b, err = o.resolved(ctx, b); err != nil {
+	if b, err = resolved(ctx, m, b); err != nil {
 		return err
 	}
 	if i := differing(a, b); i >= 0 {
@@ -117,7 +139,7 @@ func canonicalHost(hostport string) string {
 }
 
 // resolved returns urls with each host name replaced by an IP address. It leaves localhost and Unix sockets unchanged.
-func (o *Options) resolved(ctx context.Context, urls URLs) (URLs, error) {
+func resolved(ctx context.Context, m machine.Machine, urls URLs) (URLs, error) {
 	result := slices.Clone(urls)
 	for i, u := range urls {
 		host, port, err := net.SplitHostPort(u.Host)
@@ -127,7 +149,7 @@ func (o *Options) resolved(ctx context.Context, urls URLs) (URLs, error) {
 		if err != nil {
 			return nil, fmt.Errorf("failed to resolve %q (%w)", u.String(), err)
 		}
-		ips, err := o.Machine.Net().LookupHost(ctx, host)
+		ips, err := m.Net().LookupHost(ctx, host)
 		if err != nil {
 			return nil, fmt.Errorf("failed to resolve %q (%w)", u.String(), err)
 		}
@@ -143,7 +165,7 @@ func without(list, other []string) []string {
 
 // HasDefaultClusterID reports whether the peer URL and the cluster token are the defaults.
 // With these defaults, etcd's formula computes the same ID for every one-member cluster.
-func (o *Options) HasDefaultClusterID() bool {
+func (o *Founding) HasDefaultClusterID() bool {
 	d := Default()
 	return slices.Equal(o.AdvertisePeerURLs.Strings(), d.AdvertisePeerURLs.Strings()) && o.InitialClusterToken == d.InitialClusterToken
 }

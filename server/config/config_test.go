@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 func load(t *testing.T, in Input) (Options, []Warning) {
@@ -91,7 +93,7 @@ func TestKubeadm(t *testing.T) {
 		a.PeerTLS.TrustedCAFile != "/etc/kubernetes/pki/etcd/ca.crt" || !a.FeatureGates.Enabled("InitialCorruptCheck") {
 		t.Errorf("the options do not match kubeadm's flags: %+v", a)
 	}
-	if err := a.VerifyBootstrap(t.Context()); err != nil {
+	if err := a.VerifyBootstrap(t.Context(), a.Machine); err != nil {
 		t.Error(err)
 	}
 }
@@ -170,12 +172,12 @@ datastore: postgres://db/kine
 	want.LogOutputs = []string{"stdout", "a.log"}
 	want.CORS, want.HostWhitelist = List{"https://a.test:443"}, List{"a.test", "b.test"}
 	want.FeatureGates = Gates{"InitialCorruptCheck": true}
-	want.AutoCompactionMode, want.AutoCompactionRetention = CompactionRevision, "1000"
+	want.AutoCompactionMode, want.AutoCompactionRetention = settings.CompactionRevision, "1000"
 	want.EnsureDefaults()
 	if !reflect.DeepEqual(o, want) {
 		t.Errorf("got  %+v\nwant %+v", o, want)
 	}
-	if c, err := o.AutoCompaction(); err != nil || c != (Compaction{Revisions: 1000}) {
+	if c, err := o.AutoCompaction(); err != nil || c != (settings.Compaction{Revisions: 1000}) {
 		t.Errorf("AutoCompaction() = %v, %v; want 1000 revisions", c, err)
 	}
 }
@@ -324,13 +326,13 @@ func TestBcryptCost(t *testing.T) {
 func TestAutoCompaction(t *testing.T) {
 	for _, c := range []struct {
 		mode, retention string
-		want            Compaction
+		want            settings.Compaction
 	}{
-		{CompactionPeriodic, "0", Compaction{}},
-		{CompactionPeriodic, "5", Compaction{Period: 5 * time.Hour}},
-		{CompactionPeriodic, "30m", Compaction{Period: 30 * time.Minute}},
-		{CompactionRevision, "0", Compaction{}},
-		{CompactionRevision, "1000", Compaction{Revisions: 1000}},
+		{settings.CompactionPeriodic, "0", settings.Compaction{}},
+		{settings.CompactionPeriodic, "5", settings.Compaction{Period: 5 * time.Hour}},
+		{settings.CompactionPeriodic, "30m", settings.Compaction{Period: 30 * time.Minute}},
+		{settings.CompactionRevision, "0", settings.Compaction{}},
+		{settings.CompactionRevision, "1000", settings.Compaction{Revisions: 1000}},
 	} {
 		o := Options{AutoCompactionMode: c.mode, AutoCompactionRetention: c.retention}
 		if got, err := o.AutoCompaction(); err != nil || got != c.want {
@@ -369,7 +371,7 @@ func TestVerifyBootstrap(t *testing.T) {
 		"--initial-cluster=b=http://127.0.0.1:2 --initial-cluster-state=existing":                            false,
 	} {
 		o, _ := load(t, Input{Args: strings.Fields(args)})
-		if err := o.VerifyBootstrap(t.Context()); (err == nil) != ok {
+		if err := o.VerifyBootstrap(t.Context(), o.Machine); (err == nil) != ok {
 			t.Errorf("%s: unexpected result of VerifyBootstrap: %v", args, err)
 		}
 	}

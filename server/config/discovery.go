@@ -135,7 +135,7 @@ func (f *flags) discovery(o *Options) {
 }
 
 // Discovers reports whether the members of the initial cluster are found by discovery.
-func (o *Options) Discovers() bool { return o.DNSCluster != "" || len(o.Discovery.Endpoints) > 0 }
+func (o *Founding) Discovers() bool { return o.DNSCluster != "" || len(o.Discovery.Endpoints) > 0 }
 
 func (o *Options) discoveryDefaults() {
 	d := &o.Discovery

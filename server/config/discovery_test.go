@@ -53,7 +53,7 @@ discovery-config:
 		if c, err := o.Founders(); err != nil || len(c) != 1 || c["m1"].String() != defaultPeerURL {
 			t.Errorf("the initial cluster is %v, %v", c, err)
 		}
-		if err := o.VerifyBootstrap(t.Context()); err != nil {
+		if err := o.VerifyBootstrap(t.Context(), o.Machine); err != nil {
 			t.Error(err)
 		}
 	}

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
-	"math"
+	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // Options configures one server. The tags are the keys of the configuration file.
@@ -16,6 +17,10 @@ import (
 //
 // Durations in a configuration file are whole nanoseconds, as in etcd, or texts such as "24h".
 type Options struct {
+	// These groups are passed whole to the parts that read them. A flag of such a part gets its field there.
+	settings.Store
+	Founding
+
 	// ConfigFile is the path of the configuration file that the options come from. It is empty if no file is used.
 	ConfigFile string `json:"-"`
 	// origin is set together with ConfigFile. See Reload.
@@ -24,8 +29,6 @@ type Options struct {
 	Machine machine.Machine `json:"-"`
 	// FromRevisionOne makes a store in memory begin at revision 1. It has no flag: it is for a store whose clients end with it.
 	FromRevisionOne bool `json:"-"`
-	// Name is this member's name, the key of its entry in InitialCluster.
-	Name string `json:"name"`
 	// DataDir is where the server keeps its files; empty means "<name>.etcd" in the working directory.
 	DataDir string `json:"data-dir"`
 	// WALDir is a separate directory for the Raft log.
@@ -39,21 +42,6 @@ type Options struct {
 	DatastorePasswordFile string `json:"datastore-password-file"`
 	// SnapshotDir holds snapshot files while the server sends them. The default is under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
-	// Sync says when a write is answered: SyncStrict or SyncRelaxed. The next two options are for the latter.
-	Sync                string        `json:"sync"`
-	SyncInterval        time.Duration `json:"sync-interval"`
-	SyncRelaxedPrefixes string        `json:"sync-relaxed-prefixes"`
-	// NoDirectIO makes a single server write its Raft log through the page cache.
-	NoDirectIO bool `json:"no-direct-io"`
-
-	// HistoryRetention is how long old values stay available to "keelson history" and "keelson rewind", even after a compaction.
-	// The option exists only in Keelson.
-	HistoryRetention time.Duration `json:"history-retention"`
-	// HistoryCertificateNames makes puts record the name in the client's certificate while authentication is off, as deletes always do.
-	// The option exists only in Keelson.
-	HistoryCertificateNames bool `json:"history-certificate-names"`
-	// PatrolInterval is how often the server reads the whole store in search of damage; 0 means never. The option exists only in Keelson.
-	PatrolInterval time.Duration `json:"patrol-interval"`
 
 	// Backup has the flags of the backups. They exist only in Keelson.
 	Backup
@@ -76,15 +64,7 @@ type Options struct {
 	ListenMetricsURLs URLs `json:"listen-metrics-urls"`
 	// AdvertiseClientURLs is what MemberList tells clients about this member.
 	AdvertiseClientURLs URLs `json:"advertise-client-urls"`
-	// AdvertisePeerURLs identify this member to the others. The member ID derives from them.
-	AdvertisePeerURLs URLs `json:"initial-advertise-peer-urls"`
 
-	// InitialCluster is the membership to begin with, as name=url[,name=url...].
-	InitialCluster string `json:"initial-cluster"`
-	// ClusterState is ClusterStateNew to create a cluster, or ClusterStateExisting to join one.
-	ClusterState string `json:"initial-cluster-state"`
-	// InitialClusterToken distinguishes clusters that have the same members. The member IDs and the cluster ID derive from this token.
-	InitialClusterToken string `json:"initial-cluster-token"`
 	// Peers lists all servers of a cluster whose members manage themselves, as name=url[,name=url...]. EnsureDefaults then derives
 	// ListenPeerURLs, AdvertisePeerURLs and AdvertiseClientURLs if they are nil. The option exists only in Keelson.
 	Peers string `json:"peers"`
@@ -100,31 +80,7 @@ type Options struct {
 	AdminCAFile          string        `json:"admin-ca-file"`
 	IdleTime             time.Duration `json:"idle-time"`
 	DatastoreConnections uint          `json:"datastore-connections"`
-	// StrictReconfigCheck refuses membership changes that would leave the cluster without a quorum.
-	StrictReconfigCheck bool `json:"strict-reconfig-check"`
-	// MaxLearners is the maximum number of learners in a cluster.
-	MaxLearners int `json:"max-learners"`
-	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
-	ForceNewCluster bool `json:"force-new-cluster"`
-	// ForceNewClusterBump is added to the revision by ForceNewCluster. The store is then compacted at the new revision.
-	ForceNewClusterBump uint64 `json:"force-new-cluster-bump-revision"`
-	// DNSCluster is the domain whose SRV records list the initial cluster.
-	// DNSClusterServiceName is appended to the service name in those records.
-	DNSCluster            string `json:"discovery-srv"`
-	DNSClusterServiceName string `json:"discovery-srv-name"`
-	// Discovery configures the discovery service: a separate etcd cluster through which the initial members find each other.
-	Discovery Discovery `json:"discovery-config"`
 
-	// HeartbeatInterval and ElectionTimeout configure Raft, in milliseconds.
-	// ElectionTimeout matters even on a single server, because the method RequestTimeout uses it.
-	HeartbeatInterval uint `json:"heartbeat-interval"`
-	ElectionTimeout   uint `json:"election-timeout"`
-	// PreVote makes a candidate check that it can win before it starts an election.
-	PreVote bool `json:"pre-vote"`
-	// SnapshotCount is how many entries Raft applies between two snapshots.
-	SnapshotCount uint64 `json:"snapshot-count"`
-	// SnapshotCatchUpEntries is how many old entries Raft keeps when it takes a snapshot, so that slow followers can catch up.
-	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
 	// RaftReadTimeout and RaftWriteTimeout are accepted, but have no effect.
 	RaftReadTimeout  time.Duration `json:"raft-read-timeout"`
 	RaftWriteTimeout time.Duration `json:"raft-write-timeout"`
@@ -144,53 +100,26 @@ type Options struct {
 	// HostWhitelist lists the allowed Host headers of plaintext HTTP requests. "*" or an empty list allows all.
 	HostWhitelist List `json:"host-whitelist"`
 
-	// QuotaBackendBytes is the store size that raises the NOSPACE alarm. A negative value means no limit.
-	QuotaBackendBytes int64 `json:"quota-backend-bytes"`
 	// AnswerBudgetBytes bounds the memory of large answers that are not yet sent. With 0 it follows the memory limit. A negative value
 	// means no bound. The option exists only in Keelson.
 	AnswerBudgetBytes int64 `json:"answer-budget-bytes"`
 	// BootstrapDefragThreshold makes the server defragment at startup if at least this many megabytes of the database are unused.
 	// With 0, space is released only while the server runs.
 	BootstrapDefragThreshold uint `json:"bootstrap-defrag-threshold-megabytes"`
-	// MaxTxnOps limits the number of operations in a transaction. MaxRequestBytes limits the size of a request.
-	MaxTxnOps       uint `json:"max-txn-ops"`
-	MaxRequestBytes uint `json:"max-request-bytes"`
-	// MaxConcurrentStreams is the maximum number of concurrent streams on one connection.
-	MaxConcurrentStreams uint32 `json:"max-concurrent-streams"`
-	// GRPCKeepAliveMinTime is the shortest allowed interval between a client's pings. Faster clients are disconnected.
-	GRPCKeepAliveMinTime time.Duration `json:"grpc-keepalive-min-time"`
-	// GRPCKeepAliveInterval and GRPCKeepAliveTimeout control the server's pings to clients. 0 disables the pings.
-	GRPCKeepAliveInterval time.Duration `json:"grpc-keepalive-interval"`
-	GRPCKeepAliveTimeout  time.Duration `json:"grpc-keepalive-timeout"`
 	// EnableGRPCGateway serves the JSON form of the API under /v3/.
 	EnableGRPCGateway bool `json:"enable-grpc-gateway"`
 	// SocketOptions are set on TCP listeners.
 	SocketOptions SocketOptions `json:"socket-options"`
 
-	// AutoCompactionMode sets the unit of AutoCompactionRetention. CompactionPeriodic takes a duration or a number of hours.
-	// CompactionRevision takes a number of revisions. A retention of "0" disables automatic compaction.
-	AutoCompactionMode      string `json:"auto-compaction-mode"`
-	AutoCompactionRetention string `json:"auto-compaction-retention"`
 	// CompactionBatchLimit and CompactionSleepInterval are accepted, but have no effect.
 	CompactionBatchLimit    int           `json:"compaction-batch-limit"`
 	CompactionSleepInterval time.Duration `json:"compaction-sleep-interval"`
-	// The leader compares the members' databases every CorruptCheckTime. With the feature gate CompactHashCheck, the leader also looks
-	// for a new compaction every CompactHashCheckTime, and compares the databases if there was one.
-	CompactHashCheckTime time.Duration `json:"compact-hash-check-time"`
-	CorruptCheckTime     time.Duration `json:"corrupt-check-time"`
-	// WatchProgressNotifyInterval is the interval of progress notifications, for idle watches that request them.
-	WatchProgressNotifyInterval time.Duration `json:"watch-progress-notify-interval"`
-	// The server logs a warning if a commit takes longer than WarningApplyDuration, or a request longer than WarningUnaryRequestDuration.
-	WarningApplyDuration        time.Duration `json:"warning-apply-duration"`
-	WarningUnaryRequestDuration time.Duration `json:"warning-unary-request-duration"`
 	// UnsafeNoFsync has no effect: writes are always durable before the response. The server logs that at startup.
 	UnsafeNoFsync bool `json:"unsafe-no-fsync"`
 
 	// AuthToken is "simple" or "jwt,...". AuthTokenTTL is the lifetime of a simple token in seconds.
-	// BcryptCost is the cost of hashing a password.
 	AuthToken    string `json:"auth-token"`
 	AuthTokenTTL uint   `json:"auth-token-ttl"`
-	BcryptCost   uint   `json:"bcrypt-cost"`
 	// InitialRootPasswordFile makes each start turn authentication on. A new user root gets the password in this file.
 	// The option exists only in Keelson.
 	InitialRootPasswordFile string `json:"initial-root-password-file"`
@@ -199,8 +128,6 @@ type Options struct {
 	EnablePprof bool `json:"enable-pprof"`
 	// Metrics is MetricsBasic or MetricsExtensive; the latter adds histograms of the RPCs.
 	Metrics string `json:"metrics"`
-	// MetricsNamePrefixes makes /metrics name prefixes of keys for every reader. The option exists only in Keelson.
-	MetricsNamePrefixes bool `json:"metrics-name-prefixes"`
 
 	// EnableDistributedTracing sends spans to the OpenTelemetry collector at DistributedTracingAddress. The program must import package
 	// embed/tracing.
@@ -252,6 +179,20 @@ type TLS struct {
 // Empty reports whether no server certificate is configured.
 func (t TLS) Empty() bool { return t.CertFile == "" && t.KeyFile == "" }
 
+// SelfSigns reports whether the server makes its own certificate. A configured one takes precedence, as in etcd.
+func (t TLS) SelfSigns() bool { return t.AutoTLS && t.Empty() }
+
+// Verifies reports whether the other side must show a certificate.
+func (t TLS) Verifies() bool { return t.ClientCertAuth || t.TrustedCAFile != "" }
+
+// AbsoluteIfSet returns the absolute form of a path in the options, or "" if the option is not set.
+func AbsoluteIfSet(path string) string {
+	if abs, err := filepath.Abs(path); err == nil && path != "" {
+		return abs
+	}
+	return path
+}
+
 // SocketOptions are options of TCP listeners.
 type SocketOptions struct {
 	// ReusePort lets several processes listen on one port.
@@ -264,9 +205,6 @@ type SocketOptions struct {
 const (
 	ClusterStateNew      = "new"
 	ClusterStateExisting = "existing"
-
-	CompactionPeriodic = "periodic"
-	CompactionRevision = "revision"
 
 	MetricsBasic     = "basic"
 	MetricsExtensive = "extensive"
@@ -292,6 +230,7 @@ const (
 // Default returns etcd's default options.
 func Default() Options {
 	return Options{
+		Store:                         settings.Default(),
 		Name:                          defaultName,
 		DatastoreName:                 "keelson",
 		ListenClientURLs:              mustURLs(defaultClientURL),
@@ -301,37 +240,16 @@ func Default() Options {
 		InitialCluster:                defaultInitialCluster,
 		ClusterState:                  ClusterStateNew,
 		InitialClusterToken:           "etcd-cluster",
-		StrictReconfigCheck:           true,
-		MaxLearners:                   1,
 		Discovery:                     defaultDiscovery(),
-		HeartbeatInterval:             100,
-		ElectionTimeout:               1000,
-		PreVote:                       true,
-		SnapshotCount:                 10000,
-		SnapshotCatchUpEntries:        5000,
 		RaftReadTimeout:               raftTimeoutFloor,
 		RaftWriteTimeout:              raftTimeoutFloor,
 		SelfSignedCertValidity:        1,
 		TLSMinVersion:                 tls12,
 		CORS:                          List{"*"},
 		HostWhitelist:                 List{"*"},
-		Sync:                          SyncStrict,
-		PatrolInterval:                7 * 24 * time.Hour,
-		MaxTxnOps:                     128,
-		MaxRequestBytes:               1.5 * 1024 * 1024,
-		MaxConcurrentStreams:          math.MaxUint32,
-		GRPCKeepAliveMinTime:          5 * time.Second,
-		GRPCKeepAliveInterval:         2 * time.Hour,
-		GRPCKeepAliveTimeout:          20 * time.Second,
 		EnableGRPCGateway:             true,
-		AutoCompactionMode:            CompactionPeriodic,
-		AutoCompactionRetention:       "0",
-		CompactHashCheckTime:          time.Minute,
-		WarningApplyDuration:          100 * time.Millisecond,
-		WarningUnaryRequestDuration:   300 * time.Millisecond,
 		AuthToken:                     "simple",
 		AuthTokenTTL:                  300,
-		BcryptCost:                    10,
 		Metrics:                       MetricsBasic,
 		DistributedTracingAddress:     "localhost:4317",
 		DistributedTracingServiceName: "etcd",
@@ -347,14 +265,15 @@ func Default() Options {
 // DatastoreMemory is the Datastore that keeps all data in memory.
 const DatastoreMemory = "memory:"
 
+// HasFiles reports whether the store is in this server's data directory.
+func (o *Options) HasFiles() bool { return o.Datastore == "" }
+
+// UsesDatabase reports whether the store is in Postgres.
+func (o *Options) UsesDatabase() bool { return !o.HasFiles() && !o.InMemory() }
+
 // InMemory reports whether the data are kept only in memory.
 func (o *Options) InMemory() bool {
 	return strings.EqualFold(strings.TrimSuffix(o.Datastore, "//"), DatastoreMemory)
-}
-
-// RequestTimeout returns how long a request may take: 5 s plus two election timeouts, as in etcd.
-func (o *Options) RequestTimeout() time.Duration {
-	return 5*time.Second + 2*time.Duration(o.ElectionTimeout)*time.Millisecond
 }
 
 // EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
@@ -381,7 +300,7 @@ func (o *Options) EnsureDefaults() {
 	o.LogFormat = cmp.Or(o.LogFormat, LogJSON)
 	o.CompactionBatchLimit = cmp.Or(o.CompactionBatchLimit, 1000)
 	o.CompactionSleepInterval = cmp.Or(o.CompactionSleepInterval, 10*time.Millisecond)
-	o.WatchProgressNotifyInterval = cmp.Or(o.WatchProgressNotifyInterval, 10*time.Minute)
+	o.WatchProgressNotifyInterval = cmp.Or(o.WatchProgressNotifyInterval, settings.DefaultProgressInterval)
 	o.WarningUnaryRequestDuration = cmp.Or(o.WarningUnaryRequestDuration, 300*time.Millisecond)
 	o.RaftReadTimeout = max(o.RaftReadTimeout, raftTimeoutFloor)
 	o.RaftWriteTimeout = max(o.RaftWriteTimeout, raftTimeoutFloor)

@@ -34,7 +34,7 @@ func TestPeersDeriveURLs(t *testing.T) {
 		if got := fmt.Sprint(o.AdvertisePeerURLs, " ", o.ListenPeerURLs, " ", o.AdvertiseClientURLs); got != want {
 			t.Errorf("%s:\ngot  %s\nwant %s", args, got, want)
 		}
-		if o.InitialCluster != o.Name+"="+o.AdvertisePeerURLs.String() || o.VerifyBootstrap(t.Context()) != nil {
+		if o.InitialCluster != o.Name+"="+o.AdvertisePeerURLs.String() || o.VerifyBootstrap(t.Context(), o.Machine) != nil {
 			t.Errorf("%s: the initial cluster is %s", args, o.InitialCluster)
 		}
 		again := o

@@ -34,7 +34,7 @@ func TestFileOverridesFlags(t *testing.T) {
 	}
 }
 
-func settings(o Options) map[string]any {
+func settingsOf(o Options) map[string]any {
 	all := map[string]any{}
 	for _, s := range o.Settings() {
 		all[s.Flag] = s.Value
@@ -44,7 +44,7 @@ func settings(o Options) map[string]any {
 
 func TestSettings(t *testing.T) {
 	o, _ := load(t, Input{Args: strings.Fields("--name=m1 --quota-backend-bytes=7 --listen-client-urls=http://127.0.0.1:2,http://127.0.0.1:1 --advertise-client-urls=http://a:1 --corrupt-check-time=1h --pre-vote=false --log-outputs=stdout,a")})
-	got := settings(o)
+	got := settingsOf(o)
 	for flag, want := range map[string]any{
 		"name": "m1", "data-dir": "m1.etcd", "quota-backend-bytes": int64(7), "listen-client-urls": []string{"http://127.0.0.1:1", "http://127.0.0.1:2"},
 		"corrupt-check-time": time.Hour, "pre-vote": false, "log-outputs": []string{"a", "stdout"}, "initial-cluster": "m1=http://localhost:2380", "backup-keep": 0,
@@ -80,7 +80,7 @@ func TestSettingsHaveNoSecrets(t *testing.T) {
 		}
 	}
 	o, _ := load(t, Input{Args: []string{"--datastore=postgres://me:s3cret@db/etcd?sslmode=disable"}})
-	if got := settings(o)["datastore"]; got != "postgres://me@db/etcd?…" {
+	if got := settingsOf(o)["datastore"]; got != "postgres://me@db/etcd?…" {
 		t.Errorf("got datastore %v, want the URL without password and query", got)
 	}
 }

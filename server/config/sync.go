@@ -3,18 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"time"
-)
 
-// The values of Options.Sync. An empty one means SyncStrict.
-const (
-	SyncStrict  = "strict"
-	SyncRelaxed = "relaxed"
+	"github.com/keelson-io/keelson/server/settings"
 )
-
-// DefaultSyncInterval applies if Options.SyncInterval is 0. It is shorter than the time for which --restore-if-empty watches a backup.
-const DefaultSyncInterval = 2 * time.Minute
 
 func (f *flags) sync(o *Options) {
 	f.text(&o.Sync, "sync", "strict: every write is fsynced before it is acknowledged. relaxed (single server only): Kubernetes' events and heartbeats "+
@@ -24,28 +16,15 @@ func (f *flags) sync(o *Options) {
 	f.text(&o.SyncRelaxedPrefixes, "sync-relaxed-prefixes", "With --sync=relaxed: more prefixes of keys whose writes are relaxed, separated by commas.")
 }
 
-// Relaxed reports whether --sync is relaxed.
-func (o *Options) Relaxed() bool { return o.Sync == SyncRelaxed }
-
-// RelaxedPrefixes returns the prefixes of --sync-relaxed-prefixes. It leaves out empty ones, which would cover every key.
-func (o *Options) RelaxedPrefixes() (prefixes []string) {
-	for prefix := range strings.SplitSeq(o.SyncRelaxedPrefixes, ",") {
-		if prefix = strings.TrimSpace(prefix); prefix != "" {
-			prefixes = append(prefixes, prefix)
-		}
-	}
-	return prefixes
-}
-
 func (o *Options) validateSync() error {
 	const only = "--sync=relaxed is only for a single server with a data directory"
 	switch o.Sync {
-	case "", SyncStrict:
+	case "", settings.SyncStrict:
 		if o.SyncInterval != 0 || o.SyncRelaxedPrefixes != "" {
 			return errors.New("--sync-interval and --sync-relaxed-prefixes need --sync=relaxed")
 		}
 		return nil
-	case SyncRelaxed:
+	case settings.SyncRelaxed:
 	default:
 		return fmt.Errorf("--sync must be strict or relaxed, not %q", o.Sync)
 	}

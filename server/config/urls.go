@@ -98,9 +98,6 @@ func (c cluster) hasDuplicateURL() bool {
 	return false
 }
 
-// Members returns the names and peer URLs of the initial cluster.
-func (o *Options) Members() (map[string]URLs, error) { return o.initial() }
-
 func clusterOf(name string, urls URLs) string {
 	pairs := make([]string, len(urls))
 	for i, u := range urls.Strings() {

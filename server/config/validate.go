@@ -8,13 +8,10 @@ import (
 	"net"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
-
-	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // Callers can match these validation errors with errors.Is, as in etcd. The others can be told apart only by their text.
@@ -224,42 +221,6 @@ func (o *Options) validateCompaction() error {
 	}
 	_, err := o.AutoCompaction()
 	return err
-}
-
-// Compaction is how much history automatic compaction retains. The zero value retains everything.
-type Compaction struct {
-	// Period is the retention in mode periodic.
-	Period time.Duration
-	// Revisions is the retention in mode revision.
-	Revisions int64
-}
-
-// AutoCompaction parses AutoCompactionRetention as a period or as a number of revisions, depending on AutoCompactionMode.
-func (o *Options) AutoCompaction() (Compaction, error) {
-	n, err := strconv.ParseInt(o.AutoCompactionRetention, 10, 64)
-	whole := err == nil && n >= 0
-	switch o.AutoCompactionMode {
-	case CompactionRevision:
-		if !whole {
-			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %q is not a number of revisions", o.AutoCompactionRetention)
-		}
-		return Compaction{Revisions: n}, nil
-	case CompactionPeriodic:
-		if whole && n <= math.MaxInt64/int64(time.Hour) {
-			return Compaction{Period: time.Duration(n) * time.Hour}, nil
-		}
-		period, err := units.ParseDuration(o.AutoCompactionRetention)
-		if err != nil {
-			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %w", err)
-		}
-		if period < 0 {
-			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %s is negative", period)
-		}
-		return Compaction{Period: period}, nil
-	case "":
-		return Compaction{}, errors.New("undefined auto-compaction-mode")
-	}
-	return Compaction{}, fmt.Errorf("unknown auto-compaction-mode %q", o.AutoCompactionMode)
 }
 
 func (o *Options) validateFeatures() error {

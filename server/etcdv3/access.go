@@ -7,7 +7,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
-	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
@@ -100,15 +99,13 @@ const (
 	peersServices = "/keelson.peers.v1."
 )
 
-// admitting adds the access check (Server.admit) to a handler. For a forwarded request, that check runs on the leader.
-func (s *Server) admitting(method string, handler grpc.UnaryHandler) grpc.UnaryHandler {
-	return func(ctx context.Context, req any) (any, error) {
-		ctx, err := s.admit(ctx, method)
-		if err != nil {
-			return nil, err
-		}
-		return handler(ctx, req)
+// authorize is Server.admit as a step.
+func (s *Server) authorize(ctx context.Context, c *unaryCall) (any, error) {
+	ctx, err := s.admit(ctx, c.method)
+	if err != nil {
+		return nil, err
 	}
+	return c.next(ctx)
 }
 
 // admit returns an error if the client may not call method. The returned context carries the user, for the store's own checks.

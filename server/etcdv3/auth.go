@@ -43,7 +43,7 @@ const freeAuthBytes = 1 << 20
 // added is like committed, for a request that makes the store grow.
 func added[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s *Server, request proto.Message) (none R, _ error) {
 	s.scrubOldRoles(ctx)
-	if size := kvOverhead + proto.Size(request); s.opts.Confined || s.opts.Store.Index().AuthExceeds(freeAuthBytes-size) {
+	if size := kvOverhead + proto.Size(request); s.opts.Share != nil || s.opts.Store.Index().AuthExceeds(freeAuthBytes-size) {
 		if err := s.checkQuota(ctx, otherGrowth(size)); err != nil {
 			return none, err
 		}
@@ -53,7 +53,7 @@ func added[R interface{ GetHeader() *pb.ResponseHeader }](ctx context.Context, s
 
 // hash returns the base64-encoded bcrypt hash of a password.
 func (s *authServer) hash(ctx context.Context, user, password string) (string, error) {
-	hashed, err := s.passwords.hash(ctx, user, password, s.opts.BcryptCost)
+	hashed, err := s.passwords.hash(ctx, user, password, int(s.opts.BcryptCost))
 	if _, ok := status.FromError(err); !ok {
 		err = status.Error(codes.Unknown, err.Error())
 	}

@@ -44,7 +44,7 @@ func newAuthFixture(t *testing.T, cost int) *authFixture {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 2)
 	go func() { ended <- f.store.Run(ctx) }()
-	server := Register(Options{Store: f.store, Logger: logger, MaxRequestBytes: 1 << 20, BcryptCost: cost})
+	server := Register(Options{Store: f.store, Logger: logger, MaxRequestBytes: 1 << 20, BcryptCost: uint(cost)})
 	listener := bufconn.Listen(1 << 16)
 	go func() { ended <- server.Serve(listener) }()
 	conn, err := grpc.NewClient("passthrough:memory", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -201,7 +201,7 @@ func TestAuthEnable(t *testing.T) {
 // A user must not get the empty password then.
 func TestRepeatedRequestKeepsItsPassword(t *testing.T) {
 	f := newAuthFixture(t, bcrypt.MinCost)
-	s := &authServer{Server: New(Options{Store: f.store, MaxRequestBytes: 1 << 20, BcryptCost: bcrypt.MinCost})}
+	s := &authServer{Server: New(Options{Store: f.store, MaxRequestBytes: 1 << 20, BcryptCost: uint(bcrypt.MinCost)})}
 	add := &pb.AuthUserAddRequest{Name: "u", Password: "secret"}
 	for range 2 {
 		if _, err := s.UserAdd(t.Context(), add); err != nil {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -48,15 +47,15 @@ func authChange(req any) (message string, fields []any) {
 	return "", nil
 }
 
-// routeAndLog is like routeUnlessCorrupt, and logs a change of users, roles, authentication or the wanted size. A forwarded change is logged by both
+// logAuthChange is the step that logs a change of users, roles, authentication or the wanted size. A forwarded change is logged by both
 // servers: only the first knows the client's address, and only the leader is sure to learn the outcome.
-func (s *Server) routeAndLog(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
-	message, fields := authChange(req)
-	if r, ok := req.(*sizepb.ResizeRequest); ok {
+func (s *Server) logAuthChange(ctx context.Context, c *unaryCall) (any, error) {
+	message, fields := authChange(c.req)
+	if r, ok := c.req.(*sizepb.ResizeRequest); ok {
 		message, fields = "set the wanted size of the cluster", []any{"members", r.Members}
 	}
 	if message == "" {
-		return s.routeUnlessCorrupt(ctx, req, method, handler)
+		return c.next(ctx)
 	}
 	// Find the user first, because the change may end the login.
 	caller, ix, err := s.caller(ctx)
@@ -66,7 +65,7 @@ func (s *Server) routeAndLog(ctx context.Context, req any, method string, handle
 	if caller == nil && !ix.AuthEnabled() {
 		caller = s.presumedCaller(ctx)
 	}
-	resp, err := s.routeUnlessCorrupt(ctx, req, method, handler)
+	resp, err := c.next(ctx)
 	if err != nil {
 		return resp, err
 	}

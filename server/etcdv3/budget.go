@@ -11,15 +11,15 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/host/fair"
 	"github.com/keelson-io/keelson/internal/node/budget"
+	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // The budget for answers
 //
-// A call with a large answer waits for room in Options.Answers before it does anything else. So a write waits before it is committed
+// A call with a large answer waits for room in Shared.Answers before it does anything else. So a write waits before it is committed
 // or forwarded, and never afterwards. The size is an estimate from this server's index. If the answer turns out larger, it overdraws
 // the budget.
 //
@@ -38,7 +38,7 @@ type claim struct {
 	// These fields are set if the call must wait for the room.
 	wait   *sqllog.Postponement
 	caller *mvcc.Caller
-	// unasked is the size of an answer that needs no room, but counts against Options.Share.
+	// unasked is the size of an answer that needs no room, but counts against Shared.Share.
 	unasked int64
 }
 
@@ -47,7 +47,7 @@ func (s *Server) newEstimator(ctx context.Context, req any) *estimator {
 	if keys := keysRead(req); s.opts.Answers == nil || keys == 0 || keys <= fewKeys && s.opts.Share == nil {
 		return nil
 	}
-	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.MaxTxnOps) != nil {
+	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.TxnLimit()) != nil {
 		return nil
 	}
 	e := &estimator{ix: s.opts.Store.Index()}
@@ -80,7 +80,7 @@ func (s *Server) claimForStream(ctx context.Context, r *pb.RangeRequest) claim {
 		return claim{}
 	}
 	// A chunk has up to twice the size that is aimed at. The first one has ten keys, whatever their size.
-	e.enough = 2 * 2 * int64(s.opts.MaxRequestBytes)
+	e.enough = 2 * 2 * int64(s.opts.RequestLimit())
 	size := e.of(r)
 	if size >= e.enough {
 		size = max(e.enough, 2*10*e.largest)
@@ -149,19 +149,41 @@ func (s *Server) postpone(ctx context.Context, c claim, answer func(context.Cont
 	return cmp.Or(grpcError(err), answered)
 }
 
-// routeWhenReady runs a unary call once its room is ready.
-func (s *Server) routeWhenReady(ctx context.Context, c claim, req any, route grpc.UnaryHandler) (resp any, err error) {
-	err = s.whenReady(ctx, c, req, func(ctx context.Context) error {
-		resp, err = route(ctx, req)
+// waitForRoom is the step that holds a call back until its answer fits into the budget.
+func (s *Server) waitForRoom(ctx context.Context, c *unaryCall) (resp any, err error) {
+	c.claim = s.claimFor(ctx, c.req)
+	if c.claim.unasked > 0 {
+		if err := s.holdAnswer(c.claim.unasked); err != nil {
+			return nil, err
+		}
+	}
+	err = s.whenReady(ctx, c.claim, c.req, func(ctx context.Context) error {
+		resp, err = c.next(ctx)
 		return err
 	})
 	return resp, err
 }
 
+// keepInBudget is the step that takes over the claim of waitForRoom, and ties it to the response. It encodes a large response, so it
+// must come before the steps that look into one.
+func (s *Server) keepInBudget(ctx context.Context, c *unaryCall) (any, error) {
+	defer func() {
+		if c.claim.unasked > 0 {
+			s.opts.Share.Hold(-c.claim.unasked)
+		}
+		c.claim.done()
+	}()
+	resp, err := c.next(ctx)
+	if err != nil {
+		return resp, err
+	}
+	return s.hold(ctx, c.claim, resp)
+}
+
 // hold returns a response that stays in the budget until gRPC has written or dropped it. ctx must be the context of the stream.
 func (s *Server) hold(ctx context.Context, c claim, resp any) (any, error) {
 	if c.room == nil {
-		if s.opts.Answers == nil || !s.countsUnasked(resp) {
+		if !s.countsUnasked(resp) {
 			return resp, nil
 		}
 		client := s.opts.Answers.ClientOf(ctx)

@@ -73,7 +73,7 @@ func withBudget(t *testing.T, name string, test func(*budgeted)) {
 			b.budget = budget.New(budget.Options{Bytes: testBudget, Logger: logger})
 			go b.store.Run(t.Context())
 			b.api = New(Options{
-				Store: b.store, Answers: b.budget, Logger: logger, MaxTxnOps: 128, MaxRequestBytes: 1 << 20, SlowRequest: time.Hour,
+				Store: b.store, Answers: b.budget, Logger: logger, MaxTxnOps: 128, MaxRequestBytes: 1 << 20, WarningUnaryRequestDuration: time.Hour,
 			})
 			b.grpc = b.api.Register(grpc.Creds(b.budget.Credentials(insecure.NewCredentials())), grpc.NumStreamWorkers(0))
 			go b.grpc.Serve(b.listener)
@@ -306,13 +306,8 @@ func TestSmallCallsAllocateNothingForTheBudget(t *testing.T) {
 	s := New(Options{Store: emptyStore(t), Answers: budget.New(budget.Options{Bytes: 1})})
 	get := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("k")}}}
 	ctx, req, resp := t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{writeOp}, Failure: []*pb.RequestOp{get}}, new(pb.TxnResponse)
-	allocations := testing.AllocsPerRun(100, func() {
-		claim := s.claimFor(ctx, req)
-		defer claim.done()
-		answer := resp
-		got, _ := s.routeWhenReady(ctx, claim, req, func(context.Context, any) (any, error) { return answer, nil })
-		s.hold(ctx, claim, got)
-	})
+	c := &unaryCall{req: req, rest: []step{s.keepInBudget, s.waitForRoom}, handler: func(context.Context, any) (any, error) { return resp, nil }}
+	allocations := testing.AllocsPerRun(100, func() { _, _ = c.next(ctx) })
 	if allocations != 0 {
 		t.Errorf("%v allocations", allocations)
 	}

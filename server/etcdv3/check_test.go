@@ -13,23 +13,23 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 )
 
-// step is one element of the path from a transaction to a nested operation.
-type step struct {
+// branch is one element of the path from a transaction to a nested operation.
+type branch struct {
 	failure bool // selects the branch
 	op      int  // index in the branch
 }
 
 // placed is a put or delete with its path.
 type placed struct {
-	way []step
+	way []branch
 	put *pb.PutRequest
 	del *pb.DeleteRangeRequest
 }
 
-func place(all []placed, r *pb.TxnRequest, way []step) []placed {
+func place(all []placed, r *pb.TxnRequest, way []branch) []placed {
 	for i, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
 		for j, op := range side {
-			w := append(way[:len(way):len(way)], step{failure: i == 1, op: j})
+			w := append(way[:len(way):len(way)], branch{failure: i == 1, op: j})
 			switch {
 			case op.GetRequestPut() != nil:
 				all = append(all, placed{way: w, put: op.GetRequestPut()})
@@ -55,7 +55,7 @@ func takes(d *pb.DeleteRangeRequest, key string) bool {
 	}
 }
 
-// collide reports whether the put p collides with another operation. It looks at the first step in which their paths differ.
+// collide reports whether the put p collides with another operation. It looks at the first branch in which their paths differ.
 func collide(p, other placed) bool {
 	i := 0
 	for p.way[i] == other.way[i] {

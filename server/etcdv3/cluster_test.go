@@ -319,7 +319,7 @@ func (s stream) Context() context.Context { return s.ctx }
 func TestLearnerRefusesMostRequests(t *testing.T) {
 	learner := true
 	s := newFake(t, 3).server(true).Server
-	s.opts.Observe, s.opts.Learner, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() bool { return learner }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.Learner, s.opts.WarningUnaryRequestDuration, s.opts.Logger = noopObserver{}, func() bool { return learner }, time.Hour, slog.New(slog.DiscardHandler)
 	done := errors.New("done")
 	for range 2 {
 		for _, c := range []struct {
@@ -333,7 +333,7 @@ func TestLearnerRefusesMostRequests(t *testing.T) {
 			if c.ok || !learner {
 				want = done
 			}
-			_, err := s.unary(t.Context(), c.req, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, done })
+			_, err := s.unaryNow(t.Context(), c.req, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, done })
 			if !errors.Is(err, want) {
 				t.Errorf("request %T: got the wrong error %v", c.req, err)
 			}
@@ -357,10 +357,10 @@ func TestRequireLeader(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server
 	lost := make(chan struct{})
-	s.opts.Observe, s.opts.LeaderLost, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return lost }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.LeaderLost, s.opts.WarningUnaryRequestDuration, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return lost }, time.Hour, slog.New(slog.DiscardHandler)
 	wants := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 	call := func(ctx context.Context) error {
-		_, err := s.unary(ctx, &pb.PutRequest{}, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, nil })
+		_, err := s.unaryNow(ctx, &pb.PutRequest{}, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, nil })
 		return err
 	}
 	open := func(ctx context.Context, serve func(context.Context) error) error {

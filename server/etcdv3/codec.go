@@ -25,7 +25,7 @@ func newCodec() codec { return codec{CodecV2: encoding.GetCodecV2("proto")} }
 func (s *Server) codec() codec {
 	c := newCodec()
 	if !s.opts.ForMembers {
-		c.maxTxnOps = s.opts.MaxTxnOps
+		c.maxTxnOps = s.opts.TxnLimit()
 	}
 	if s.opts.Share != nil {
 		c.decoding = make(chan struct{}, 1)

@@ -29,16 +29,12 @@ func (s *Server) corrupted() bool {
 	return s.opts.Corrupted != nil && wait.Closed(s.opts.Corrupted())
 }
 
-// routeUnlessCorrupt passes a unary call to Server.route. If a CORRUPT alarm forbids the call, it returns an error instead.
-func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
-	if !aboutKeys(method) || !s.corrupted() {
-		resp, err := s.route(ctx, req, method, handler)
-		if err == nil {
-			s.addDiskFullAlarm(ctx, req, resp)
-		}
-		return resp, err
-	}
-	if s.opts.ForMembers {
+// refuseIfCorrupt is the step that keeps a server from answering with data that differ from the other members'.
+func (s *Server) refuseIfCorrupt(ctx context.Context, c *unaryCall) (any, error) {
+	switch {
+	case !aboutKeys(c.method) || !s.corrupted():
+		return c.next(ctx)
+	case s.opts.ForMembers:
 		return nil, s.refusal()
 	}
 	return nil, rpctypes.ErrGRPCCorrupt

@@ -16,13 +16,13 @@ import (
 func TestCorruptServerRefusesOnlyKeyRequests(t *testing.T) {
 	s := newFake(t, 3).server(true).Server
 	corrupted := make(chan struct{})
-	s.opts.Observe, s.opts.Corrupted, s.opts.SlowRequest, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return corrupted }, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.Corrupted, s.opts.WarningUnaryRequestDuration, s.opts.Logger = noopObserver{}, func() <-chan struct{} { return corrupted }, time.Hour, slog.New(slog.DiscardHandler)
 	done := errors.New("done")
 	ask := func(method string, streams bool) error {
 		if streams {
 			return s.stream(nil, stream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: method}, func(any, grpc.ServerStream) error { return done })
 		}
-		_, err := s.unary(t.Context(), nil, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) { return nil, done })
+		_, err := s.unaryNow(t.Context(), nil, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) { return nil, done })
 		return err
 	}
 	refused := func(service, method string) bool {

@@ -12,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -169,4 +170,10 @@ func emptyStore(t *testing.T) *sqllog.Store {
 		t.Fatal(err)
 	}
 	return store
+}
+
+// unaryNow is Server.unary for a server whose options the test has set or changed by hand.
+func (s *Server) unaryNow(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	s.steps = s.unarySteps()
+	return s.unary(ctx, req, info, handler)
 }

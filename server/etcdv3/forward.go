@@ -100,28 +100,25 @@ func reads(method string) bool {
 	return false
 }
 
-// route runs a unary call on this server, or forwards the call to the leader.
-func (s *Server) route(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
-	if s.opts.LeaderFinder == nil {
-		return handler(ctx, req)
-	}
-	if txn, ok := req.(*pb.TxnRequest); !forwarded(method) || ok && mvcc.ReadOnly(txn) {
-		return handler(ctx, req)
+// forwardToLeader is the step that sends a write to the leader. On the leader, and for a read, it passes the call on.
+func (s *Server) forwardToLeader(ctx context.Context, c *unaryCall) (any, error) {
+	if txn, ok := c.req.(*pb.TxnRequest); !forwarded(c.method) || ok && mvcc.ReadOnly(txn) {
+		return c.next(ctx)
 	}
 	if s.opts.Cluster.Leader() == 0 {
-		if resp, err := s.answerWithoutLeader(ctx, req, method, handler); !errors.Is(err, errNotLeading) {
+		if resp, err := s.answerWithoutLeader(ctx, c); !errors.Is(err, errNotLeading) {
 			return resp, err
 		}
 	}
 	var got any
 	err := s.withLeader(ctx, func(leader Leader) (err error) {
 		if leader == nil {
-			got, err = handler(ctx, req)
+			got, err = c.next(ctx)
 			return err
 		}
-		resp := s.methods[method].response.New().Interface()
+		resp := s.methods[c.method].response.New().Interface()
 		got = resp
-		return s.forward(ctx, leader, method, req, resp)
+		return s.forward(ctx, leader, c.method, c.req, resp)
 	})
 	return got, err
 }
@@ -129,10 +126,10 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 // answerWithoutLeader is called while no leader is known. It usually returns errNotLeading, and the caller then waits for a leader.
 // MemberAdd and MemberRemove first run their checks on this server, and fail at once if a check fails. MemberPromote waits here, and
 // fails with ErrGRPCNoLeader if no leader appears within Options.Timeout.
-func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string, handler grpc.UnaryHandler) (any, error) {
-	switch method {
+func (s *Server) answerWithoutLeader(ctx context.Context, c *unaryCall) (any, error) {
+	switch c.method {
 	case pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName:
-		return handler(ctx, req)
+		return c.next(ctx)
 	case pb.Cluster_MemberPromote_FullMethodName:
 		bounded, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 		defer cancel()

@@ -57,10 +57,10 @@ func TestForwardRetriesOnlyIfSafe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &Server{methods: New(Options{}).methods, opts: Options{Store: emptyStore(t), LeaderFinder: &test.leaders, Timeout: time.Hour, Cluster: Cluster{Leader: func() uint64 { return 2 }}}}
-			_, err := s.route(t.Context(), &pb.PutRequest{}, test.method, func(context.Context, any) (any, error) {
+			_, err := s.forwardToLeader(t.Context(), &unaryCall{method: test.method, req: &pb.PutRequest{}, handler: func(context.Context, any) (any, error) {
 				t.Error("the request was not forwarded")
 				return nil, nil
-			})
+			}})
 			if !errors.Is(err, test.want) {
 				t.Error(err)
 			}
@@ -90,7 +90,7 @@ func TestAnswerWithoutLeader(t *testing.T) {
 	f := newFake(t, 3)
 	f.leader = 0
 	o := f.server(true).opts
-	o.SlowRequest, o.Logger = time.Hour, slog.New(slog.DiscardHandler)
+	o.WarningUnaryRequestDuration, o.Logger = time.Hour, slog.New(slog.DiscardHandler)
 	wants := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 	var err error
 	if o.Store, err = sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()}); err != nil {

@@ -202,8 +202,8 @@ func logged(ctx context.Context, t *testing.T, level slog.Level, slow time.Durat
 	var b bytes.Buffer
 	opts := &slog.HandlerOptions{Level: level}
 	for _, handler := range []slog.Handler{slog.NewTextHandler(&b, opts), slog.NewJSONHandler(&b, opts)} {
-		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(handler), SlowRequest: slow, Observe: noopObserver{}}}
-		_, _ = s.unary(ctx, c.req, &grpc.UnaryServerInfo{FullMethod: c.method}, func(context.Context, any) (any, error) {
+		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(handler), WarningUnaryRequestDuration: slow, WarningApplyDuration: time.Hour, Observe: noopObserver{}}}
+		_, _ = s.unaryNow(ctx, c.req, &grpc.UnaryServerInfo{FullMethod: c.method}, func(context.Context, any) (any, error) {
 			return c.resp, c.err
 		})
 	}
@@ -236,10 +236,10 @@ func TestRefusedCallCountsAsFinished(t *testing.T) {
 	f := newFake(t, 3)
 	s := f.server(true).Server
 	var calls balance
-	s.opts.Observe, s.opts.SlowRequest, s.opts.Logger = &calls, time.Hour, slog.New(slog.DiscardHandler)
+	s.opts.Observe, s.opts.WarningUnaryRequestDuration, s.opts.Logger = &calls, time.Hour, slog.New(slog.DiscardHandler)
 	s.opts.Cluster.Leader = func() uint64 { return 0 }
 	wants := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
-	_, err := s.unary(wants, &pb.PutRequest{}, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, nil })
+	_, err := s.unaryNow(wants, &pb.PutRequest{}, &grpc.UnaryServerInfo{}, func(context.Context, any) (any, error) { return nil, nil })
 	if !errors.Is(err, rpctypes.ErrGRPCNoLeader) || calls.open != 0 {
 		t.Errorf("%v, and %d calls are open", err, calls.open)
 	}

@@ -55,7 +55,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream pb.KV_RangeStreamServe
 		return stream.SendMsg(m)
 	}
 	return s.whenReady(stream.Context(), claim, r, func(ctx context.Context) error {
-		return grpcError(s.opts.Store.RangeStream(ctx, r, s.opts.MaxRequestBytes, send))
+		return grpcError(s.opts.Store.RangeStream(ctx, r, s.opts.RequestLimit(), send))
 	})
 }
 
@@ -80,7 +80,7 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err := s.checkQuota(ctx, r); err != nil {
 		return nil, err
 	}
-	if err := checkTxn(r, s.opts.MaxTxnOps); err != nil {
+	if err := checkTxn(r, s.opts.TxnLimit()); err != nil {
 		return nil, err
 	}
 	if err := checkCollisions(r); err != nil {

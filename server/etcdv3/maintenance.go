@@ -46,7 +46,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		RaftTerm:         c.Term(),
 		DbSize:           total,
 		DbSizeInUse:      inUse,
-		DbSizeQuota:      max(s.opts.QuotaBytes, 0),
+		DbSizeQuota:      max(s.opts.QuotaBackendBytes, 0),
 		StorageVersion:   StorageVersion,
 		DowngradeInfo:    &pb.DowngradeInfo{},
 	}
@@ -90,13 +90,22 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return alarm, nil
 }
 
+// reportFullDisk is a step, and not a part of the handler, because the leader answers the call and cannot see this server's disk.
+func (s *Server) reportFullDisk(ctx context.Context, c *unaryCall) (any, error) {
+	resp, err := c.next(ctx)
+	if err == nil {
+		s.addDiskFullAlarm(ctx, c.req, resp)
+	}
+	return resp, err
+}
+
 // addDiskFullAlarm adds NOSPACE to the alarm list that a client gets, if this server's disk is full. This makes "etcdctl
 // endpoint health" report the full disk, as /health does. The alarm exists only in the response: an alarm in the log would
 // stop writes on all members.
 func (s *Server) addDiskFullAlarm(ctx context.Context, req, resp any) {
 	r, ok := req.(*pb.AlarmRequest)
 	list, _ := resp.(*pb.AlarmResponse)
-	if !ok || list == nil || s.opts.Healthy == nil || s.opts.ForMembers || r.Action != pb.AlarmRequest_GET {
+	if !ok || list == nil || r.Action != pb.AlarmRequest_GET {
 		return
 	}
 	if r.Alarm != pb.AlarmType_NONE && r.Alarm != pb.AlarmType_NOSPACE || !errors.Is(s.opts.Healthy(ctx), drivers.ErrNoSpace) {
@@ -212,7 +221,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 
 // makeSnapshot makes a snapshot, and calls start as soon as it can be read.
 //
-// With Options.FairSlots that is only when the snapshot is whole. So a slow reader holds no shared slot and no shared connection. And a
+// With Shared.Share that is only when the snapshot is whole. So a slow reader holds no shared slot and no shared connection. And a
 // long load on a host's Postgres may have to begin again, which a stream cannot.
 func (s *maintenanceServer) makeSnapshot(ctx context.Context, start func(*etcdfile.Stream)) (err error) {
 	if s.making == nil {

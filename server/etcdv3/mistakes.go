@@ -48,30 +48,32 @@ func (m *Mistakes) Strangers() []string {
 
 // noteTooLarge is called for a request above the limit.
 func (s *Server) noteTooLarge(size int) {
-	if m := s.opts.Mistakes; m != nil && s.opts.MaxRequestBytes <= tinyRequestBytes && size <= defaultRequestBytes {
+	if m := s.opts.Mistakes; m != nil && s.opts.RequestLimit() <= tinyRequestBytes && size <= defaultRequestBytes {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.tooLarge = time.Now()
 	}
 }
 
-// noteStranger is called for a request that has failed.
-func (s *Server) noteStranger(ctx context.Context, req any, err error) {
-	m := s.opts.Mistakes
-	if m == nil || !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) || !needsKeys(req) {
-		return
+// noteStrangers is the step that notices a client whose certificate names no user.
+func (s *Server) noteStrangers(ctx context.Context, c *unaryCall) (any, error) {
+	resp, err := c.next(ctx)
+	if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) && needsKeys(c.req) {
+		if caller := s.presumedCaller(ctx); caller != nil && s.opts.Store.Index().User(caller.User) == nil {
+			s.opts.Mistakes.addStranger(caller.User)
+		}
 	}
-	c := s.presumedCaller(ctx)
-	if c == nil || s.opts.Store.Index().User(c.User) != nil {
-		return
-	}
+	return resp, err
+}
+
+func (m *Mistakes) addStranger(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.strangers == nil {
 		m.strangers = map[string]time.Time{}
 	}
-	if _, known := m.strangers[c.User]; known || len(m.strangers) < maxStrangers {
-		m.strangers[c.User] = time.Now()
+	if _, known := m.strangers[name]; known || len(m.strangers) < maxStrangers {
+		m.strangers[name] = time.Now()
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 type passwords struct {
 	turns chan struct{}
 	key   [32]byte
-	// These two are set with Options.FairSlots.
+	// These two are set with Shared.Share.
 	fair    *slots
 	maxCost int
 

@@ -3,6 +3,7 @@ package etcdv3
 import (
 	"context"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -18,6 +19,18 @@ func (s *Server) quotaService() *quota.Service {
 // smallCharge is the size of most objects of Kubernetes.
 const smallCharge = 16 << 10
 
+// limitRate is the step that applies the write rates of the quotas by prefix.
+func (s *Server) limitRate(ctx context.Context, c *unaryCall) (any, error) {
+	charged, err := s.awaitRate(ctx, c.req)
+	if charged {
+		c.began = time.Now()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.next(ctx)
+}
+
 // awaitRate waits until the write rates of the quotas admit a request. It reports whether the request was subject to a rate.
 func (s *Server) awaitRate(ctx context.Context, req any) (charged bool, _ error) {
 	switch req.(type) {
@@ -30,7 +43,7 @@ func (s *Server) awaitRate(ctx context.Context, req any) (charged bool, _ error)
 		return false, nil
 	}
 	// The handler refuses a request that is too large, or that the user may not make. Such a request must not use up the rate.
-	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.MaxTxnOps) != nil {
+	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.TxnLimit()) != nil {
 		return false, nil
 	}
 	charge := quota.ChargeOf(ix, req)
@@ -39,7 +52,7 @@ func (s *Server) awaitRate(ctx context.Context, req any) (charged bool, _ error)
 	}
 	// Measuring a request takes time. One with small puts can hardly use up a rate, whatever else makes it too large.
 	size := func() int { return proto.Size(req.(proto.Message)) }
-	if charge.Largest() > smallCharge && size() > s.opts.MaxRequestBytes {
+	if charge.Largest() > smallCharge && size() > s.opts.RequestLimit() {
 		return false, nil
 	}
 	if ix.AuthEnabled() {

@@ -34,14 +34,14 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	if s.opts.Failure != nil && errors.Is(s.opts.Failure(), mounts.ErrReserve) && !announcesCompaction(request) {
 		return grpcError(mvcc.ErrNoSpace)
 	}
-	limit := s.opts.QuotaBytes
+	limit := s.opts.QuotaBackendBytes
 	if limit <= 0 {
 		return nil
 	}
 	// A put that keeps its value stores that value again. Its size is unknown here, so the estimate takes the largest.
-	most := need + keptValues(request)*int64(s.opts.MaxRequestBytes)
+	most := need + keptValues(request)*int64(s.opts.RequestLimit())
 	if _, other := request.(otherGrowth); other {
-		most += int64(s.opts.MaxRequestBytes) // a change stores the whole user or role again
+		most += int64(s.opts.RequestLimit()) // a change stores the whole user or role again
 	}
 	if s.estimateFits(s.quota.since.Add(most)) {
 		return nil
@@ -85,8 +85,8 @@ func announcesCompaction(request any) bool {
 
 // estimateFits reports whether the database need not be measured, if it has grown by so many bytes.
 func (s *Server) estimateFits(grown int64) bool {
-	m, limit := s.quota.measured.Load(), s.opts.QuotaBytes
-	if s.opts.Confined && s.opts.Cluster.Equal && grown > limit/unmeasuredPart {
+	m, limit := s.quota.measured.Load(), s.opts.QuotaBackendBytes
+	if s.opts.Share != nil && s.opts.Cluster.Equal && grown > limit/unmeasuredPart {
 		return false
 	}
 	return m > 0 && m+grown < limit

@@ -28,7 +28,7 @@ func TestQuotaLetsDeletesPass(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- store.Run(ctx) }()
-	s := &Server{opts: Options{Store: store, Backend: fullBackend{}, QuotaBytes: 1000, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler)}}
+	s := &Server{opts: Options{Store: store, Backend: fullBackend{}, QuotaBackendBytes: 1000, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler)}}
 	del := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte("k")}}}
 	if err := s.checkQuota(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{del}}); err != nil {
 		t.Errorf("a transaction that deletes: %v", err)
@@ -57,7 +57,7 @@ func (lostBackend) Size(context.Context) (total, inUse int64, err error) {
 
 // If the database is unreachable, clients get ErrGRPCUnhealthy. That error does not reveal the database's connection details.
 func TestQuotaHidesTheDatabase(t *testing.T) {
-	s := &Server{opts: Options{Backend: lostBackend{}, QuotaBytes: 1000, Logger: slog.New(slog.DiscardHandler)}}
+	s := &Server{opts: Options{Backend: lostBackend{}, QuotaBackendBytes: 1000, Logger: slog.New(slog.DiscardHandler)}}
 	if err := s.checkQuota(t.Context(), &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCUnhealthy) {
 		t.Errorf("got %v, want ErrGRPCUnhealthy", err)
 	}

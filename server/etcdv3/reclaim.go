@@ -37,7 +37,7 @@ func (s *Server) reclaim(ctx context.Context, need int64) bool {
 		return false
 	}
 	s.quota.measured.Store(size)
-	return size+need < s.opts.QuotaBytes-s.opts.QuotaBytes/reclaimPart
+	return size+need < s.opts.QuotaBackendBytes-s.opts.QuotaBackendBytes/reclaimPart
 }
 
 // scrubOldRoles keeps the changes of a large role from outrunning the scrubs. Only a Reclaimer would shrink again at the quota.

@@ -33,7 +33,7 @@ func TestImpatientClientsCauseOneReclaim(t *testing.T) {
 	go func() { done <- store.Run(t.Context()) }()
 	t.Cleanup(func() { <-done })
 	r := new(slowReclaimer)
-	s := &Server{opts: Options{Store: store, Backend: r, QuotaBytes: 1000, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler)}}
+	s := &Server{opts: Options{Store: store, Backend: r, QuotaBackendBytes: 1000, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler)}}
 	for range 10 {
 		ctx, cancel := context.WithCancel(t.Context())
 		r.giveUp = cancel

@@ -22,6 +22,14 @@ type Relay interface {
 
 func (s *Server) relays() bool { return s.opts.Relay != nil && s.opts.Relay.Active() }
 
+// relayToSource is the step at which a standby has its source answer a call.
+func (s *Server) relayToSource(ctx context.Context, c *unaryCall) (any, error) {
+	if resp, passed, err := s.relay(ctx, c.method, c.req); passed {
+		return resp, err
+	}
+	return c.next(ctx)
+}
+
 func (s *Server) relay(ctx context.Context, method string, req any) (resp any, passed bool, err error) {
 	if !s.relays() {
 		return nil, false, nil

@@ -17,13 +17,14 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/host/fair"
 	"github.com/keelson-io/keelson/internal/node/budget"
+	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/node/token"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
 	"github.com/keelson-io/keelson/watch"
@@ -76,6 +77,9 @@ type Cluster struct {
 
 // Options configures a Server.
 type Options struct {
+	settings.API
+	Shared
+
 	Store     *sqllog.Store
 	Hub       *watch.Hub
 	Lessor    *lessor.Lessor
@@ -93,10 +97,6 @@ type Options struct {
 	ForMembers bool
 	// Timeout bounds the wait for a leader, and the wait until a forwarded request is applied locally. Required with LeaderFinder.
 	Timeout time.Duration
-	// StrictReconfigCheck refuses member changes that would lose the quorum (--strict-reconfig-check).
-	StrictReconfigCheck bool
-	// MaxLearners is the maximum number of learners (--max-learners).
-	MaxLearners int
 	// Learner reports whether this server is a learner. A learner refuses most requests. Default: not a learner.
 	Learner func() bool
 	// AwaitData waits until a new member has the data from before it was added. Calls about keys, and snapshots, wait for it. Optional.
@@ -114,40 +114,10 @@ type Options struct {
 	// Relay answers the calls of a standby's clients from its source. Optional.
 	Relay  Relay
 	Logger *slog.Logger
-	// MaxTxnOps and MaxRequestBytes bound requests: --max-txn-ops, --max-request-bytes.
-	MaxTxnOps       int
-	MaxRequestBytes int
-	// QuotaBytes is the size at which the NOSPACE alarm is raised. A value of 0 or less means no quota.
-	QuotaBytes int64
 	// Quotas holds the state for the quotas by prefix. All Servers of one store and one process should share it. Optional.
 	Quotas *quota.Guard
-	// ProgressInterval is the time between progress notifications of idle watches.
-	ProgressInterval time.Duration
-	// SlowRequest is the duration above which a unary request is logged as slow.
-	SlowRequest time.Duration
-	// SlowApply is the duration above which a store request is logged with etcd's warning "apply request took too long". A value of 0 or
-	// less turns the warning off.
-	SlowApply time.Duration
-	// MaxConcurrentStreams bounds the streams of one connection.
-	MaxConcurrentStreams uint32
-	// BcryptCost is --bcrypt-cost. A value outside bcrypt's range means bcrypt's default, as in etcd.
-	BcryptCost int
 	// OnPanic gets a panic of a call, which then does not end the process. The server must be stopped afterwards. Optional.
 	OnPanic func(error)
-	// HashingSlots and SnapshotSlots are semaphores that several servers may share. Their capacities limit how many passwords are
-	// hashed, and how many snapshots are made or sent, at a time. Defaults: one less than the processors, and 4.
-	HashingSlots, SnapshotSlots chan struct{}
-	// FairSlots keeps this server's clients from holding up the other servers that share those slots. The server then takes at most half
-	// of the slots, or one, and only for as long as it computes.
-	FairSlots bool
-	// Confined is for a store whose clients do not own the machine. The quota then also holds for alarms, members and quotas, and
-	// the number of watches has a limit.
-	Confined bool
-	// Share is the store's part of a process that serves several stores. Calls are charged to it, and are refused while it is full.
-	// Optional.
-	Share *fair.Share
-	// Answers bounds the memory of large answers. It applies to the connections that pass through its Credentials. Optional.
-	Answers *budget.Budget
 	// Tokens issues and verifies login tokens. Default: simple tokens that are valid for five minutes.
 	Tokens token.Provider
 	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.
@@ -165,6 +135,18 @@ type Options struct {
 	Usage *usage.Counters
 	// Machine has the wall clock. Only tests set it.
 	Machine machine.Machine
+}
+
+// Shared has the resources that the stores of one process can share. Every field is optional.
+type Shared struct {
+	// Answers bounds the memory of large answers. It applies to the connections that pass through its Credentials.
+	Answers *budget.Budget
+	// HashingSlots and SnapshotSlots are semaphores. Their capacities limit how many passwords are hashed, and how many snapshots are
+	// made or sent, at a time. Defaults: one less than the processors, and 4.
+	HashingSlots, SnapshotSlots chan struct{}
+	// Share is set if the store is one of many whose clients do not trust each other. It is the store's part of the processor and of
+	// the memory. See share.go for all that it limits.
+	Share *fair.Share
 }
 
 // Observer is notified when a call starts and ends.
@@ -189,16 +171,18 @@ func (noopObserver) Handled(string, string, error, time.Duration) {}
 
 // Server implements etcd's services.
 type Server struct {
-	opts      Options
-	began     time.Time
-	quota     sizeEstimate
-	methods   map[string]method // for forwarded requests
-	sending   chan struct{}     // semaphore: one element for each snapshot that is being made or sent
-	making    *slots            // limits the snapshots that are being made; nil without FairSlots
-	idleCheck time.Duration     // snapshotIdleCheck, except in tests
-	applies   sampler           // limits the warnings of logApply
-	passwords *passwords
-	signals   signals
+	opts       Options
+	steps      []step // of a unary call
+	maxMessage int    // the size of the largest request, and of the fragments of a watch response
+	began      time.Time
+	quota      sizeEstimate
+	methods    map[string]method // for forwarded requests
+	sending    chan struct{}     // semaphore: one element for each snapshot that is being made or sent
+	making     *slots            // limits the snapshots that are being made; nil without Shared.Share
+	idleCheck  time.Duration     // snapshotIdleCheck, except in tests
+	applies    sampler           // limits the warnings of logApply
+	passwords  *passwords
+	signals    signals
 
 	failedLogins, invalidTokens refusalLog
 }
@@ -206,15 +190,12 @@ type Server struct {
 // streamWorkers is the size of gRPC's goroutine pool, which lets calls reuse stacks. gRPC starts more goroutines if the pool is busy.
 const streamWorkers = 128
 
-// grpcOverhead is the number of bytes by which a message may exceed MaxRequestBytes.
-const grpcOverhead = 512 << 10
-
 // New makes a Server.
 func New(opts Options) *Server {
 	s := &Server{opts: opts, began: time.Now(), idleCheck: snapshotIdleCheck, passwords: newPasswords()}
+	s.maxMessage = opts.RequestLimit() + settings.GRPCOverhead
 	s.sending = cmp.Or(opts.SnapshotSlots, make(chan struct{}, maxSnapshots))
 	s.passwords.turns = cmp.Or(opts.HashingSlots, s.passwords.turns)
-	s.opts.MaxRequestBytes = min(opts.MaxRequestBytes, math.MaxInt-grpcOverhead)
 	s.opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	s.opts.Quotas = cmp.Or(opts.Quotas, new(quota.Guard))
 	if opts.Tokens == nil {
@@ -226,18 +207,19 @@ func New(opts Options) *Server {
 	if opts.Cluster.Term == nil {
 		s.opts.Cluster.Term = func() uint64 { return 0 }
 	}
-	if opts.BcryptCost < bcrypt.MinCost || opts.BcryptCost > bcrypt.MaxCost {
-		s.opts.BcryptCost = bcrypt.DefaultCost
+	if opts.BcryptCost < uint(bcrypt.MinCost) || opts.BcryptCost > uint(bcrypt.MaxCost) {
+		s.opts.BcryptCost = uint(bcrypt.DefaultCost)
 	}
-	if opts.FairSlots {
+	if opts.Share != nil {
 		s.making, s.sending = halfOf(s.sending), make(chan struct{}, maxFairSnapshots)
-		s.passwords.fair, s.passwords.maxCost = halfOf(s.passwords.turns), max(s.opts.BcryptCost, maxFairCost)
+		s.passwords.fair, s.passwords.maxCost = halfOf(s.passwords.turns), max(int(s.opts.BcryptCost), maxFairCost)
 	}
 	s.methods = methodsOf(map[*grpc.ServiceDesc]any{
 		&pb.KV_ServiceDesc: &kvServer{Server: s}, &pb.Lease_ServiceDesc: &leaseServer{Server: s}, &pb.Cluster_ServiceDesc: &clusterServer{Server: s},
 		&pb.Maintenance_ServiceDesc: &maintenanceServer{Server: s}, &pb.Auth_ServiceDesc: &authServer{Server: s},
 		&quotapb.Quota_ServiceDesc: s.quotaService(), &sizepb.Membership_ServiceDesc: &sizeServer{Server: s},
 	})
+	s.steps = s.unarySteps()
 	return s
 }
 
@@ -251,7 +233,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 	all := append([]grpc.ServerOption{
 		grpc.ForceServerCodecV2(s.codec()),
 		grpc.NumStreamWorkers(streamWorkers),
-		grpc.MaxRecvMsgSize(s.opts.MaxRequestBytes + grpcOverhead),
+		grpc.MaxRecvMsgSize(s.maxMessage),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(s.opts.MaxConcurrentStreams),
 		// Use fixed flow-control windows. Otherwise gRPC measures the connection with a ping after nearly every request.
@@ -259,7 +241,7 @@ func (s *Server) Register(extra ...grpc.ServerOption) *grpc.Server {
 		grpc.StaticConnWindowSize(16 << 20),
 		grpc.ChainUnaryInterceptor(s.unary),
 		grpc.ChainStreamInterceptor(s.stream),
-	}, slices.Concat(s.containing(), s.confining(), s.sharing(), extra)...)
+	}, slices.Concat(s.containing(), s.sharing(), extra)...)
 	g := grpc.NewServer(all...)
 	g.RegisterService(kvService(), &kvServer{Server: s})
 	pb.RegisterWatchServer(g, &watchServer{Server: s})
@@ -286,7 +268,7 @@ func (s *Server) fill(h *pb.ResponseHeader) *pb.ResponseHeader {
 
 func (s *Server) checkSize(request proto.Message) (size int, err error) {
 	size = proto.Size(request)
-	if size > s.opts.MaxRequestBytes {
+	if size > s.opts.RequestLimit() {
 		s.noteTooLarge(size)
 		return 0, rpctypes.ErrGRPCRequestTooLarge
 	}

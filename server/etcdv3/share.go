@@ -14,15 +14,23 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/host/fair"
+	"github.com/keelson-io/keelson/internal/node/fair"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements Options.Share. The connections charge the calls and their bytes. This file charges what those do not show.
+// This file keeps a store with Shared.Share from harming the other stores of its process:
+//
+//   - Its calls are charged to the share, and are refused while the share is full. The connections charge the calls and their bytes.
+//     The code here charges what those do not show.
+//   - The quota also holds for alarms, members and quotas, and the number of watches has a limit.
+//   - It takes at most half of the slots for passwords and snapshots, and only for as long as it computes (slots.go).
 
 const (
 	// sharedWindow is how much a client may send on a stream before the handler reads. A larger message takes one more round trip.
 	sharedWindow = 64 << 10
+	// sharedReadBuffer replaces gRPC's 32 KiB for each connection. A host has thousands of idle ones, and TLS has a buffer of its own.
+	sharedReadBuffer = 2 << 10
 	// sharedHeaders limits the metadata of a call. The longest that clients send is a JWT.
 	sharedHeaders = 32 << 10
 	// operationBytes is about the memory of one decoded operation or comparison of a transaction, without its keys and values.
@@ -38,7 +46,8 @@ func (s *Server) sharing() []grpc.ServerOption {
 		return nil
 	}
 	return []grpc.ServerOption{
-		grpc.StaticStreamWindowSize(sharedWindow), grpc.MaxHeaderListSize(sharedHeaders),
+		grpc.StaticStreamWindowSize(sharedWindow), grpc.MaxHeaderListSize(sharedHeaders), grpc.ReadBufferSize(sharedReadBuffer),
+		grpc.NumStreamWorkers(0), // gRPC cannot share a pool of goroutines among servers
 		// Unlike an interceptor, this runs before the request is read.
 		grpc.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
 			if share.Full() {
@@ -47,6 +56,16 @@ func (s *Server) sharing() []grpc.ServerOption {
 			return ctx, nil
 		}),
 	}
+}
+
+// chargeShare is the step that makes a call wait for its store's part of the processor.
+func (s *Server) chargeShare(ctx context.Context, c *unaryCall) (any, error) {
+	share, size := s.opts.Share, decodedBytes(ctx, c.req)
+	share.Hold(size)
+	defer share.Hold(-size)
+	share.Work(ctx, s.scanCost(c.req))
+	c.began = time.Now()
+	return c.next(ctx)
 }
 
 func (s *Server) errFull() error {
@@ -110,7 +129,7 @@ func (s *Server) scanCost(req any) (cost time.Duration) {
 	case *pb.HashRequest, *pb.HashKVRequest:
 		return time.Duration(ix.Keys()) * valueCost
 	case *pb.TxnRequest:
-		if operations(r) > 3*int64(s.opts.MaxTxnOps) {
+		if operations(r) > 3*int64(s.opts.TxnLimit()) {
 			return time.Duration(operations(r)) * valueCost // counting the keys of so many ranges would itself take long
 		}
 		for _, c := range r.GetCompare() {
@@ -179,4 +198,53 @@ func (p *lastPiece) Free() {
 		p.Buffer.Free()
 		p.of.add(-p.size)
 	}
+}
+
+const (
+	// unmeasuredPart is the part of the quota that a server writes at most between two measurements. Its estimate lacks the writes of
+	// the other servers on the same database.
+	unmeasuredPart = 16
+	// maxConfinedWatches limits the open watches. A kube-apiserver has one for each resource.
+	maxConfinedWatches = 50_000
+	tooManyWatches     = "keelson: this store has its 50000 watches on this host: cancel those that are not needed"
+	// maxConfinedWatchKeys limits the size of their keys.
+	maxConfinedWatchKeys = 16 << 20
+	tooLongWatchKeys     = "keelson: the keys of this store's watches have their 16 MiB on this host: cancel those that are not needed"
+)
+
+// otherGrowth is the cost of a request that etcd does not count towards the quota.
+type otherGrowth int64
+
+// limitOtherGrowth is the step that applies the quota to the requests that add data, and that etcd does not count.
+func (s *Server) limitOtherGrowth(ctx context.Context, c *unaryCall) (any, error) {
+	if addsOtherData(c.req) {
+		if err := s.checkQuota(ctx, otherGrowth(kvOverhead+proto.Size(c.req.(proto.Message)))); err != nil {
+			return nil, err
+		}
+	}
+	return c.next(ctx)
+}
+
+func addsOtherData(req any) bool {
+	switch r := req.(type) {
+	case *pb.MemberUpdateRequest, *quotapb.QuotaSetRequest:
+		return true
+	case *pb.AlarmRequest:
+		return r.Action == pb.AlarmRequest_ACTIVATE
+	}
+	return false
+}
+
+// watchRefusal returns why a new watch must be refused, or "".
+func (s *Server) watchRefusal(r *pb.WatchCreateRequest) string {
+	if s.opts.Share == nil {
+		return ""
+	}
+	switch open := s.opts.Hub.Stats(); {
+	case open.Watchers >= maxConfinedWatches:
+		return tooManyWatches
+	case open.KeyBytes+len(r.Key)+len(r.RangeEnd) > maxConfinedWatchKeys:
+		return tooLongWatchKeys
+	}
+	return ""
 }

@@ -56,7 +56,7 @@ func (l leaderServer) Answer(ctx context.Context, method string, request []byte)
 
 // founder returns a member that refuses requests as a learner does.
 func founder(t *testing.T, o Options) *Server {
-	o.Store, o.Timeout, o.SlowRequest, o.MaxRequestBytes = emptyStore(t), time.Hour, time.Hour, 1<<20
+	o.Store, o.Timeout, o.WarningUnaryRequestDuration, o.MaxRequestBytes = emptyStore(t), time.Hour, time.Hour, 1<<20
 	o.Learner, o.Cluster.Leader = func() bool { return true }, func() uint64 { return 1 }
 	o.Cluster.Members = func() []*pb.Member { return nil }
 	if o.Logger == nil {
@@ -68,7 +68,7 @@ func founder(t *testing.T, o Options) *Server {
 // callAsClient runs a method through the interceptor.
 func callAsClient(ctx context.Context, s *Server, method string, req proto.Message) (any, error) {
 	m := s.methods[method]
-	return m.desc.Handler(m.service, ctx, func(to any) error { proto.Merge(to.(proto.Message), req); return nil }, s.unary)
+	return m.desc.Handler(m.service, ctx, func(to any) error { proto.Merge(to.(proto.Message), req); return nil }, s.unaryNow)
 }
 
 func TestFoundingMembersForwardSizes(t *testing.T) {

@@ -3,9 +3,9 @@ package etcdv3
 import "context"
 
 const (
-	// maxFairSnapshots replaces maxSnapshots with Options.FairSlots.
+	// maxFairSnapshots replaces maxSnapshots with Shared.Share.
 	maxFairSnapshots = 2
-	// maxFairCost is the highest cost of a hash that is checked with Options.FairSlots, unless Options.BcryptCost is higher. A client may
+	// maxFairCost is the highest cost of a hash that is checked with Shared.Share, unless Options.BcryptCost is higher. A client may
 	// supply the hash of a password itself. At bcrypt's highest cost, checking it takes days, and cannot be interrupted.
 	maxFairCost = 12
 )

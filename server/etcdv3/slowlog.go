@@ -14,6 +14,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// logSlow is the step that logs a slow call. At the level debug it logs every call.
+func (s *Server) logSlow(ctx context.Context, c *unaryCall) (any, error) {
+	resp, err := c.next(ctx)
+	took := time.Since(c.began)
+	if took > s.opts.WarningUnaryRequestDuration || s.opts.Logger.Enabled(ctx, slog.LevelDebug) {
+		s.logRequest(ctx, c.method, c.req, resp, err, took)
+	}
+	s.logApply(ctx, c.req, resp, err, took)
+	return resp, err
+}
+
 // sampler limits log messages, because a slow disk makes every request slow. Like etcd's logger, the sampler allows the first 100
 // messages of each second, and then every 100th.
 type sampler struct{ second, count atomic.Int64 }
@@ -28,10 +39,11 @@ func (s *sampler) next(now time.Time) bool {
 	return n <= sampled || n%sampled == 0
 }
 
-// logApply logs a request slower than --warning-apply-duration, in etcd's format. Values are replaced by their sizes.
+// logApply logs a request slower than --warning-apply-duration, in etcd's format. With a limit of 0 every request is slow.
+// Values are replaced by their sizes.
 func (s *Server) logApply(ctx context.Context, req, resp any, err error, took time.Duration) {
-	limit := s.opts.SlowApply
-	if limit <= 0 || took <= limit || !s.opts.Logger.Enabled(ctx, slog.LevelWarn) {
+	limit := s.opts.WarningApplyDuration
+	if took <= limit || !s.opts.Logger.Enabled(ctx, slog.LevelWarn) {
 		return
 	}
 	prefix, request := formatRequest(req)
@@ -94,4 +106,81 @@ func formatResponse(resp any, err error) string {
 		return fmt.Sprintf("size:%d", proto.Size(m))
 	}
 	return ""
+}
+
+// logRequest logs the keys and sizes of a request, never a value. The message and the first fields are etcd's.
+func (s *Server) logRequest(ctx context.Context, method string, req, resp any, err error, took time.Duration) {
+	level := slog.LevelDebug
+	if took > s.opts.WarningUnaryRequestDuration {
+		level = slog.LevelWarn
+	}
+	attrs := []slog.Attr{
+		slog.Time("start time", time.Now().Add(-took)), slog.Duration("time spent", took),
+		slog.String("remote", remote(ctx)), slog.String("response type", method),
+	}
+	if err != nil {
+		resp = nil
+	}
+	attrs = append(append(attrs, requestStats(req, resp)...), describe(req)...)
+	if err != nil {
+		attrs = append(attrs, slog.Any("error", err))
+	}
+	s.opts.Logger.LogAttrs(ctx, level, "request stats", attrs...)
+}
+
+// requestStats returns etcd's counts and sizes of a request and its response. resp is nil if the call has failed.
+func requestStats(req, resp any) []slog.Attr {
+	requests, requestSize, responses, responseSize := 0, -1, int64(0), 0
+	content := requestContent(req)
+	if m, ok := req.(proto.Message); ok && content != "" { // the size of another request could tell the length of a password
+		requestSize = proto.Size(m)
+	}
+	if m, ok := resp.(proto.Message); ok {
+		responseSize = proto.Size(m)
+	}
+	if _, ok := req.(*pb.PutRequest); ok {
+		requests = 1
+	}
+	switch m := resp.(type) {
+	case *encoded:
+		responses, responseSize = int64(m.kvs), m.size
+	case *pb.DeleteRangeResponse:
+		responses = m.GetDeleted()
+	case *pb.TxnResponse:
+		requests = len(m.GetResponses())
+	}
+	return []slog.Attr{
+		slog.Int("request count", requests), slog.Int("request size", requestSize),
+		slog.Int64("response count", responses), slog.Int("response size", responseSize), slog.String("request content", content),
+	}
+}
+
+// requestContent returns etcd's text for a request for keys. Values are replaced by their sizes.
+func requestContent(req any) string {
+	switch r := req.(type) {
+	case *pb.RangeRequest:
+		return r.String()
+	case *pb.DeleteRangeRequest:
+		return r.String()
+	case *pb.PutRequest:
+		return pb.NewLoggablePutRequest(r).String()
+	case *pb.TxnRequest:
+		return pb.NewLoggableTxnRequest(r).String()
+	}
+	return ""
+}
+
+// describe returns fields for the requests that have no requestContent.
+func describe(req any) []slog.Attr {
+	switch r := req.(type) {
+	case *pb.CompactionRequest:
+		return []slog.Attr{slog.Int64("revision", r.Revision), slog.Bool("physical", r.Physical)}
+	case *pb.AuthRoleGrantPermissionRequest:
+		return []slog.Attr{
+			slog.String("name", r.Name), slog.String("key", string(r.Perm.GetKey())), slog.String("range_end", string(r.Perm.GetRangeEnd())),
+		}
+	case interface{ GetName() string }: // other Auth requests: the user or role
+		return []slog.Attr{slog.String("name", clipped(r.GetName()))}
+	}
+	return nil
 }

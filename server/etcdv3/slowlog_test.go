@@ -42,8 +42,8 @@ func TestSlowApply(t *testing.T) {
 		},
 	} {
 		var b bytes.Buffer
-		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(slog.NewJSONHandler(&b, nil)), SlowRequest: time.Hour, SlowApply: 1, Observe: noopObserver{}}}
-		_, _ = s.unary(t.Context(), c.req, &grpc.UnaryServerInfo{FullMethod: "/m"}, func(context.Context, any) (any, error) { return c.resp, c.err })
+		s := &Server{opts: Options{Store: emptyStore(t), Logger: slog.New(slog.NewJSONHandler(&b, nil)), WarningUnaryRequestDuration: time.Hour, WarningApplyDuration: 1, Observe: noopObserver{}}}
+		_, _ = s.unaryNow(t.Context(), c.req, &grpc.UnaryServerInfo{FullMethod: "/m"}, func(context.Context, any) (any, error) { return c.resp, c.err })
 		var line struct {
 			Level, Msg, Took, Prefix, Request, Response, Error string
 			Expected                                           int64 `json:"expected-duration"`

@@ -65,14 +65,14 @@ func TestFullDisk(t *testing.T) {
 	}()
 	trouble := fmt.Errorf("make a segment: %w", drivers.ErrNoSpace)
 	s := New(Options{
-		Store: store, Backend: fullBackend{}, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), SlowRequest: time.Hour,
+		Store: store, Backend: fullBackend{}, MaxRequestBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), WarningUnaryRequestDuration: time.Hour,
 		Cluster: Cluster{Member: 7, Leader: func() uint64 { return 7 }, Version: "3.7.0"},
 		Failure: func() error { return trouble }, Healthy: func(context.Context) error { return trouble },
 	})
 	m := &maintenanceServer{Server: s}
 	alarms := func(action pb.AlarmRequest_AlarmAction, about pb.AlarmType) string {
 		t.Helper()
-		resp, err := s.unary(t.Context(), &pb.AlarmRequest{Action: action, Alarm: about}, &grpc.UnaryServerInfo{FullMethod: pb.Maintenance_Alarm_FullMethodName},
+		resp, err := s.unaryNow(t.Context(), &pb.AlarmRequest{Action: action, Alarm: about}, &grpc.UnaryServerInfo{FullMethod: pb.Maintenance_Alarm_FullMethodName},
 			func(ctx context.Context, req any) (any, error) { return m.Alarm(ctx, req.(*pb.AlarmRequest)) })
 		if err != nil {
 			t.Fatal(err)

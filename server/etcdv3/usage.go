@@ -25,6 +25,14 @@ type counted struct {
 	client   usage.Client
 }
 
+// countClient is the step that counts a call for its client, as "keelson top" shows it.
+func (s *Server) countClient(ctx context.Context, c *unaryCall) (any, error) {
+	ctx, client := s.identify(ctx, c.method)
+	resp, err := c.next(ctx)
+	client.called(c.req, resp, time.Now())
+	return resp, err
+}
+
 // identify finds the client of a call. The returned context carries the user, so that a token is verified only once.
 // Calls on the peer port are not counted: the member that forwards a call counts it.
 func (s *Server) identify(ctx context.Context, method string) (context.Context, counted) {

@@ -71,13 +71,13 @@ type watchStream struct {
 	grpc        pb.Watch_WatchServer
 	watches     *watch.Stream
 	end         context.CancelCauseFunc // ends the stream with an error
-	sent        *unwritten              // nil without Options.Share
+	sent        *unwritten              // nil without Shared.Share
 	nextCatchUp time.Time               // only the receiving goroutine uses it
 }
 
 // notifyPeriodically asks for progress notifications until the result is called. An idle stream needs no goroutine for that.
 func (ws *watchStream) notifyPeriodically(ctx context.Context) (stop func()) {
-	pause := func() time.Duration { return progressPause(ws.opts.ProgressInterval, time.Since(ws.began)) }
+	pause := func() time.Duration { return progressPause(ws.opts.WatchProgressNotifyInterval, time.Since(ws.began)) }
 	var mu sync.Mutex
 	var timer *time.Timer // nil after stop
 	mu.Lock()
@@ -287,7 +287,7 @@ func joinsFragments(ctx context.Context) bool {
 // fragments splits the events into messages below a size limit, and sends them. The last message is marked as a fragment only if more
 // events follow. The client's limit is unknown, so the server applies its own maximum request size.
 func (ws *watchStream) fragments(r *watch.Response, events [][]byte, more bool) error {
-	limit := ws.opts.MaxRequestBytes + grpcOverhead
+	limit := ws.maxMessage
 	for {
 		size, n := len(ws.head(r, true)), 0
 		for n < len(events) && (n == 0 || size+len(events[n]) < limit) {

@@ -79,7 +79,7 @@ func (w *watched) response() (*watch.Response, *pb.WatchResponse) {
 func (w *watched) sendResponse(r *watch.Response, limit int) []*encoded {
 	w.t.Helper()
 	w.sent.messages = nil
-	w.ws.opts.MaxRequestBytes = limit - grpcOverhead
+	w.ws.maxMessage = limit
 	if err := w.ws.sendResponse(w.t.Context(), r); err != nil {
 		w.t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/keelson-io/keelson/internal/host/fair"
+	"github.com/keelson-io/keelson/internal/node/fair"
 )
 
 // conn is a connection that replays the bytes that were read to detect its protocol.

@@ -20,7 +20,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/host/fair"
+	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 

@@ -17,7 +17,7 @@ const module = "github.com/keelson-io/keelson/"
 // helpers lists the packages that every package in their layer or above may import. They import only each other, unless allowed has a
 // row for them. So do all packages in helperFolders.
 var helpers = []string{
-	"internal/backup/agekeys", "internal/backup/standing", "internal/damage", "internal/host/fair", "internal/lineage", "internal/lineage/headroom",
+	"internal/backup/agekeys", "internal/backup/standing", "internal/damage", "internal/node/fair", "internal/lineage", "internal/lineage/headroom",
 	"internal/node/budget", "internal/node/datadir", "internal/node/datastore/pgclient", "internal/node/origin",
 	"internal/status/condition", "internal/status/diagnose", "internal/status/nameplate", "internal/status/remedy",
 }

@@ -31,7 +31,7 @@ var layers = [][]string{
 	},
 	engineLayer: {"sqllog", "watch", "compact"},
 	serviceLayer: {
-		"server/", "internal/etcdclient", "internal/status", "internal/host/fair", "internal/move/cutover",
+		"server/", "internal/etcdclient", "internal/status", "internal/node/fair", "internal/move/cutover",
 		"internal/node/budget", "internal/node/datastore", "internal/node/locks", "internal/node/origin", "internal/node/quota",
 		"internal/node/start", "internal/node/token", "internal/node/tracing",
 		"internal/cluster/equals/loss", "internal/cluster/oldcopy", "internal/cluster/pki", "internal/cluster/selfmanage",

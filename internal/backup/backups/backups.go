@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -80,7 +81,6 @@ func (s Server) hosted() bool { return s.HostedAs != 0 }
 
 // Attach adds the backups to the store that is opened with the given options. Call it once, right before the store is loaded.
 func (b *Set) Attach(to *store.Options, server Server) {
-	to.Reporting.Backups = b.States
 	if !b.flags.MakesBackups() {
 		to.Attach(store.Attachment{Offer: func() store.Offer {
 			return store.Offer{Proofs: restoreProof("the backup", condition.Always(condition.NotSetUp, "it has no backup"))}
@@ -93,12 +93,14 @@ func (b *Set) Attach(to *store.Options, server Server) {
 	if b.scheduled != nil {
 		b.scheduled.attach(to)
 	}
+	offer := store.Offer{Overview: func(o *usage.Options) {
+		o.Backups = b.States
+		o.RepairBackup = func() remedy.Plan { return audit.Repair(b.flags.BackupDestination().String(), b.failure()) }
+	}}
 	if !server.hosted() { // a host checks the disk once for all its stores
-		to.Attach(store.Attachment{Offer: func() store.Offer {
-			return store.Offer{Checks: []condition.Check{DiskCheck(b.flags, b.remedies)}}
-		}})
+		offer.Check(DiskCheck(b.flags, b.remedies))
 	}
-	to.Reporting.RepairBackup = func() remedy.Plan { return audit.Repair(b.flags.BackupDestination().String(), b.failure()) }
+	to.Attach(store.Attachment{Offer: func() store.Offer { return offer }})
 }
 
 // Continuous returns the directory or bucket of the continuous backup, or nil if that backup is off.

@@ -60,12 +60,11 @@ func (c *continuous) attach(to *store.Options, server Server) {
 		Conditions: to.Conditions, Buried: remedies.Timeline, Rival: remedies.Rival,
 		Issuer: server.Issuer, Chosen: chosen, NewStore: server.HostedAs,
 	}, to.Logger)
-	a := store.Attachment{Open: c.open, Run: c.run, Span: store.PastLastWrite, Offer: c.offer}
+	a := store.Attachment{Open: c.open, Run: c.run, Span: store.PastLastWrite, Offer: c.offer, Hold: c.Shipper}
 	if _, ok := to.Group.(store.Replicated); ok {
 		a.Observe = c.observeLeader
 	}
 	to.Attach(a)
-	to.Hold = c.Shipper
 }
 
 // snapshotsEncrypted reports whether the newest snapshot in the destination is encrypted.
@@ -85,7 +84,7 @@ func (c *continuous) open(s *store.Store) error {
 	}
 	asked := s.Guard.AddBackup(c.recall)
 	source.Compare, source.Vanished = asked.Ask, asked.Forget
-	if r := o.Relaxed; r != nil {
+	if r := s.Relaxed(); r != nil {
 		source.Store = durableStore{s.Data}
 		source.Delay = r.Interval
 		source.Hidden = func() (*mvcc.Index, time.Time) {

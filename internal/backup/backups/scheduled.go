@@ -31,7 +31,7 @@ type scheduled struct {
 	// attach sets these fields.
 	log      store.Log
 	loadedAt time.Time     // when the store began to load
-	slots    chan struct{} // store.Shared.Snapshots; nil if there is no limit
+	slots    chan struct{} // etcdv3.Shared.SnapshotSlots; nil if there is no limit
 
 	// open sets these fields.
 	store  *store.Store
@@ -55,7 +55,7 @@ func newScheduled(b *Set) (s *scheduled, err error) {
 }
 
 func (b *scheduled) attach(to *store.Options) {
-	b.log, b.loadedAt, b.slots = to.Log, time.Now(), to.Shared.Snapshots
+	b.log, b.loadedAt, b.slots = to.Log, time.Now(), to.Shared.SnapshotSlots
 	to.Attach(store.Attachment{Open: b.open, Offer: b.offer, Run: b.run, Span: store.WithFront})
 }
 

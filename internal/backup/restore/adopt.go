@@ -149,10 +149,10 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if a.opts.WALDir != "" {
 		return nil, errors.New("this is not possible with --wal-dir: save a snapshot and restore it (keelson restore --from FILE)")
 	}
-	if err := errors.Join(CheckFirstPeer(a.opts), a.opts.VerifyBootstrap(ctx)); err != nil {
+	if err := errors.Join(CheckFirstPeer(a.opts), a.opts.VerifyBootstrap(ctx, a.opts.Machine)); err != nil {
 		return nil, err
 	}
-	founders, self, err := datastore.Founding(a.opts)
+	founders, self, err := datastore.Founding(&a.opts.Founding)
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ import (
 func toDir(ctx context.Context, opts *config.Options, lock func(*config.Options) (*lockedDirs, error),
 	write func(work *config.Options, founders *mvcc.Bootstrap, id raft.Identity) error,
 ) error {
-	if err := opts.VerifyBootstrap(ctx); err != nil {
+	if err := opts.VerifyBootstrap(ctx, opts.Machine); err != nil {
 		return err
 	}
 	founders, self, err := founding(opts)

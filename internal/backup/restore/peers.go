@@ -35,7 +35,7 @@ func founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err 
 	if err := CheckFirstPeer(opts); err != nil {
 		return nil, 0, err
 	}
-	if founders, self, err = datastore.Founding(opts); err == nil && opts.Peers != "" {
+	if founders, self, err = datastore.Founding(&opts.Founding); err == nil && opts.Peers != "" {
 		self = max(rand.Uint64(), 1)
 		founders.ClusterID, founders.Members[0].ID = max(rand.Uint64(), 1), self
 	}

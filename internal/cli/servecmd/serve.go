@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/nextstart"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -159,7 +160,7 @@ func open(ctx context.Context, p *command.Program, opts config.Options, logger *
 		return nil, err
 	}
 	host := process.Host{Logger: logger, OwnsProcess: true}
-	if process.RunsAsService() {
+	if selfcheck.RunsAsService() {
 		host.NextStart = nextstart.Proof(ctx, p, nextstart.RunningWith(&opts))
 	}
 	first, err := process.Open(ctx, opts, host)

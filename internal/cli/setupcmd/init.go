@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // Init returns "keelson init".
@@ -245,7 +246,7 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 	if o.Datastore == "" && !o.Relaxed() {
 		c.describeMember()
 	}
-	if o.Sync != "" && o.Sync != config.SyncStrict {
+	if o.Sync != "" && o.Sync != settings.SyncStrict {
 		c.file.section("A crash may lose the last heartbeats and events of Kubernetes. No other machine can join.")
 		c.file.set("sync", o.Sync)
 	}

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3discovery"
 
 	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
 )
 
@@ -22,10 +23,10 @@ import (
 var ErrExisting = errors.New("discovery URL should not be set when joining existing initial cluster: name its members in --initial-cluster, without --discovery-endpoints and --discovery-token")
 
 // Find returns the initial cluster in the format of --initial-cluster. Discovery must be enabled in o. Find returns early if ctx ends.
-func Find(ctx context.Context, o Options, logger *slog.Logger) (string, error) {
+func Find(ctx context.Context, o *config.Founding, logger *slog.Logger) (string, error) {
 	find := func() (string, error) { return byRecords(o, logger) }
-	if len(o.Service.Endpoints) > 0 {
-		if o.Joins {
+	if len(o.Discovery.Endpoints) > 0 {
+		if o.ClusterState == config.ClusterStateExisting {
 			return "", ErrExisting
 		}
 		find = func() (string, error) { return byService(o, logger) }
@@ -48,14 +49,14 @@ func Find(ctx context.Context, o Options, logger *slog.Logger) (string, error) {
 }
 
 // byService registers this member at the discovery service, and waits for the others.
-func byService(o Options, logger *slog.Logger) (string, error) {
-	d := o.Service
+func byService(o *config.Founding, logger *slog.Logger) (string, error) {
+	d := o.Discovery
 	if err := pemfile.Check(d.CertFile, d.TrustedCAFile); err != nil {
 		return "", fmt.Errorf("read the files for --discovery-cert and --discovery-cacert: %w", err)
 	}
 	logger.Info("waiting for the other members at the discovery service", "discovery-endpoints", d.Endpoints, "discovery-token", d.Token)
-	id := membership.MemberID(o.PeerURLs.Strings(), d.Token)
-	self := types.URLsMap{o.Name: types.URLs(o.PeerURLs)}
+	id := membership.MemberID(o.AdvertisePeerURLs.Strings(), d.Token)
+	self := types.URLsMap{o.Name: types.URLs(o.AdvertisePeerURLs)}
 	cluster, err := v3discovery.JoinCluster(zapLogger(logger), &v3discovery.DiscoveryConfig{Token: d.Token, ConfigSpec: clientv3.ConfigSpec{
 		Endpoints: d.Endpoints, RequestTimeout: d.RequestTimeout, DialTimeout: d.DialTimeout, KeepAliveTime: d.KeepAliveTime, KeepAliveTimeout: d.KeepAliveTimeout,
 		MaxCallSendMsgSize: d.MaxSendBytes, MaxCallRecvMsgSize: d.MaxReceiveBytes,
@@ -90,8 +91,8 @@ func advice(err error, token string) string {
 }
 
 // check returns an error if the registered members do not form a valid cluster. The user then needs a new discovery token.
-func check(o Options, list string) error {
-	cluster, err := parseCluster(list)
+func check(o *config.Founding, list string) error {
+	cluster, err := new(config.Founding{InitialCluster: list}).Founders()
 	if err != nil {
 		return fmt.Errorf("read the discovered cluster %s: %w", list, err)
 	}
@@ -104,22 +105,22 @@ func check(o Options, list string) error {
 			seen[u] = true
 		}
 	}
-	if own := o.PeerURLs.Strings(); !slices.Equal(cluster[o.Name].Strings(), own) {
+	if own := o.AdvertisePeerURLs.Strings(); !slices.Equal(cluster[o.Name].Strings(), own) {
 		return fmt.Errorf("the discovered cluster %s has another member with the name %q: give each member its own --name, and all of them a new --discovery-token", list, o.Name)
 	}
 	return nil
 }
 
 // byRecords looks up the SRV records for https, then for http. Other members are named 0, 1, … until they publish their names.
-func byRecords(o Options, logger *slog.Logger) (string, error) {
+func byRecords(o *config.Founding, logger *slog.Logger) (string, error) {
 	var all []string
 	var errs []error
 	for _, scheme := range []string{"https", "http"} {
-		service := srv.GetSRVService("etcd-server", o.SRVName, scheme)
-		found, err := srv.GetCluster(scheme, service, o.Name, o.Domain, types.URLs(o.PeerURLs))
+		service := srv.GetSRVService("etcd-server", o.DNSClusterServiceName, scheme)
+		found, err := srv.GetCluster(scheme, service, o.Name, o.DNSCluster, types.URLs(o.AdvertisePeerURLs))
 		all = append(all, found...)
 		errs = append(errs, err)
-		logger.Info("looked for SRV records", "service", service, "discovery-srv", o.Domain, "found-cluster", found, "error", err)
+		logger.Info("looked for SRV records", "service", service, "discovery-srv", o.DNSCluster, "found-cluster", found, "error", err)
 	}
 	if len(all) == 0 {
 		return "", fmt.Errorf("error setting up initial cluster: %w", errors.Join(errs...))

@@ -21,7 +21,7 @@ func TestCheck(t *testing.T) {
 		own + ",a=http://127.0.0.1:3": `has another member with the name "a"`,
 		own + ",b=ftp://127.0.0.1:3":  "URL scheme must be http",
 	} {
-		err := check(Options{Name: o.Name, PeerURLs: o.AdvertisePeerURLs}, list)
+		err := check(&o.Founding, list)
 		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v, want %q", list, err, says)
 		}

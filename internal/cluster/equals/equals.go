@@ -122,12 +122,18 @@ func New(opts Options) *Group {
 	return e
 }
 
+// Bind implements store.Lifecycle.
+func (e *Group) Bind(s *store.Store) {
+	if e.store = s; e.db != nil {
+		e.reclaimer.store = s
+	}
+}
+
 // Start returns a *loss.Error if the database has lost writes, and release.ErrTooOld if an old server uses it.
-func (e *Group) Start(ctx context.Context, s *store.Store) error {
-	if e.store = s; e.db == nil {
+func (e *Group) Start(ctx context.Context) error {
+	if e.db == nil {
 		return nil
 	}
-	e.reclaimer.store = s
 	if err := e.checkVersions(ctx); err != nil {
 		return err
 	}

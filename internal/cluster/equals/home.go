@@ -29,7 +29,7 @@ func (e *Group) raiseAtStart(ctx context.Context) (err error) {
 			return nil // no raise is due, so the record can wait
 		}
 	default: // a host does not wait, because it loads the store again
-		for err = e.recordHome(ctx, by()); errors.Is(err, drivers.ErrReadOnly) && !e.store.Options().Hosted; err = e.recordHome(ctx, by()) {
+		for err = e.recordHome(ctx, by()); errors.Is(err, drivers.ErrReadOnly) && !e.store.Options().SharesProcess(); err = e.recordHome(ctx, by()) {
 			const text = "the database was promoted, copied or restored, and is read-only, so the server waits until it can raise the revision"
 			plan := remedy.Do(remedy.SetDatabase("default_transaction_read_only", "off"))
 			e.conditions.Set(condition.Condition{Name: condition.StorageFailing, Text: text, Plan: plan})

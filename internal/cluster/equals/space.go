@@ -84,7 +84,7 @@ func (r *reclaimer) Reclaim(ctx context.Context) error {
 	if err := r.log.Shrink(ctx); err != nil {
 		return err
 	}
-	if size, _, err := r.log.Size(ctx); err != nil || size+int64(r.store.Limits.MaxRequestBytes) < r.store.Limits.QuotaBytes/100*store.PressedAt {
+	if size, _, err := r.log.Size(ctx); err != nil || size+int64(r.store.Settings.RequestLimit()) < r.store.Settings.QuotaBackendBytes/100*store.PressedAt {
 		return err
 	}
 	return errors.Join(r.scrub(ctx), r.log.Shrink(ctx))
@@ -133,9 +133,9 @@ var errUnfinished = errors.New("keelson: the database is full, and the compacted
 
 // Defragment rewrites the table if the quota stops writes, however little that gains. It fails if there is still no room afterwards.
 func (r *reclaimer) Defragment(ctx context.Context) error {
-	quota := r.store.Limits.QuotaBytes
+	quota := r.store.Settings.QuotaBackendBytes
 	// A database of this size has no room for a large request.
-	full := quota - min(int64(r.store.Limits.MaxRequestBytes), quota/8)
+	full := quota - min(int64(r.store.Settings.RequestLimit()), quota/8)
 	size, _, err := r.log.Size(ctx)
 	alarmed := r.store.Data.Index().Alarmed(int32(pb.AlarmType_NOSPACE))
 	switch {

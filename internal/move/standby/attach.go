@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -31,7 +32,6 @@ type attachment struct {
 // startOver is Options.StartOver. The result is Standby.AwaitCopy, and may be called once the store is open.
 func Attach(to *store.Options, source *etcdclient.Options, startOver func() []remedy.Step) (awaitCopy func(context.Context) bool) {
 	a := new(attachment)
-	to.Relay = a
 	to.Attach(store.Attachment{
 		Open:     func(s *store.Store) error { return a.open(s, source, startOver) },
 		Observe:  func(u sqllog.Update) { a.Observe(u) },
@@ -39,6 +39,7 @@ func Attach(to *store.Options, source *etcdclient.Options, startOver func() []re
 		Span:     store.AfterLaunch,
 		Offer:    a.offer,
 		AtLeader: map[string]store.LeadersPart{swapMethod: answerSwap},
+		Relay:    a,
 		Close:    func() { a.Close() },
 	})
 	return func(ctx context.Context) bool { return a.AwaitCopy(ctx) }
@@ -48,8 +49,8 @@ func (a *attachment) open(s *store.Store, source *etcdclient.Options, startOver 
 	o := s.Options()
 	equals, shared := s.Group.(store.Equals)
 	a.Standby = New(Options{
-		Source: source, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: o.Relaxed != nil, Logger: o.Logger, Machine: o.Machine,
-		Settings:       settingsForClients(&o),
+		Source: source, InCharge: s.Group.InCharge, Timeout: s.Settings.RequestTimeout(), Relaxed: s.Settings.Relaxed(), Logger: o.Logger, Machine: o.Machine,
+		Settings:       settingsForClients(&s.Settings),
 		StartOver:      startOver,
 		MayLoseCommits: shared && equals.Database() != nil,
 		Answered:       func(h *pb.ResponseHeader) { noteSourceTerm(s, h) },
@@ -61,7 +62,7 @@ func (a *attachment) open(s *store.Store, source *etcdclient.Options, startOver 
 		},
 		Room: func(ctx context.Context) (size, quota int64, err error) {
 			size, err = s.Size(ctx)
-			return size, max(s.Limits.QuotaBytes, 0), err
+			return size, max(s.Settings.QuotaBackendBytes, 0), err
 		},
 	})
 	a.store = s.Data
@@ -87,14 +88,14 @@ func (a *attachment) Copies() bool {
 	return record.Active() || record.Phase == 0 && a.source != nil
 }
 
-func settingsForClients(o *store.Options) *standbypb.Settings {
-	limits, history := o.Limits, o.History
+func settingsForClients(s *settings.Store) *standbypb.Settings {
+	compaction, _ := s.AutoCompaction() // store.Load has checked it
 	return &standbypb.Settings{
-		MaxRequestBytes: new(int64(limits.MaxRequestBytes)), MaxTxnOps: new(int64(limits.MaxTxnOps)), QuotaBytes: new(limits.QuotaBytes),
-		MaxConcurrentStreams: new(int64(cmp.Or(limits.MaxConcurrentStreams, math.MaxUint32))), // as in gRPC
-		KeepaliveMinTimeMs:   new(max(PingLimit(limits.KeepaliveMinTime).Milliseconds(), 1)),
-		ProgressIntervalMs:   new(o.ProgressInterval.Milliseconds()),
-		CompactionPeriodMs:   new(history.Period.Milliseconds()), CompactionRevisions: new(history.Revisions),
+		MaxRequestBytes: new(int64(s.RequestLimit())), MaxTxnOps: new(int64(s.TxnLimit())), QuotaBytes: new(s.QuotaBackendBytes),
+		MaxConcurrentStreams: new(int64(cmp.Or(s.MaxConcurrentStreams, math.MaxUint32))), // as in gRPC
+		KeepaliveMinTimeMs:   new(max(PingLimit(s.GRPCKeepAliveMinTime).Milliseconds(), 1)),
+		ProgressIntervalMs:   new(s.WatchProgressNotifyInterval.Milliseconds()),
+		CompactionPeriodMs:   new(compaction.Period.Milliseconds()), CompactionRevisions: new(compaction.Revisions),
 	}
 }
 

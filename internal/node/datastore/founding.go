@@ -11,7 +11,7 @@ import (
 )
 
 // Founding returns the cluster that opts describe, and this server's member ID. All founders compute the same IDs.
-func Founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err error) {
+func Founding(opts *config.Founding) (founders *mvcc.Bootstrap, self uint64, err error) {
 	urls, err := opts.Founders()
 	if err != nil {
 		return nil, 0, err

@@ -1,15 +1,16 @@
-// Package process runs a server as its flags say. It opens the log, gives it to a store, and serves that store: it has the sockets,
-// TLS, HTTP, the scheduled backups and the tuning of memory.
+// Package process runs a server as its flags say. It is the only place that wires a store, its features and its sockets together.
 //
-// Each role has a type, in the file of its name. Read process.go first.
+// Read Process.open in process.go first. It is the whole start, from top to bottom, and each of its phases returns a value:
+//
+//	setup.prepare      checks the flags, and reads the files that they name     setup.go
+//	starter.openLog    finds, restores, founds or joins the data                starter.go
+//	setup.loadStore    reads the log into memory, and attaches the features     store.go, features.go
+//	starter.startStore lets the store take part in its cluster                  starter.go
+//	setup.bind         opens the sockets                                        setup.go
+//
+// There are three kinds of server. The other two have a shorter start of the same phases.
 //
 //   - Process is a server with data and sockets of its own.
 //   - Past serves a log that it is given, for "keelson at".
-//   - Hosting has what the stores of "keelson host" share, and HostedStore is one of those stores.
-//
-// A starter carries out the steps of package start, until the store is loaded. An assembly builds the store for a role, and does not
-// know for which. assembly_features.go lists what it attaches to the store. A standalone adds sockets to it.
-//
-// Only this wiring sees config.Options. settings.go and restorer.go translate the flags for the parts, such as front, probeServer,
-// scheduledBackups and restoreIfEmpty. No part refers to a role.
+//   - HostedStore is one of the stores of "keelson host". Hosting has what those share.
 package process

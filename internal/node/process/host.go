@@ -2,11 +2,11 @@ package process
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"time"
-
-	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -45,13 +45,6 @@ type Host struct {
 	Connect func(context.Context) (equals.Remote, error)
 }
 
-// notifySupervisor reports readiness to systemd, if systemd started the server.
-func notifySupervisor(logger *slog.Logger) {
-	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady); err != nil {
-		logger.Warn("could not tell systemd that the server is ready", "error", err)
-	}
-}
-
 // schema returns the place of the store in the database of --datastore.
 func (h Host) schema(o *config.Options) datastore.Schema {
 	return datastore.SchemaOf(o, h.Database, h.Logger)
@@ -79,4 +72,43 @@ func (h Host) probe(ctx context.Context, o *config.Options) error {
 		return err
 	}
 	return log.Close()
+}
+
+// Tracer is a store.Tracer that sends its spans until it is closed.
+type Tracer interface {
+	store.Tracer
+	Close()
+}
+
+// OpenTracer is nil, unless the program imports package embed/tracing, which sets it before main runs.
+var OpenTracer func(config.Options, *slog.Logger) (Tracer, error)
+
+// CheckTracing returns an error if the options ask for tracing, and the program has no exporter.
+func CheckTracing(o *config.Options) error {
+	if o.EnableDistributedTracing && OpenTracer == nil {
+		return errors.New("this binary cannot send traces: remove --enable-distributed-tracing, " +
+			`or build it with import _ "github.com/keelson-io/keelson/embed/tracing"`)
+	}
+	return nil
+}
+
+// openTracer returns nil if tracing is off.
+func (s *setup) openTracer() (store.Tracer, error) {
+	o, logger := &s.opts, s.logger
+	if !o.EnableDistributedTracing {
+		if o.DistributedTracingSamplingRate != 0 || o.DistributedTracingAddress != config.Default().DistributedTracingAddress {
+			logger.Warn("tracing is off: the --distributed-tracing-… flags need --enable-distributed-tracing")
+		}
+		return nil, nil
+	}
+	if err := CheckTracing(o); err != nil {
+		return nil, err
+	}
+	tracer, err := OpenTracer(*o, logger)
+	if err != nil {
+		return nil, fmt.Errorf("--distributed-tracing-address: %w", err)
+	}
+	s.atClose(infallible(tracer.Close))
+	logger.Info("distributed tracing setup enabled", "address", o.DistributedTracingAddress, "sampling_rate", o.DistributedTracingSamplingRate)
+	return tracer, nil
 }

@@ -5,38 +5,41 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
+	"net"
+	"slices"
 
-	"github.com/keelson-io/keelson/internal/backup/backups"
+	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
-	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/node/front"
+	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
+// Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again:
+// a server with --peers can be several members, one after the other. Each is a Process of its own (successor.go).
 type Process struct {
-	*standalone
+	*setup
+	loadedStore
+	front *front.Front
+
 	given    config.Options // the options before the start changed any
 	flushLog func()
-
-	// A server with --peers may be several members, one after the other. Each is a Process of its own. The plate comes from the
-	// Process before this one, and so do the probeServer and two of the starter's facts.
+	starter  *starter
+	observer *selfcheck.Observer
+	// These pass from one Process to its successor.
+	waiting *front.Waiting
 	plate   *nameplate.Plate
-	starter *starter
 	attempt attempt
-
-	// serves is set while Run runs. The store and the group are there by then.
-	serves atomic.Bool
-	away   absences
+	// connected is set once the server has opened a log in Postgres.
+	connected bool
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -50,43 +53,50 @@ func newProcess(opts config.Options, host Host) *Process {
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
 		host.Logger, flushLog = logqueue.New(host.Logger)
 	}
-	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
-	p.attempt.ready = make(chan struct{})
-	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
-	p.starter.beginWaiting = p.beginWaiting
+	p := &Process{
+		setup: newSetup(opts, host), given: opts, flushLog: flushLog,
+		waiting: front.NewWaiting(&opts, host.OwnsProcess), plate: new(nameplate.Plate), attempt: attempt{ready: make(chan struct{})},
+	}
+	p.starter = newStarter(p.setup, p.waiting)
+	p.observer = &selfcheck.Observer{Flags: &p.given, Conditions: p.conditions, Waiting: p.waiting}
 	return p
 }
 
-// start prepares p, and returns it. If p turns out to be a removed member with --peers, the result is its successor.
+// start opens p, and returns it. If p must begin again, as a removed member with --peers does, the result is a successor.
 func (p *Process) start(ctx context.Context) (*Process, error) {
-	stopShowing := p.keepShowing(ctx)
-	err := contain.Call(ctx, func() error { return p.prepare(ctx) })
-	stopShowing()
-	if err == nil {
-		return p, nil
+	for {
+		stopShowing := p.keepShowing(ctx)
+		err := contain.Call(ctx, func() error { return p.open(ctx) })
+		stopShowing()
+		if err == nil {
+			return p, nil
+		}
+		next, err := p.successor(ctx, err)
+		if next == nil {
+			return nil, errors.Join(err, p.Close())
+		}
+		p = next
 	}
-	next, err := p.successor(ctx, err)
-	if next == nil {
-		return nil, errors.Join(err, p.Close())
-	}
-	return next.start(ctx)
 }
 
-func (p *Process) prepare(ctx context.Context) error {
+// open is the start of a server.
+func (p *Process) open(ctx context.Context) (err error) {
+	// 1. Check the flags, and read the files that they name. The data are not touched yet.
 	if err := cmp.Or(refuseOthers(p.opts), refuseUnprotected(&p.opts)); err != nil {
 		return err
 	}
-	if err := p.openKeeper(p.describe); err != nil {
+	if p.keeper, err = p.openKeeper(p.observer.Describe); err != nil {
 		return err
 	}
 	if p.mayWait() {
-		if err := p.beginWaiting(ctx); err != nil {
+		if err := p.starter.beginWaiting(ctx); err != nil {
 			return err
 		}
 	}
-	settings := newSettingsProof(p.given, p.host)
-	settings.others, settings.conditions = p.otherNames, p.conditions
-	if err := p.configure(""); err != nil {
+	nextStart := newSettingsProof(p.given, p.host)
+	nextStart.conditions = p.conditions
+	parts, err := p.prepare()
+	if err != nil {
 		return err
 	}
 	if err := p.starter.openRestorer(); err != nil {
@@ -95,52 +105,49 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.checkWitness(ctx); err != nil {
 		return err
 	}
-	equal := p.equalOptions()
-	equal.Seen = p.attempt.seen
-	stopWatching := p.watchSpare(ctx, *settings)
-	err := p.starter.openLog(ctx, equal)
+
+	// 2. Open the log. A server without data first restores a backup, founds a cluster, or joins one. A spare stays in this step.
+	stopWatching := p.watchSpare(ctx, nextStart, parts.backups)
+	log, err := p.starter.openLog(ctx, equals.Options{
+		Seen: p.attempt.seen, LossPlan: p.lossPlan(), Self: func() equals.Self { return p.self(p.front.Endpoints) },
+	})
 	stopWatching()
 	if err != nil {
 		return err
 	}
-	o, err := p.storeOptions(p.unshared())
+	_, p.connected = log.log.(equals.Remote)
+
+	// 3. Read the log into memory. Then start the store, which joins Raft or the other servers on Postgres.
+	o := p.storeOptions(parts, log, p.unshared())
+	o.Ready = p.attempt.ready
+	loaded, err := p.loadStore(ctx, parts, o)
+	if err == nil {
+		err = p.starter.startStore(ctx, loaded)
+	}
+	if lost, ok := errors.AsType[*loss.Error](err); ok {
+		return p.awaitSettled(ctx, lost, log.group.(*equals.Group))
+	}
 	if err != nil {
 		return err
 	}
-	o.Ready = p.attempt.ready
-	o.Reporting.View = p.view
-	p.check(p.checkOthers)
-	p.prove(condition.Restart, "the settings", settings.prove)
-	if err := p.openStore(ctx, o); err != nil {
-		return p.awaitSettled(ctx, err)
+	p.loadedStore = loaded
+	if err := p.markBegun(ctx); err != nil {
+		return err
 	}
-	if p.keeper != nil {
-		if err := pki.ForbidBeginning(p.opts.PKIDir); err != nil {
-			return fmt.Errorf("--pki-dir: %w", err)
-		}
-		p.keeper.AwaitBackup(ctx)
-	}
-	return p.bind(ctx)
-}
 
-func (p *Process) otherNames() (names []string) {
-	for _, m := range p.group.Members() {
-		if m.ID != p.store.MemberID() {
-			names = append(names, m.Name)
-		}
+	// 4. Open the sockets for clients. Run accepts their connections.
+	if p.front, err = p.bind(ctx, p.store, log.peerTLS, p.waiting); err != nil {
+		return err
 	}
-	return names
+	p.observer.AddView(&p.front.Evidence, p.store, p.keeper)
+	nextStart.others = p.otherNames
+	p.front.Evidence.Prove(condition.Restart, "the settings", nextStart.prove)
+	return nil
 }
 
 // mayWait reports whether the flags are meant to make the server wait without a limit, or an earlier start has waited.
 func (p *Process) mayWait() bool {
-	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun || p.keeper != nil && p.keeper.Roll().Evicted
-}
-
-func (p *Process) beginWaiting(ctx context.Context) error {
-	settings := probeSettingsOf(&p.opts, p.host)
-	settings.sockets = p.socketSettings()
-	return p.waiting.begin(ctx, settings, p.conditions)
+	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.Begun() || p.keeper != nil && p.keeper.Roll().Evicted
 }
 
 func (p *Process) checkWitness(ctx context.Context) error {
@@ -154,89 +161,51 @@ func (p *Process) checkWitness(ctx context.Context) error {
 	return cluster.CheckWitness(ctx, place, datastore.Dirs(&p.opts))
 }
 
-// memberOptions adds what only a server with --peers has to the options of a member.
-func (p *Process) memberOptions() (cluster.Options, error) {
-	o, err := p.clusterOptions()
-	if err != nil || len(o.Flags.Peers()) == 0 {
-		return o, err
-	}
-	if o.Witness, err = witnessOf(&p.opts); err != nil {
-		return o, fmt.Errorf("--witness: %w", err)
-	}
-	o.CompareBackup = backups.Comparer(&p.opts, o.Flags)
-	return o, nil
-}
-
-// awaitSettled takes the error of store.Open. If the database has lost writes, a plain server waits until an operator has decided,
-// because a server that exits would only be restarted. The result is then loss.ErrSettled.
-func (p *Process) awaitSettled(ctx context.Context, failed error) error {
-	lost, ok := errors.AsType[*loss.Error](failed)
-	if !ok {
-		return failed
-	}
-	if err := p.beginWaiting(ctx); err != nil {
+// awaitSettled is called if the database has lost writes. The server waits until an operator has decided, because a server that exits
+// would only be restarted. The result is then loss.ErrSettled.
+func (p *Process) awaitSettled(ctx context.Context, lost *loss.Error, group *equals.Group) error {
+	if err := p.starter.beginWaiting(ctx); err != nil {
 		return err
 	}
-	p.waiting.reportFor(condition.WritesLost, lost.Error()+". "+p.lossPlan().String())
-	return p.group.(*equals.Group).AwaitSettled(ctx)
+	p.waiting.ReportFor(condition.WritesLost, lost.Error()+". "+p.lossPlan().String())
+	return group.AwaitSettled(ctx)
 }
 
-// successor returns the unprepared Process that takes the place of p, if p has ended with a start.Transition or loss.ErrSettled,
-// or has lost its database during the start. It then closes p. Otherwise it returns nil, and the server's result.
-func (p *Process) successor(ctx context.Context, ended error) (*Process, error) {
-	if ctx.Err() != nil && !wait.Closed(p.attempt.ready) && p.isOutage(ended) {
-		return nil, nil // the stop has come between two attempts
+// lossPlan returns the plan for writes_lost on Postgres.
+func (s *setup) lossPlan() remedy.Plan {
+	plan := remedy.If("the former primary still has the writes", remedy.Redirect("the database's address", "the former primary"))
+	if s.opts.BackupContinuous != 0 {
+		plan = plan.OrIf("the backup has them", s.remedies.Newest()...).Losing("the writes that the backup lacks")
 	}
-	t, interrupted := p.starter.facts.After(ended), p.lostDatabaseInStart(ctx, ended)
-	if t == nil && !interrupted && !errors.Is(ended, loss.ErrSettled) {
-		return nil, ended
-	}
-	if t = cmp.Or(t, new(start.Transition)); t.To != start.Misplaced { // that server logs its condition
-		p.logger.Warn("the server begins again", "why", ended.Error())
-	}
-	next := newProcess(p.given, p.host)
-	next.opts.ForceNewCluster = false
-	if interrupted {
-		next.attempt = p.nextAttempt()
-	} else if !wait.Closed(p.attempt.ready) {
-		next.attempt.ready = p.attempt.ready
-	}
-	next.starter.facts = start.Facts{Ended: *t, Rejoined: p.starter.facts.Rejoined}
-	p.waiting.handOver(next.waiting)
-	next.plate, p.plate = p.plate, next.plate // it stays up
-	if err := p.Close(); err != nil {
-		next.logger.Warn("the data was not closed cleanly, so the next start is like one after a crash", "error", err)
-	}
-	if interrupted {
-		wait.Sleep(ctx, attemptPause)
-	}
-	return next, nil
+	accept := remedy.Run("continue without them", slices.Concat([]string{"keelson", "datastore", "accept"}, restore.DataFlags(&s.opts))...)
+	return plan.OrIf("no copy has them", accept).Losing("the writes that the database lacks")
 }
 
-// Run serves until ctx ends, this member is removed, or serving fails. With --peers or on Postgres, pass the result to Next.
+func (p *Process) otherNames() (names []string) {
+	for _, m := range p.store.Group.Members() {
+		if m.ID != p.store.MemberID() {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+// Run serves until ctx ends, this member is removed, or serving fails. In the first two cases it stops gracefully.
+// With --peers or on Postgres, pass the result to Next.
 func (p *Process) Run(ctx context.Context) error {
-	p.serves.Store(true)
-	defer p.serves.Store(false)
+	p.observer.Serving.Store(p.store)
+	defer p.observer.Serving.Store(nil)
 	defer p.keepShowing(ctx)()
-	return p.standalone.Run(ctx)
+	return p.serve(ctx, p.front)
 }
+
+// Sockets returns the addresses that the server has bound for clients and metrics. Those for gRPC come first.
+func (p *Process) Sockets() []net.Addr { return p.front.Endpoints.Addresses() }
 
 // Close closes the sockets and the log. Run must have returned. A second call does nothing.
 func (p *Process) Close() error {
 	defer p.flushLog()
 	defer p.plate.Remove()
-	return p.standalone.Close()
-}
-
-// Next takes the result of Run. If the server must begin again, Next closes p, and opens the Process to run next. That
-// may wait until ctx ends. Otherwise Next returns nil, and the server's result.
-func (p *Process) Next(ctx context.Context, ended error) (*Process, error) {
-	next, err := p.successor(ctx, ended)
-	if next == nil {
-		return nil, err
-	}
-	if next, err = next.start(ctx); ctx.Err() != nil && errors.Is(err, ctx.Err()) {
-		return nil, nil
-	}
-	return next, err
+	p.waiting.Close()
+	return p.setup.Close()
 }

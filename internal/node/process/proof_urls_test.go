@@ -253,8 +253,8 @@ func TestExpiryOfServerCertificate(t *testing.T) {
 	})
 }
 
-// TestKnocksAreQuiet uses real sockets, where unread bytes cause a reset.
-func TestKnocksAreQuiet(t *testing.T) {
+// TestProbesAreQuiet uses real sockets, where unread bytes cause a reset.
+func TestProbesAreQuiet(t *testing.T) {
 	d := testcert.NewDir(t, t.TempDir())
 	d.Save("s", testcert.Root("other").Server("s", testcert.Hosts("127.0.0.1")))
 	files := "--cert-file=" + d.File("s.crt") + " --key-file=" + d.File("s.key") + " --trusted-ca-file=" + d.File("ca.crt")

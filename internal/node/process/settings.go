@@ -1,158 +1,26 @@
 package process
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/etcdclient"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/node/token"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/server/peer"
 )
 
-// This file translates the flags into the settings of the parts.
-
-// hasFiles reports whether the store is in this server's data directory.
-func hasFiles(o *config.Options) bool { return o.Datastore == "" }
-
-func clientTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
-	s := sharedTLSOf(o, logger)
-	s.files = o.ClientTLS
-	s.advertised = o.AdvertiseClientURLs
-	s.selfSigned = selfSignedOf(o, "client", o.ListenClientURLs)
-	return s
-}
-
-func peerTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
-	s := sharedTLSOf(o, logger)
-	s.files = o.PeerTLS
-	s.advertised = o.AdvertisePeerURLs
-	s.selfSigned = selfSignedOf(o, "peer", o.ListenPeerURLs)
-	if o.Peers != "" && o.PKIDir == "" {
-		s.clientCAFile = o.ClientTLS.TrustedCAFile
-	}
-	return s
-}
-
-func sharedTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
-	return tlsSettings{
-		cipherSuites: o.CipherSuiteIDs, minVersion: o.TLSMinVersion, maxVersion: o.TLSMaxVersion, machine: o.Machine, logger: logger,
-	}
-}
-
-func selfSignedOf(o *config.Options, folder string, urls config.URLs) selfSignedSettings {
-	return selfSignedSettings{dir: filepath.Join(o.DataDir, datadir.Fixtures, folder), urls: urls, years: o.SelfSignedCertValidity}
-}
-
-func socketSettingsOf(o *config.Options, logger *slog.Logger) socketSettings {
-	// As in etcd, a client certificate on the metrics URLs must match the address that the client connects from.
-	metricsTLS := clientTLSOf(o, logger)
-	metricsTLS.checkClientSAN = true
-	return socketSettings{
-		binder:      binder{machine: o.Machine, options: o.SocketOptions, logger: logger},
-		clientURLs:  o.ListenClientURLs,
-		httpURLs:    o.ListenClientHTTPURLs,
-		metricsURLs: o.ListenMetricsURLs,
-		clientTLS:   clientTLSOf(o, logger),
-		metricsTLS:  metricsTLS,
-	}
-}
-
-func serverOptionsOf(o *config.Options, host Host) listen.ServerOptions {
-	return listen.ServerOptions{
-		Name:                 clientEndpoint, // etcd logs all endpoints as "client"
-		Log:                  host.Logger,
-		StopTimeout:          cmp.Or(host.StopTimeout, o.RequestTimeout()),
-		MaxConcurrentStreams: o.MaxConcurrentStreams,
-	}
-}
-
-func probeSettingsOf(o *config.Options, host Host) probeSettings {
-	s := probeSettings{sockets: socketSettingsOf(o, host.Logger), server: serverOptionsOf(o, host)}
-	if o.ClientTLS.AutoTLS && hasFiles(o) {
-		s.autoTLSDir = o.DataDir
-	}
-	return s
-}
-
-func nameplateOf(o *config.Options) nameplate.Text {
-	text := nameplate.Text{
-		Name:             o.Name,
-		ClientURLs:       slices.Concat(o.ListenClientURLs.Strings(), o.AdvertiseClientURLs.Strings()),
-		ClientCAFile:     absoluteIfSet(o.ClientTLS.TrustedCAFile),
-		RootPasswordFile: absoluteIfSet(o.InitialRootPasswordFile),
-		Settings:         shownSettingsOf(o),
-	}
-	add := func(cert, key string) {
-		if cert != "" {
-			text.KeyPairs = append(text.KeyPairs, nameplate.KeyPair{CertFile: absoluteIfSet(cert), KeyFile: absoluteIfSet(key)})
-		}
-	}
-	for _, t := range []config.TLS{o.ClientTLS, o.PeerTLS} {
-		add(t.ClientCertFile, t.ClientKeyFile)
-		add(t.CertFile, t.KeyFile)
-	}
-	return text
-}
-
-func shownSettingsOf(o *config.Options) *nameplate.Settings {
-	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: absoluteIfSet(o.PKIDir)}
-	switch {
-	case hasFiles(o):
-		s.DataDir = absoluteIfSet(o.DataDir)
-		s.WALDir = absoluteIfSet(o.WALDir)
-	case !o.InMemory():
-		s.Database = &nameplate.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: absoluteIfSet(o.DatastorePasswordFile)}
-	}
-	return s
-}
-
-func shownBackupOf(o *config.Options) nameplate.Backup {
-	d := o.BackupDestination().Pinned() // a command cannot read the server's profile
-	// A server refuses a secret in these flags, but its nameplate may be up before that.
-	if d.Access().S3.HasLogin() || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
-		return nameplate.Backup{}
-	}
-	b := nameplate.BackupIn(d)
-	b.Store, b.IdentityFile = o.BackupStore, absoluteIfSet(o.BackupIdentityFile)
-	b.Recipients, b.Unencrypted = o.BackupRecipients, o.BackupUnencrypted
-	return b
-}
-
-func waitReporterOf(o *config.Options, host Host) *waitReporter {
-	return &waitReporter{tellsSystemd: host.OwnsProcess, readyAtOnce: o.Peers != ""}
-}
-
-// clusterOptionsOf returns what a server needs to talk to other members, whether or not it has a store.
-func clusterOptionsOf(o *config.Options, tls peerTLS, logger *slog.Logger) (cluster.Options, error) {
-	if _, err := selfmanage.ParsePeers(o.Peers); err != nil && o.Peers != "" {
-		return cluster.Options{}, fmt.Errorf("--peers: %w", err)
-	}
-	sockets := binder{machine: o.Machine, options: o.SocketOptions, logger: logger}
-	return cluster.Options{
-		Logger:      logger,
-		ChecksPeers: !o.PeerTLS.Empty() && (o.PeerTLS.ClientCertAuth || o.PeerTLS.TrustedCAFile != ""),
-		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, tls.server) },
-		Dialing:     peer.Dialing{Machine: o.Machine, TLS: tls.client.Config, LocalAddr: peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, logger)},
-	}, nil
-}
+// This file checks the flags that package config cannot check, and reads the files that they name.
 
 // tokensOf returns the provider of --auth-token. It sets the TTL and the machine in t.
 func tokensOf(o *config.Options, t token.Options) (token.Provider, error) {
@@ -163,25 +31,6 @@ func tokensOf(o *config.Options, t token.Options) (token.Provider, error) {
 		return nil, fmt.Errorf("--auth-token: %w", err)
 	}
 	return tokens, nil
-}
-
-// standbyOf returns how the source of --standby-of is reached, or nil.
-func standbyOf(o *config.Options) *etcdclient.Options {
-	if o.StandbyOf == "" {
-		return nil
-	}
-	return &etcdclient.Options{
-		Endpoints: o.StandbyEndpoints(), CAFile: o.StandbyCAFile, CertFile: o.StandbyCertFile, KeyFile: o.StandbyKeyFile, Machine: o.Machine,
-		FlagPrefix: "standby-",
-	}
-}
-
-func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
-	dirs := snapshotDirs{given: o.SnapshotDir, logger: logger}
-	if hasFiles(o) {
-		dirs.member = datadir.MemberDir(o.DataDir)
-	}
-	return dirs
 }
 
 // witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
@@ -227,7 +76,7 @@ func refuseOthers(o config.Options) error {
 // certificates is the evidence, because it outlasts the settings, and all versions of init have made it.
 func refuseUnprotected(o *config.Options) error {
 	verifies := o.ClientTLS.TrustedCAFile != "" || o.ClientTLS.ClientCertAuth
-	if o.InMemory() || verifies && slices.ContainsFunc(o.ListenClientURLs, secure) {
+	if o.InMemory() || verifies && slices.ContainsFunc(o.ListenClientURLs, front.Secure) {
 		return nil
 	}
 	dir := pki.Beside(o.DataDir)
@@ -244,46 +93,45 @@ func refuseUnprotected(o *config.Options) error {
 		"To use other certificates, give --cert-file, --key-file and --trusted-ca-file. To serve without them, move %[1]s away", dir)
 }
 
-// listenURLs returns the URLs that a start binds on the system's network.
-func listenURLs(o *config.Options) config.URLs {
-	if o.Machine.Network != nil {
+// maxPassword is the longest password that bcrypt takes, in bytes.
+const maxPassword = 72
+
+// readRootPassword returns the password in --initial-root-password-file, or "" without that flag. It refuses a password that a client
+// could not send, or that is probably a mistake. Errors show no part of the file.
+func readRootPassword(path string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+	password, err := passwordfile.Read(path)
+	var fault string
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("--initial-root-password-file: %w", err)
+	case strings.TrimSpace(password) == "":
+		fault = "is empty: write the password into it"
+	case strings.ContainsAny(password, "\r\n"):
+		fault = "has several lines: keep only the password"
+	case !utf8.ValidString(password), strings.ContainsFunc(password, unicode.IsControl):
+		fault = "has control characters, or is not text: save only the password, as UTF-8"
+	case len(password) > maxPassword:
+		fault = fmt.Sprintf("has a password of more than %d bytes, which is bcrypt's limit: choose a shorter one", maxPassword)
+	default:
+		return password, nil
+	}
+	return "", fmt.Errorf("--initial-root-password-file: %s %s", path, fault)
+}
+
+// checkHealingKey refuses a wrong key at the start, and not only on the day of the damage. --restore-if-empty has its own check.
+func checkHealingKey(f *config.Options) error {
+	if f.BackupIdentityFile == "" || f.BackupContinuous == 0 || f.RestoreIfEmpty {
 		return nil
 	}
-	urls := slices.Concat(o.ListenClientURLs, o.ListenClientHTTPURLs, o.ListenMetricsURLs)
-	if hasFiles(o) {
-		urls = append(urls, o.ListenPeerURLs...)
+	keys, err := agekeys.Reread(f.BackupIdentityFile)
+	if err != nil {
+		return err
 	}
-	return urls
-}
-
-func clientURLSettingsOf(o *config.Options, host Host) clientURLSettings {
-	return clientURLSettings{
-		addressSettings: addressSettingsOf(o), machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
-		listenURLs: o.ListenClientURLs, advertiseURLs: o.AdvertiseClientURLs, otherURLs: slices.Concat(o.ListenPeerURLs, o.ListenMetricsURLs),
+	if keys == nil {
+		return errors.New("--backup-identity-file must be a regular file: the server reads it when it meets damage")
 	}
-}
-
-// keeperOptionsOf returns the options that follow from the flags alone.
-func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
-	// The URLs are sorted, so one with http comes first. Validate has seen one with https.
-	secure := slices.IndexFunc(f.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" })
-	o := pki.KeeperOptions{
-		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
-		Witness: f.Witness != "", Machine: f.Machine,
-		Installation: pki.Installation{ConfigFile: absoluteIfSet(f.ConfigFile), DataDir: absoluteIfSet(f.DataDir), Dir: setUpDir(f)},
-	}
-	if f.Datastore != "" {
-		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
-		o.Installation.DatastoreName = f.DatastoreName
-		o.Installation.PasswordFile = absoluteIfSet(f.DatastorePasswordFile)
-	}
-	if f.Peers != "" {
-		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
-	}
-	for _, u := range f.AdvertiseClientURLs {
-		if host := certifiedHost(u); host != "" {
-			o.Hosts = append(o.Hosts, host)
-		}
-	}
-	return o
+	return agekeys.CheckPair(keys, f.BackupRecipients)
 }

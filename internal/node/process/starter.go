@@ -6,46 +6,40 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
+	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/listen"
 )
 
 // This file carries out the steps of package start, which has the decisions.
 
-// pollBackoff is the pause between two attempts to found or join.
-var pollBackoff = wait.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}
-
-// steadyPause is the pause of a server that waits for the operator, or for the members of --initial-cluster to agree.
-const steadyPause = time.Second
-
-// A starter takes one server from its directories to a loaded store.
+// A starter takes one server from its directories to a started store. It gathers the facts, asks start.Next, and does what that says.
 type starter struct {
-	*assembly
-	facts   start.Facts
-	waiting *waitReporter
-	// memberOptions is called when the options are first needed, because it may write certificates into the data directory.
-	memberOptions func() (cluster.Options, error)
-	restorer      *backups.Restorer // nil without a destination for backups
-	// beginWaiting is called when the gate holds the server, so that probes are answered. Optional.
-	beginWaiting func(context.Context) error
+	*setup
+	facts    start.Facts
+	waiting  *front.Waiting
+	restorer *backups.Restorer // nil without a destination for backups
 
-	member   *cluster.Options // the result of memberOptions, or nil
+	peerTLS  front.PeerTLS    // set with member
+	walDir   io.Closer        // the --wal-dir, locked; nil if there is none
+	member   *cluster.Options // nil until loadOptions is called
 	founders *start.Founders  // without answers; nil until it is needed
 	cluster  *cluster.Cluster // nil until the log is open
 	files    string           // cluster.ListFiles from before the damaged data were read
@@ -63,11 +57,81 @@ type starter struct {
 	unnoted *peerspb.State
 }
 
-func newStarter(a *assembly, waiting *waitReporter, memberOptions func() (cluster.Options, error)) *starter {
-	return &starter{assembly: a, waiting: waiting, memberOptions: memberOptions, reported: a.conditions.NewPart()}
+func newStarter(setup *setup, waiting *front.Waiting) *starter {
+	return &starter{setup: setup, waiting: waiting, reported: setup.conditions.NewPart()}
 }
 
-// run is the loop of a start. It returns when the log is open, or with start.Serve. Cluster.Start runs it again for the loaded store.
+// openLog is an open log, with the servers that share it.
+type openLog struct {
+	log     store.Log
+	group   store.Group
+	peerTLS front.PeerTLS // zero unless the server is a member
+}
+
+// openLog runs the start until the log is open. That may take any time: the server may have to wait for its peers or for the operator.
+// The argument is used only with --datastore.
+func (s *starter) openLog(ctx context.Context, equal equals.Options) (openLog, error) {
+	s.useFlags()
+	s.atClose(s.unlockWALDir)
+	defer func() { s.restorer = nil }() // it has the secret keys, and a listing
+	if err := s.run(ctx); err != nil {
+		return openLog{}, err
+	}
+	if s.opts.HasFiles() {
+		return openLog{log: s.cluster.Log(), group: s.cluster, peerTLS: s.peerTLS}, nil
+	}
+	if s.opts.InMemory() {
+		s.logger.Warn("all data is in memory: it is lost when the server stops")
+		log := memory.NewDatastore()
+		s.atClose(log.Close)
+		equal.Forgetful = !s.opts.FromRevisionOne
+		return s.sharedLog(log, equal), nil
+	}
+	var log equals.Remote
+	err := datastore.AwaitDatabase(ctx, s.logger, func() (err error) {
+		log, err = s.host.connect(ctx, &s.opts)
+		return err
+	})
+	if err != nil {
+		return openLog{}, err
+	}
+	s.atClose(log.Close)
+	return s.sharedLog(log, equal), nil
+}
+
+// sharedLog makes the server one of the equal servers of a log.
+func (s *setup) sharedLog(log equals.Log, o equals.Options) openLog {
+	o.Log, o.Logger, o.Conditions = log, s.logger, s.conditions
+	return openLog{log: log, group: equals.New(o)}
+}
+
+// self describes this server to its equals. It names the sockets only if no other server can have bound them.
+func (s *setup) self(bound front.Endpoints) equals.Self {
+	self := equals.Self{Name: s.opts.Name, PeerURLs: s.opts.AdvertisePeerURLs.Strings(), ClientURLs: s.ClientURLs()}
+	if !s.opts.SocketOptions.ReusePort {
+		self.Sockets = bound.Addresses()
+	}
+	return self
+}
+
+// startStore starts a store that has been loaded from the result of openLog. A member first takes the steps that depend on the
+// store's content: a restored database gets its Raft log, and --force-new-cluster removes the other members.
+func (s *starter) startStore(ctx context.Context, loaded loadedStore) (err error) {
+	if s.cluster != nil {
+		s.facts.Store = s.cluster.Describe()
+		err = s.run(ctx)
+		s.facts.Store = nil // the facts outlive the start, and must not keep its index
+	}
+	if err == nil {
+		err = loaded.store.Start(ctx)
+	}
+	if err != nil {
+		loaded.unload() // the server may now wait for days
+	}
+	return err
+}
+
+// run is the loop of a start. It returns when the log is open, or with start.Serve.
 func (s *starter) run(ctx context.Context) error {
 	defer s.leaveState()
 	for ctx.Err() == nil {
@@ -96,6 +160,33 @@ func (s *starter) run(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// followRoll takes up a changed list of machines. Answers and terms that were about the old list no longer count.
+func (s *starter) followRoll() {
+	if s.keeper == nil || s.cluster != nil {
+		return
+	}
+	f := &s.facts
+	if now := new(s.memberFlags()).Settings(s.opts.RestoreIfEmpty); now.Terms != f.Terms || now.Evicted != f.Evicted {
+		s.useFlags()
+		s.leaveState()
+		f.Heard = start.Heard{}
+	}
+}
+
+// useFlags translates the flags for package start.
+func (s *starter) useFlags() {
+	o, f := &s.opts, &s.facts
+	f.Settings = new(s.memberFlags()).Settings(s.opts.RestoreIfEmpty)
+	f.NoFiles, f.NoMember = !o.HasFiles(), !o.HasFiles()
+	f.HasBackup, f.HasPKI = s.restorer != nil, s.keeper != nil && !o.InMemory()
+}
+
+// openRestorer lets the start look into the backup's destination.
+func (s *starter) openRestorer() (err error) {
+	s.restorer, err = backups.NewRestorer(s.restoreTarget(), &s.remedies)
+	return err
 }
 
 // retryIfInUse starts over if another process holds the files. That may be the server before this one, or a repair, and may change them.
@@ -188,14 +279,43 @@ func (s *starter) change(ctx context.Context, step start.Step) (err error) {
 	return err
 }
 
-// loadOptions sets s.member, once.
-func (s *starter) loadOptions() error {
+// memberFlags returns the flags of a member, with the list of machines if there is one.
+func (s *setup) memberFlags() cluster.Flags {
+	f := cluster.FlagsOf(&s.opts)
+	f.Installation = s.installation
+	if s.keeper != nil {
+		f.Roll = s.keeper.Roll
+	}
+	return f
+}
+
+// loadOptions sets s.member, once. It is called as late as possible, because --peer-auto-tls writes into the data directory.
+func (s *starter) loadOptions() (err error) {
 	if s.member != nil {
 		return nil
 	}
-	o, err := s.memberOptions()
+	f, network := &s.opts, s.network()
+	if s.peerTLS, err = network.LoadPeerTLS(); err != nil {
+		return err
+	}
+	if _, err := selfmanage.ParsePeers(f.Peers); err != nil && f.Peers != "" {
+		return fmt.Errorf("--peers: %w", err)
+	}
+	o := cluster.Options{
+		Flags: s.memberFlags(), Logger: s.logger, Conditions: s.conditions, Metrics: s.counted, ClientURLs: s.ClientURLs,
+		ChecksPeers: !f.PeerTLS.Empty() && f.PeerTLS.Verifies(),
+		Listen:      func() ([]*listen.Listener, error) { return network.ListenToPeers(s.peerTLS) },
+		Dialing:     network.DialPeers(s.peerTLS),
+		Small:       s.tenant != nil,
+	}
+	if len(o.Flags.Peers()) > 0 {
+		if o.Witness, err = witnessOf(f); err != nil {
+			return fmt.Errorf("--witness: %w", err)
+		}
+		o.CompareBackup = backups.Comparer(f, o.Flags)
+	}
 	s.member = &o
-	return err
+	return nil
 }
 
 func (s *starter) restoreTarget() restore.Target {
@@ -247,15 +367,18 @@ func (s *starter) claim(ctx context.Context) error {
 	return cmp.Or(s.loadOptions(), datastore.Dirs(&s.opts).RemoveStrayFiles())
 }
 
-func (s *starter) open(ctx context.Context, step start.Step) (err error) {
-	s.member.Loaded = func(ctx context.Context, c *cluster.Cluster) error {
-		s.facts.Store = c.Describe()
-		defer func() { s.facts.Store = nil }() // the facts outlive the start, and must not keep its index
-		return s.run(ctx)
+// unlockWALDir undoes the first part of claim.
+func (s *starter) unlockWALDir() (err error) {
+	if s.walDir != nil {
+		err = s.walDir.Close()
+		s.walDir = nil
 	}
+	return err
+}
+
+func (s *starter) open(ctx context.Context, step start.Step) (err error) {
 	if s.cluster, err = cluster.Open(ctx, *s.member, step, s.facts.Dir); err == nil {
-		s.log, s.group, s.closer = s.cluster.Log(), s.cluster, s.cluster
-		s.logFiles = s.cluster.Log()
+		s.atClose(s.cluster.Close)
 	}
 	return err
 }
@@ -276,249 +399,4 @@ func (s *starter) examine(ctx context.Context) (err error) {
 	}
 	s.logger.Warn("do not empty the data directory: this server rejoins automatically, once a leader is known to have its writes")
 	return nil
-}
-
-// enterState is called before the server asks or waits. With --peers, a server that cannot run answers on the peer port from then on.
-func (s *starter) enterState(ctx context.Context) error {
-	f := &s.facts
-	state := f.State()
-	if state == s.state {
-		return nil
-	}
-	s.leaveState()
-	s.state, s.since = state, time.Now()
-	switch state {
-	case start.Member, start.Recovering:
-		return nil
-	case start.Beginning:
-		if f.HasBackup { // the destination may hang
-			s.waiting.report("the server has no data, and looks for a backup")
-		}
-		return s.listen(ctx)
-	}
-	if f.Claimed = false; s.walDir != nil { // the operator may now work on the files
-		_ = s.walDir.Close() // nothing was written
-		s.walDir = nil
-	}
-	if f.TakesOrders() {
-		datadir.VoidOrders(f.DataDir)
-	}
-	if err := s.loadOptions(); err != nil {
-		return err
-	}
-	own, refusal := f.Introduce()
-	err := s.openWaiter(ctx, own, status.Error(codes.Unavailable, refusal))
-	if err == nil && state != start.Superseded && state != start.Misplaced {
-		s.logger.Info("this server is not a member: asking the peers for a cluster", "has_old_data", state != start.Empty)
-	}
-	return err
-}
-
-// listen opens the peer port of a server that the gate may hold, so that it hears the members of an earlier store.
-func (s *starter) listen(ctx context.Context) (err error) {
-	f := &s.facts
-	if !f.HasPeerPort {
-		return nil
-	}
-	if err := s.loadFounders(ctx); err != nil {
-		return err
-	}
-	if f.Others > 0 {
-		return s.openWaiter(ctx, nil, errNoMember)
-	}
-	if s.waiter, err = cluster.OpenWaiter(ctx, *s.member, nil, errNoMember); err != nil { // a single server can run without that port
-		s.logger.Warn("the peer port cannot be opened, so calls of an earlier cluster would go unnoticed", "error", err)
-		f.HasPeerPort = false
-	}
-	return nil
-}
-
-var errNoMember = status.Error(codes.Unavailable, "the server is not a member of any cluster yet")
-
-func (s *starter) leaveState() {
-	s.closeWaiter()
-	s.reported.Report()
-	s.state, s.reasons = "", reminder.Latest{}
-}
-
-func (s *starter) openWaiter(ctx context.Context, own *peerspb.State, refusal error) error {
-	return datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", func() (err error) {
-		s.waiter, err = cluster.OpenWaiter(ctx, *s.member, own, refusal)
-		return err
-	})
-}
-
-func (s *starter) closeWaiter() {
-	if s.waiter != nil {
-		s.waiter.Close()
-		s.waiter = nil
-	}
-}
-
-func (s *starter) askPeers(ctx context.Context) error {
-	f := &s.facts
-	if err := s.enterState(ctx); err != nil {
-		return err
-	}
-	if s.waiter == nil { // a Recovering server
-		f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *s.member, nil, nil))
-		return nil
-	}
-	var end *peerspb.End
-	if s.state == start.Damaged {
-		end = f.Remains.End
-	}
-	f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *s.member, s.waiter.State(), end))
-	f.Listened, f.Caller = s.waiter.Heard()
-	f.Changed = end != nil && cluster.ListFiles(f.Dir.Dirs) != s.files
-	return nil
-}
-
-func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
-	f := &s.facts
-	s.reported.Report()
-	if f.Admission, err = s.waiter.AskToJoin(ctx, *s.member, step); err != nil || ctx.Err() != nil {
-		return s.wait(ctx, cmp.Or(err, ctx.Err()))
-	}
-	if s.state != start.Empty {
-		s.logger.Warn("the data of the removed member is set aside; you may delete it", "kept", datadir.MemberDir(f.DataDir)+datadir.AsideSuffix)
-		if err := f.Dir.SetAside(); err != nil {
-			return err
-		}
-	}
-	f.Rejoined = f.Rejoined || f.Remains != nil
-	f.Ended = start.Transition{}
-	s.forget()
-	s.waiting.report("the server is joining its cluster")
-	return s.restoreTarget().Clear(ctx)
-}
-
-func (s *starter) loadFounders(ctx context.Context) (err error) {
-	if err = s.loadOptions(); err == nil && s.founders == nil {
-		s.founders, err = cluster.Founders(ctx, s.member.Flags)
-	}
-	return err
-}
-
-func (s *starter) askFounders(ctx context.Context) error {
-	f := &s.facts
-	if err := cmp.Or(s.enterState(ctx), s.loadFounders(ctx)); err != nil {
-		return err
-	}
-	f.Founders = new(*s.founders)
-	f.Founders.Answers = cluster.AskMembers(ctx, s.member.Dialing, s.founders.Others)
-	if s.waiter == nil {
-		return nil
-	}
-	f.Listened, f.Caller = s.waiter.Heard()
-	if !f.Founders.VacantMajority() {
-		s.majoritySince = time.Time{}
-		return nil
-	}
-	s.majoritySince = cmp.Or(s.majoritySince, time.Now())
-	f.Founders.MajorityFor = time.Since(s.majoritySince)
-	return nil
-}
-
-func (s *starter) listBackup(ctx context.Context) error {
-	f := &s.facts
-	if err := s.enterState(ctx); err != nil {
-		return err
-	}
-	f.Backup = s.restorer.Look(ctx)
-	switch {
-	case !f.HasPeerPort:
-	case f.RestoreIfEmpty && f.Backup.Found:
-		s.waiter.Refuse(cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster}))
-	default:
-		s.waiter.Refuse(errNoMember)
-	}
-	return nil
-}
-
-func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
-	f := &s.facts
-	switch {
-	case step.Action == start.Restore:
-		err = s.restorer.Restore(ctx, s.waiting.report)
-	case step.Admission != nil:
-		s.logger.Info("the cluster runs, and expects this member: it gets its data from the leader, not from the backup")
-		err = s.restoreTarget().Clear(ctx)
-	case f.NoFiles:
-		// Another server on this database may see a backup, and be restoring it. In a directory, the traces of a restore refuse the start.
-		err = s.restoreTarget().Clear(ctx)
-	}
-	if err != nil {
-		return s.afterFailure(ctx, err)
-	}
-	f.MayBeEmpty = step.Action == start.Begin && step.Admission == nil
-	if f.MayBeEmpty && f.RestoreIfEmpty {
-		s.logger.Info("the destination holds no backup: nothing is restored", "place", s.opts.BackupDestination().String())
-	}
-	s.leaveState()
-	f.Admission = step.Admission
-	s.forget()
-	if s.waiting.reason.Load() != nil {
-		s.waiting.report("the server is starting")
-	}
-	return nil
-}
-
-// wait reports why the server waits, sleeps, and answers the operator.
-func (s *starter) wait(ctx context.Context, why error) error {
-	if err := s.enterState(ctx); err != nil {
-		return err
-	}
-	if gated, ok := errors.AsType[start.Gated](why); ok {
-		return s.hold(ctx, gated.Why)
-	}
-	f, pause := &s.facts, steadyPause
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if s.state == start.Empty || s.state == start.Former || s.state == start.Damaged {
-		pause = pollBackoff.PollPause(time.Since(s.since))
-	}
-	s.explain(why)
-	f.Heard = start.Heard{}
-	if wait.Sleep(ctx, pause) && f.Dir != nil && f.TakesOrders() {
-		s.takeOrder(ctx)
-	}
-	return nil
-}
-
-// explain publishes a reason to wait. The log omits what passes within seconds.
-func (s *starter) explain(why error) {
-	if c, ok := errors.AsType[condition.Condition](why); ok { // a condition logs itself
-		s.reported.Report(c)
-		s.waiting.reportFor(c.Name, why.Error())
-		return
-	}
-	s.reported.Report()
-	s.waiting.publish(waitReason{text: why.Error(), spare: errors.As(why, new(selfmanage.SpareError))})
-	passing := errors.As(why, new(start.Transient)) && time.Since(s.since) < cluster.QuietTime
-	if !passing && len(s.conditions.All()) == 0 && s.reasons.Due(why.Error()) {
-		s.logger.Warn("this server is not a member, and waits", "reason", why.Error())
-	}
-}
-
-func (s *starter) takeOrder(ctx context.Context) {
-	f := &s.facts
-	order := f.Dir.Obey(s.logger, func(order datadir.Order, _ bool) (string, error) {
-		return f.Judge(order, cluster.AskPeers(ctx, *s.member, s.waiter.State(), nil))
-	})
-	switch {
-	case order == datadir.NoOrder:
-		return
-	case s.state == start.Damaged:
-		s.logger.Warn("the operator has accepted the loss of the damaged data")
-	case order == datadir.Accept:
-		s.logger.Warn("the operator has accepted the loss of this member's writes", "revision", f.Kept.Own.Revision)
-	default:
-		s.logger.Warn("the operator has ordered this member to recover the cluster, and discards the other history")
-	}
-	s.leaveState()
-	s.waiting.report("the server is starting")
-	f.Kept = nil
-	s.forget()
 }

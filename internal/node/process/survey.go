@@ -8,6 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/status/look"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/server/config"
@@ -22,15 +23,15 @@ func Histories(ctx context.Context, o *config.Options, peers selfmanage.Peers) *
 // askPeers returns only silent servers if the certificates are unusable.
 func askPeers(ctx context.Context, o *config.Options, peers selfmanage.Peers) selfmanage.Survey {
 	dialing := peer.Dialing{Machine: o.Machine}
-	if selfSigns(o.PeerTLS) { // such members verify nothing, and loading would create their certificate
+	if o.PeerTLS.SelfSigns() { // such members verify nothing, and loading would create their certificate
 		dialing.TLS = func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }
 		return cluster.Survey(ctx, dialing, peers)
 	}
-	settings := peerTLSOf(o, slog.New(slog.DiscardHandler))
+	network := front.Network{Flags: o, Logger: slog.New(slog.DiscardHandler)}
 	if o.PKIDir != "" {
-		settings.serverName = trust.MemberName
+		network.PeerName = trust.MemberName
 	}
-	files, err := settings.forPeers()
+	files, err := network.LoadPeerTLS()
 	if err != nil {
 		silent := make(selfmanage.Survey, len(peers))
 		for i, p := range peers {
@@ -38,6 +39,6 @@ func askPeers(ctx context.Context, o *config.Options, peers selfmanage.Peers) se
 		}
 		return silent
 	}
-	dialing.TLS = files.client.Config
+	dialing.TLS = files.Client.Config
 	return cluster.Survey(ctx, dialing, peers)
 }

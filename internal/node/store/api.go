@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -20,46 +21,31 @@ var _ etcdv3.WatchObserver = (*metrics.Metrics)(nil)
 func (s *Store) apiOptions() etcdv3.Options {
 	o := &s.opts
 	api := etcdv3.Options{
+		API: s.Settings.API, Shared: o.Shared,
 		Store: s.Data, Hub: s.hub, Lessor: s.Lessor, Backend: s.log, Compactor: s.Compactor, Snapshots: s.Snapshots,
 		Cluster: etcdv3.Cluster{
 			ID: s.ClusterID(), Member: s.MemberID(), Term: s.term, Version: o.Reporting.Version,
-			Members: s.Group.Members, Leader: s.Group.LeaderID, CannotGrow: o.Limits.CannotGrow,
+			Members: s.Group.Members, Leader: s.Group.LeaderID, CannotGrow: o.CannotGrow,
 		},
-		Logger:               s.logger,
-		Machine:              o.Machine,
-		MaxTxnOps:            o.Limits.MaxTxnOps,
-		MaxRequestBytes:      o.Limits.MaxRequestBytes,
-		QuotaBytes:           o.Limits.QuotaBytes,
-		ProgressInterval:     o.ProgressInterval,
-		SlowRequest:          o.Reporting.SlowRequest,
-		SlowApply:            max(o.Reporting.SlowApply, 1), // as in etcd, a flag value of 0 makes every request count as slow
-		MaxConcurrentStreams: o.Limits.MaxConcurrentStreams,
-		BcryptCost:           o.Auth.BcryptCost,
-		HashingSlots:         o.Shared.Hashing,
-		SnapshotSlots:        o.Shared.Snapshots,
-		FairSlots:            o.Hosted,
-		Confined:             o.Hosted,
-		Share:                o.Shared.Share,
-		Answers:              o.Shared.Answers,
-		Observe:              s.counted,
-		Usage:                s.usage,
-		Relay:                o.Relay,
-		Failure:              s.failure,
-		Healthy:              s.healthy,
-		Tokens:               o.Auth.Tokens,
-		Passes:               &s.passes,
-		ClientCertAuth:       o.Auth.ClientCertAuth,
+		Logger:         s.logger,
+		Machine:        o.Machine,
+		Observe:        s.counted,
+		Usage:          s.usage,
+		Relay:          s.relay,
+		Failure:        s.failure,
+		Healthy:        s.healthy,
+		Tokens:         o.Auth.Tokens,
+		Passes:         &s.passes,
+		ClientCertAuth: o.Auth.ClientCertAuth,
 	}
-	if !o.Hosted { // a host sets the limits for its customers
+	if !o.SharesProcess() { // the clients of such a store cannot change its limits
 		api.Mistakes = &s.mistakes
 	}
 	if r := s.raft; r != nil {
 		api.Backend = withAttachments{s.log, s.attached}
 		api.Members = r
 		api.LeaderFinder = r
-		api.Timeout = o.Limits.Timeout
-		api.StrictReconfigCheck = o.Limits.StrictReconfigCheck
-		api.MaxLearners = o.Limits.MaxLearners
+		api.Timeout = s.Settings.RequestTimeout()
 		api.Learner = s.IsLearner
 		api.LeaderLost = r.LeaderLost
 		api.Corrupted = r.Corrupted
@@ -102,7 +88,7 @@ func (s *Store) awaitData(ctx context.Context) error {
 	if s.isReady() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.opts.Limits.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Settings.RequestTimeout())
 	defer cancel()
 	for s.Data.Index().MemberByID(s.MemberID()) == nil {
 		if !wait.Sleep(ctx, dataCheck) {
@@ -114,18 +100,19 @@ func (s *Store) awaitData(ctx context.Context) error {
 
 func (s *Store) grpcOptions() []grpc.ServerOption {
 	opts := []grpc.ServerOption{grpc.ChainStreamInterceptor(s.counted.Stream)}
-	if n := s.opts.Shared.Workers; n != 0 {
-		opts = append(opts, grpc.NumStreamWorkers(uint32(max(n, 0))))
-	}
 	if s.Tracer != nil {
 		opts = append(opts, s.Tracer.ServerOptions()...)
+	}
+	opts = append(opts, grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: s.Settings.GRPCKeepAliveMinTime}))
+	if every, timeout := s.Settings.GRPCKeepAliveInterval, s.Settings.GRPCKeepAliveTimeout; every > 0 && timeout > 0 {
+		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{Time: every, Timeout: timeout}))
 	}
 	return append(opts, s.opts.GRPC...)
 }
 
 func (s *Store) snapshotOptions() snapshot.Options {
 	// The name includes the cluster ID, because member IDs can repeat across clusters.
-	dir := s.opts.SnapshotDir(fmt.Sprintf("keelson-%x-%x", s.ClusterID(), s.MemberID()))
+	dir := s.opts.Storage.SnapshotDir(fmt.Sprintf("keelson-%x-%x", s.ClusterID(), s.MemberID()))
 	o := snapshot.Options{Store: s.Data, Logger: s.logger, Dir: dir}
 	o.Raft = func() (term, index uint64) {
 		index, _ = s.indexes()
@@ -148,6 +135,3 @@ func (s *Store) ClientBytes() int64 {
 func (s *Store) LendRoot(ctx context.Context) (_ context.Context, end func()) {
 	return s.passes.LendRoot(ctx)
 }
-
-// MaxElements returns how many elements the lists of a request may have together.
-func (l Limits) MaxElements() int { return etcdv3.MaxElements(l.MaxTxnOps) }

@@ -9,13 +9,15 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
 // An Attachment is a feature that the process adds to a store. The package's comment has the order of the calls.
 // All fields are optional.
 type Attachment struct {
-	// Open gives the feature its store. The log is loaded, but nothing runs yet, so Open must not write. An error fails store.Open.
+	// Open gives the feature its store. The log is loaded, but nothing runs yet, so Open must not write. An error fails Load.
 	Open func(*Store) error
 	// Begin is called once, when the store can be written, and before any client is served. An error fails Store.Run.
 	Begin Task
@@ -30,8 +32,21 @@ type Attachment struct {
 	AtLeader map[string]LeadersPart
 	// Defragment is called after a client has had the log defragmented. It erases deleted values from the feature's files.
 	Defragment Task
+	// Relay may answer the clients in the store's place, and Hold holds the scrubber back. At most one attachment may have each.
+	Relay Relay
+	Hold  Hold
 	// Close is called unless Open has failed, or was never reached. Run has returned by then.
 	Close func()
+}
+
+// A Relay passes the calls of clients to another store, while this one is a copy of it. A store needs one if any server of its group
+// may copy another store.
+type Relay interface {
+	etcdv3.Relay
+	// Serves returns why the calls cannot be passed on, or nil. The health checks fail meanwhile.
+	Serves() error
+	// Copies reports whether the store takes its revisions from another one, and so must not raise them itself.
+	Copies() bool
 }
 
 // A Span is the part of a store's life in which an attachment runs.
@@ -57,6 +72,16 @@ type Offer struct {
 	// Checks look for the conditions that the store cannot see itself. Proofs have the evidence that it cannot gather itself.
 	Checks []condition.Check
 	Proofs []Prover
+	// Overview adds the feature's part to what "keelson status" gets.
+	Overview func(*usage.Options)
+}
+
+// Check adds a check to the offer.
+func (o *Offer) Check(c condition.Check) { o.Checks = append(o.Checks, c) }
+
+// Prove adds a proof to the offer.
+func (o *Offer) Prove(promise condition.Promise, subject string, proof condition.Proof) {
+	o.Proofs = append(o.Proofs, Prover{Promise: promise, Subject: subject, Run: proof})
 }
 
 // Attach adds an attachment.
@@ -94,9 +119,17 @@ func (s *Store) startAttachments(span Span, spawn func(Task)) {
 	}
 }
 
-// takeOffers registers the services and metrics of all attachments, and returns their checks and proofs.
-func (s *Store) takeOffers(g *grpc.Server) (checks []condition.Check, proofs []Prover, _ error) {
-	for _, a := range s.attached {
+// offers is the sum of all offers.
+type offers struct {
+	checks   []condition.Check
+	proofs   []Prover
+	overview usage.Options
+}
+
+// takeOffers registers the services and metrics of all attachments and of the front, and returns the rest of their offers.
+func (s *Store) takeOffers(g *grpc.Server, front Front) (offers, error) {
+	all := offers{overview: s.usageOptions()}
+	for _, a := range append(slices.Clip(s.attached), Attachment{Offer: front.Offer}) {
 		if a.Offer == nil {
 			continue
 		}
@@ -106,13 +139,16 @@ func (s *Store) takeOffers(g *grpc.Server) (checks []condition.Check, proofs []P
 		}
 		if offer.Metrics != nil {
 			if err := s.opts.Reporting.Registry.Register(offer.Metrics); err != nil {
-				return nil, nil, fmt.Errorf("register metrics: %w", err)
+				return offers{}, fmt.Errorf("register metrics: %w", err)
 			}
 		}
-		checks = append(checks, offer.Checks...)
-		proofs = append(proofs, offer.Proofs...)
+		if offer.Overview != nil {
+			offer.Overview(&all.overview)
+		}
+		all.checks = append(all.checks, offer.Checks...)
+		all.proofs = append(all.proofs, offer.Proofs...)
 	}
-	return checks, proofs, nil
+	return all, nil
 }
 
 func (s *Store) closeAttachments() {

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -69,9 +70,9 @@ type toldGroup struct {
 	givesUp bool
 }
 
-func (g *toldGroup) Start(ctx context.Context, s *store.Store) error {
+func (g *toldGroup) Start(ctx context.Context) error {
 	g.story.tell(0, "group starts")
-	return g.Group.Start(ctx, s)
+	return g.Group.Start(ctx)
 }
 
 func (g *toldGroup) Identify(ctx context.Context) (*mvcc.Member, error) {
@@ -96,13 +97,14 @@ func (f toldFront) Attach(*grpc.Server) ([]store.Task, error) {
 }
 
 func (toldFront) Dial(context.Context) (net.Conn, error) { return nil, net.ErrClosed }
+func (toldFront) Offer() store.Offer                     { return store.Offer{} }
 func (toldFront) Ready()                                 {}
 
 // options returns the options of a store with one attachment for each span.
 func (s *story) options() store.Options {
 	log, logger := memory.NewDatastore(), slog.New(slog.DiscardHandler)
 	group := equals.New(equals.Options{Log: log, Logger: logger, Self: func() equals.Self { return equals.Self{Name: "default"} }})
-	o := store.Options{Log: toldLog{log, s}, Group: &toldGroup{Group: group, story: s}, Logger: logger}
+	o := store.Options{Settings: settings.Default(), Log: toldLog{log, s}, Group: &toldGroup{Group: group, story: s}, Logger: logger}
 	o.Attach(store.Attachment{
 		Open:  func(*store.Store) error { s.tell(0, "first opens"); return nil },
 		Begin: func(context.Context) error { s.tell(100, "first begins"); return nil },
@@ -122,11 +124,14 @@ func (s *story) options() store.Options {
 
 // run opens a store, runs it for a minute or until it fails, and closes it.
 func (s *story) run(t *testing.T, o store.Options) error {
-	opened, err := store.Open(t.Context(), o)
+	opened, err := store.Load(t.Context(), o)
 	if err != nil {
 		return err
 	}
 	defer opened.Close()
+	if err := opened.Start(t.Context()); err != nil {
+		return err
+	}
 	defer s.tell(0, "Run returns")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -73,36 +73,36 @@ func planned(name condition.Name, text string, plan remedy.Plan) []condition.Con
 
 func (s *Store) setup() health.Setup {
 	return health.Setup{
-		Dirs: s.opts.Dirs, Self: s.MemberID(), Members: s.Group.Members(),
-		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Restorer: s.opts.Restorer,
+		Dirs: s.opts.Storage.Dirs, Self: s.MemberID(), Members: s.Group.Members(),
+		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Restorer: s.opts.Storage.Restorer,
 	}
 }
 
 // placeOf returns the directory that an error is about, or remedy.Database. The error may be nil.
 func (s *Store) placeOf(err error) string {
-	if len(s.opts.Dirs) == 0 {
+	if len(s.opts.Storage.Dirs) == 0 {
 		return remedy.Database
 	}
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
-		for _, dir := range slices.Backward(s.opts.Dirs) {
+		for _, dir := range slices.Backward(s.opts.Storage.Dirs) {
 			if strings.HasPrefix(failed.Path, dir+"/") {
 				return dir
 			}
 		}
 	}
-	return strings.Join(s.opts.Dirs, " or ")
+	return strings.Join(s.opts.Storage.Dirs, " or ")
 }
 
 // fullestPlace is like placeOf, for a disk that is full.
 func (s *Store) fullestPlace() string {
-	if len(s.opts.Dirs) < 2 {
+	if len(s.opts.Storage.Dirs) < 2 {
 		return s.placeOf(nil)
 	}
 	free := func(dir string) int64 {
 		bytes, _, _ := mounts.Room(dir) // a disk that cannot be measured counts as full
 		return bytes
 	}
-	return slices.MinFunc(s.opts.Dirs, func(a, b string) int { return cmp.Compare(free(a), free(b)) })
+	return slices.MinFunc(s.opts.Storage.Dirs, func(a, b string) int { return cmp.Compare(free(a), free(b)) })
 }
 
 func diskOf(place string) string {
@@ -148,7 +148,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
 			const note = "the kernel's log has the details. Until then the server may be unable to restart, and its memory may have the only copy of some data"
-			return planned(condition.StorageFailing, err.Error(), remedy.Do(remedy.RepairDisk(cmp.Or(s.opts.Database, s.placeOf(err))).Noting(note)))
+			return planned(condition.StorageFailing, err.Error(), remedy.Do(remedy.RepairDisk(cmp.Or(s.opts.Storage.Database, s.placeOf(err))).Noting(note)))
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -169,7 +169,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		return planned(condition.StorageFailing, diskOf(place)+" hangs", awaitDisk(place).Or(health.Relax()))
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
-	case place == remedy.Database && s.opts.Diagnose != nil:
+	case place == remedy.Database && s.opts.Storage.Diagnose != nil:
 		return s.databaseFails(err)
 	}
 	cause, repair := etcdv3.Explain(err), remedy.RepairDisk(place)
@@ -177,7 +177,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		cause += " (" + errno.Error() + ")"
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(permit(err, s.opts.Dirs)...))
+		return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(permit(err, s.opts.Storage.Dirs)...))
 	}
 	return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(repair.Noting("the server's log has the details")))
 }
@@ -186,13 +186,13 @@ func (s *Store) hangs() bool {
 	if s.raft == nil {
 		return false
 	}
-	return wait.Closed(s.raft.Halted()) || s.Data.Durability().Syncing > s.Limits.Timeout
+	return wait.Closed(s.raft.Halted()) || s.Data.Durability().Syncing > s.Settings.RequestTimeout()
 }
 
 // checkRoom also records the fullest disk, for the overview. A disk that hangs must not hold that up.
 func (s *Store) checkRoom(context.Context) (found []condition.Condition) {
 	var fullest *usagepb.Disk
-	for _, dir := range s.opts.Dirs {
+	for _, dir := range s.opts.Storage.Dirs {
 		free, total, err := mounts.Room(dir)
 		if err != nil || total == 0 { // checkStorage reports a directory that is gone
 			continue

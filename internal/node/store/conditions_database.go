@@ -39,7 +39,7 @@ func (s *Store) databaseRuns() bool {
 // checkDatabase asks the database only if the store has trouble. It leaves a lost connection to no_leader.
 func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
 	log, ok := s.log.(obstacleFinder)
-	if !ok || s.opts.Diagnose == nil || s.HasLeader() && s.failure() == nil {
+	if !ok || s.opts.Storage.Diagnose == nil || s.HasLeader() && s.failure() == nil {
 		s.diagnosis.Store(nil)
 		return nil
 	}
@@ -47,7 +47,7 @@ func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
 	defer cancel()
 	responds, err := log.Obstacle(ctx)
 	d := &diagnosis{responds: responds}
-	d.cause, d.plan = s.opts.Diagnose(err)
+	d.cause, d.plan = s.opts.Storage.Diagnose(err)
 	if s.diagnosis.Store(d); !responds || d.cause == "" {
 		return nil
 	}
@@ -60,13 +60,13 @@ func (s *Store) checkInterceptor(ctx context.Context) []condition.Condition {
 	err := s.failure()
 	astray := errors.Is(err, drivers.ErrConflict) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged) ||
 		s.opts.Conditions.Holds(condition.DamagedValue)
-	if !ok || s.opts.Diagnose == nil || !astray {
+	if !ok || s.opts.Storage.Diagnose == nil || !astray {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, obstacleTimeout)
 	defer cancel()
 	if fault := log.Interceptor(ctx); fault != nil {
-		cause, plan := s.opts.Diagnose(fault)
+		cause, plan := s.opts.Storage.Diagnose(fault)
 		return planned(condition.StorageFailing, cause, plan.Noting("do this before any repair or restore"))
 	}
 	return nil
@@ -74,7 +74,7 @@ func (s *Store) checkInterceptor(ctx context.Context) []condition.Condition {
 
 // databaseFails returns the condition for an operation that has failed with err, although checkDatabase has reported nothing.
 func (s *Store) databaseFails(err error) []condition.Condition {
-	cause, plan := s.opts.Diagnose(err)
+	cause, plan := s.opts.Storage.Diagnose(err)
 	switch d := s.diagnosis.Load(); {
 	case d != nil && !d.responds && !s.HasLeader():
 		cause, plan = d.cause, remedy.Do(remedy.Follow(condition.NoLeader))

@@ -32,7 +32,7 @@ func runDamaged(t *testing.T, d memory.Damage) *clientv3.Client {
 		log.Log = mem.Open()
 		return log
 	}
-	c, stop := runOn(t, open(), new(store.Shared))
+	c, stop := runOn(t, open(), store.Options{})
 	for i, keys := range strings.Fields("k/a k/c,k/b k/a k/d,k/b k/a" + strings.Repeat(" other", 30)) {
 		var ops []clientv3.Op
 		for key := range strings.SplitSeq(keys, ",") {
@@ -41,7 +41,7 @@ func runDamaged(t *testing.T, d memory.Damage) *clientv3.Client {
 		nt.Must[*clientv3.TxnResponse](t)(c.Txn(ctx).Then(ops...).Commit())
 	}
 	stop()
-	c, _ = runOn(t, open(), new(store.Shared))
+	c, _ = runOn(t, open(), store.Options{})
 	var position int64
 	err := mem.Open().Scan(ctx, drivers.ScanOptions{Values: true}, func(entries []drivers.Entry) error {
 		for _, e := range entries {

@@ -1,26 +1,26 @@
 // Package store assembles one etcd from a log: its index, watch hub, lessor, compactor and gRPC services.
 //
-// A store is given its log, and must not know flags, sockets or the files of a data directory. It uses no global state, so one
+// A store is given its log, and must not know sockets or the files of a data directory. It uses no global state, so one
 // process may run many. Read store.go first: it opens the parts. run.go runs and stops them. group.go describes the other servers
 // of the store.
 //
 // # Features
 //
 // A store knows no feature beyond etcd's, such as a backup or a standby. A feature brings an [Attachment] from its own package, and the
-// process passes it in (process/assembly_features.go). A feature can also have a say in three decisions: see the end of [Options].
+// process passes it in (process/features.go).
 //
 // # The order of starting and stopping
 //
 // TestOrderOfAttachments holds the store to these steps. Within a step the attachments come in the order of Options.Attachments.
 //
-//  1. [Open] loads the log, calls Attachment.Open, and then starts the group. So no attachment observes an update before it is open,
-//     and the Guard knows all that it must ask before it lets a write pass.
+//  1. [Load] reads the log, and calls Attachment.Open. [Store.Start] starts the group. So no attachment observes an update before it is
+//     open, and the Guard knows all that it must ask before it lets a write pass.
 //  2. [Store.Run] starts the log and the commit loop, and has the group find the IDs. The Guard starts now if the leases have rested,
 //     because their expiries need it.
 //  3. The hub, the lessor, the compactor and the tasks of [WithEngine] start.
 //  4. The group launches. If it gives the start up, no other task starts, and no Offer is called.
 //  5. The Guard starts, unless it runs. The store calls Attachment.Begin. Then the tasks of [AfterLaunch] and [PastLastWrite] start.
-//  6. The store calls Attachment.Offer and then Front.Attach. The front's tasks and those of [WithFront] start.
+//  6. The store calls Attachment.Offer, Front.Offer and then Front.Attach. The front's tasks and those of [WithFront] start.
 //
 // A stop begins when the context of Run ends, or a task fails. Each step waits for the one before.
 //
@@ -32,7 +32,7 @@
 //
 // # The path of a write
 //
-//  1. In package etcdv3, Server.unary receives the call. Server.route (etcdv3/forward.go) asks the cluster for the leader.
+//  1. In package etcdv3, the call passes the steps in unary.go. The step forwardToLeader asks the cluster for the leader.
 //  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (cluster/forward.go).
 //     There service.Answer (cluster/peers.go) passes the request to [etcdv3.Server.Answer].
 //  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].

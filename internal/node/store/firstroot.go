@@ -42,19 +42,16 @@ const (
 
 var errNoFirstRoot = errors.New("this server serves no clients until it has turned authentication on, as --initial-root-password-file asks")
 
+// newFirstRoot is called when the index has been loaded.
 func (s *Store) newFirstRoot() *firstRoot {
 	r := &firstRoot{Store: s, admit: make(chan struct{})}
 	r.why.Store(&errNoFirstRoot)
-	return r
-}
-
-// attach is called when the index has been loaded.
-func (r *firstRoot) attach() {
-	if !r.Data.Index().AuthEnabled() {
-		r.logger.Info(errNoFirstRoot.Error())
-		return
+	if s.Data.Index().AuthEnabled() {
+		close(r.admit)
+	} else {
+		s.logger.Info(errNoFirstRoot.Error())
 	}
-	close(r.admit)
+	return r
 }
 
 // AwaitAdmission waits until the front may accept clients. It reports false if ctx ends first. Probes and metrics need not wait.
@@ -99,7 +96,7 @@ func (r *firstRoot) run(ctx context.Context, ready func()) error {
 
 // establish tries until authentication is on, or ctx ends.
 func (r *firstRoot) establish(ctx context.Context) error {
-	cost := r.opts.Auth.BcryptCost
+	cost := int(r.Settings.BcryptCost)
 	if cost > bcrypt.MaxCost { // bcrypt itself replaces a cost that is too low
 		cost = bcrypt.DefaultCost
 	}

@@ -11,18 +11,11 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file makes compacted history give way to free disk (FS1 in package mounts). It is kept for --history-retention or for a Hold.
+// This file deletes compacted history before it fills the disk. That history is kept only for --history-retention or for a Hold, and
+// neither is worth a store that can no longer write.
 
 // rowBytes is the approximate size of an entry without its key and value.
 const rowBytes = 96
-
-// updateSignal returns the value of Store.updated.
-func (o *Options) updateSignal() chan struct{} {
-	if o.Database == "" || o.History.Retention <= 0 && o.Hold == nil {
-		return nil
-	}
-	return make(chan struct{}, 1)
-}
 
 func (s *Store) keptBytes() int64 {
 	kept := s.Data.RetentionStats()
@@ -31,16 +24,16 @@ func (s *Store) keptBytes() int64 {
 
 // crowdsDisk reports whether the compacted history must give way.
 func (s *Store) crowdsDisk(ctx context.Context) bool {
-	if s.opts.Database == "" {
+	if s.opts.Storage.Database == "" {
 		return false
 	}
 	_, data, err := s.log.Size(ctx)
 	if err != nil {
 		return false
 	}
-	space := mounts.SpaceFor(s.opts.Database, data)
+	space := mounts.SpaceFor(s.opts.Storage.Database, data)
 	if err := s.diskFailure(); errors.Is(err, drivers.ErrNoSpace) && !errors.Is(err, mounts.ErrReserve) {
-		space = mounts.SpaceOf(filepath.Dir(s.opts.Database)) // free pages are of no use until they can be saved
+		space = mounts.SpaceOf(filepath.Dir(s.opts.Storage.Database)) // free pages are of no use until they can be saved
 	}
 	return space.Crowds(s.keptBytes())
 }
@@ -51,7 +44,7 @@ func (s *Store) giveWay(ctx context.Context) error {
 		return nil
 	}
 	for {
-		space := mounts.SpaceOf(filepath.Dir(s.opts.Database))
+		space := mounts.SpaceOf(filepath.Dir(s.opts.Storage.Database))
 		s.diskBytes.Store(space.Total)
 		pause, idle := space.Pause(), checkInterval
 		if space.Short() {

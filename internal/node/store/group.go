@@ -27,10 +27,12 @@ type Group interface {
 // Task runs until ctx ends. An error stops the store.
 type Task = func(ctx context.Context) error
 
-// Lifecycle lists the steps of a server's life, in order. Open calls the first method, and Store.Run calls the others.
+// Lifecycle lists the steps of a server's life, in order. Load calls the first method, Store.Start the second, and Store.Run the others.
 type Lifecycle interface {
-	// Start is called after the store has been loaded.
-	Start(ctx context.Context, s *Store) error
+	// Bind gives the group its store, which has been loaded. It must not write.
+	Bind(*Store)
+	// Start makes this server take part in the group.
+	Start(ctx context.Context) error
 	// Identify returns this server's member record. It is called after the commit loop has started.
 	Identify(ctx context.Context) (*mvcc.Member, error)
 	// Launch starts the group's background tasks by calling spawn. It returns when clients may be served, or when ctx ends.

@@ -52,8 +52,8 @@ func (s *Store) LinearizableRead(ctx context.Context) error {
 			err = nil // only writes fail, and they do so on all servers of the database
 		}
 	}
-	if err == nil && s.opts.Relay != nil {
-		return s.opts.Relay.Serves()
+	if err == nil && s.relay != nil {
+		return s.relay.Serves()
 	}
 	return explainForOperator(err)
 }

@@ -17,7 +17,7 @@ const (
 	maxHeld = 2 << 30
 )
 
-// boundedHold lets the quota and the disk limit what is kept for Options.Hold. Only the scrubber uses it.
+// boundedHold lets the quota and the disk limit what is kept for Attachment.Hold. Only the scrubber uses it.
 type boundedHold struct {
 	store *Store
 	// keptBefore is the size of the retained entries when the limit moved to limitAt.
@@ -27,15 +27,15 @@ type boundedHold struct {
 // limit implements sqllog.Options.Backup.
 func (h *boundedHold) limit() (position int64, firm bool) {
 	s := h.store
-	position, firm = s.opts.Hold.Limit()
+	position, firm = s.hold.Limit()
 	kept := s.Data.RetentionStats().Bytes
-	quota := s.Limits.QuotaBytes
+	quota := s.Settings.QuotaBackendBytes
 	if position != h.limitAt || kept < h.keptBefore {
 		h.keptBefore = kept
 		h.limitAt = position
 	}
 	if quota <= 0 && kept-h.keptBefore > maxHeld {
-		s.opts.Hold.Overruled()
+		s.hold.Overruled()
 		return math.MaxInt64, false
 	}
 	if disk := s.diskBytes.Load(); disk > 0 {

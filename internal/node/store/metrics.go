@@ -18,7 +18,7 @@ func (s *Store) registerMetrics() error {
 		Index: s.Data.Index, Hub: s.hub.Stats, Pending: s.hub.Pending, Size: s.log.Size, Kept: s.Data.RetentionStats,
 		HasLeader: s.HasLeader, IsLearner: s.IsLearner, Members: s.memberIDs,
 		Answers: s.opts.Shared.Answers, Damage: s.Data.DamageStats,
-		Guest: r.Guest, Features: r.Features, Member: s.MemberID(), Quota: max(s.Limits.QuotaBytes, 0),
+		Guest: r.Guest, Features: r.Features, Member: s.MemberID(), Quota: max(s.Settings.QuotaBackendBytes, 0),
 		ServerVersion: version.Version, ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],
 	}
 	if s.raft != nil {
@@ -44,7 +44,7 @@ func (s *Store) registerMetrics() error {
 	if err := s.registerRelaxedMetrics(r.Registry); err != nil {
 		return err
 	}
-	s.Prefixes = &usage.Collector{Counters: s.usage, Index: s.Data.Index, NamePrefixes: r.NamePrefixes}
+	s.Prefixes = &usage.Collector{Counters: s.usage, Index: s.Data.Index, NamePrefixes: s.Settings.MetricsNamePrefixes}
 	if err := r.Registry.Register(s.Prefixes); err != nil {
 		return err
 	}

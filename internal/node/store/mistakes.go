@@ -14,7 +14,7 @@ func (s *Store) checkMistakes(context.Context) []condition.Condition {
 	if s.mistakes.TooLarge() {
 		return []condition.Condition{{
 			Name: condition.ClientsRefused,
-			Text: fmt.Sprintf("the server refuses ordinary requests as too large, because its limit is only %d bytes", s.Limits.MaxRequestBytes),
+			Text: fmt.Sprintf("the server refuses ordinary requests as too large, because its limit is only %d bytes", s.Settings.RequestLimit()),
 			Plan: remedy.Do(remedy.Set("max-request-bytes", "1572864").Noting("That is etcd's default, in bytes"), remedy.Restart()),
 		}}
 	}

@@ -15,12 +15,12 @@ const largeRequestPart = 8
 // DisarmIfRoom ends the NOSPACE alarms if the quota has room for a large request. It reports whether it has ended any.
 func (s *Store) DisarmIfRoom(ctx context.Context) (bool, error) {
 	ix := s.Data.Index()
-	quota := s.Limits.QuotaBytes
+	quota := s.Settings.QuotaBackendBytes
 	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return false, nil
 	}
 	size, _, err := s.log.Size(ctx)
-	if err != nil || quota > 0 && size >= quota-min(int64(s.Limits.MaxRequestBytes), quota/largeRequestPart) {
+	if err != nil || quota > 0 && size >= quota-min(int64(s.Settings.RequestLimit()), quota/largeRequestPart) {
 		return false, err
 	}
 	for _, a := range ix.Alarms() {

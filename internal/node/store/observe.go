@@ -96,6 +96,6 @@ func (s *Store) appended(requests, entries int, took time.Duration) {
 	if s.counted.Appended(took) {
 		// Package etcdv3 also logs each slow request, with etcd's message.
 		s.logger.Warn("a commit took too long", "took", took,
-			"expected-duration", s.opts.Reporting.SlowApply, "requests", requests, "entries", entries)
+			"expected-duration", s.Settings.WarningApplyDuration, "requests", requests, "entries", entries)
 	}
 }

@@ -6,13 +6,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 func TestSlowAppendIsLogged(t *testing.T) {
 	var log bytes.Buffer
-	opts := Options{Reporting: Reporting{SlowApply: 100 * time.Millisecond}}
+	opts := Options{Settings: settings.Default()}
 	opts.ensureDefaults()
-	n := &Store{opts: opts, logger: slog.New(slog.NewTextHandler(&log, nil)), counted: opts.Reporting.Counted}
+	n := &Store{Settings: opts.Settings, opts: opts, logger: slog.New(slog.NewTextHandler(&log, nil)), counted: opts.Reporting.Counted}
 	n.appended(3, 4, 100*time.Millisecond)
 	if log.Len() > 0 {
 		t.Errorf("logged %q, want nothing", log.String())

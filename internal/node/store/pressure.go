@@ -23,8 +23,8 @@ const (
 // underSpacePressure implements sqllog.Options.Pressed.
 func (s *Store) underSpacePressure(ctx context.Context, needed func() (entries, bytes int64)) bool {
 	underSpacePressure := s.nearQuota(ctx, s.Data.Index(), needed) || s.crowdsDisk(ctx)
-	if underSpacePressure && s.opts.Hold != nil {
-		s.opts.Hold.Overruled() // the scrubber asks only if a limit holds it back
+	if underSpacePressure && s.hold != nil {
+		s.hold.Overruled() // the scrubber asks only if a limit holds it back
 	}
 	return underSpacePressure
 }
@@ -35,7 +35,7 @@ func (s *Store) underSpacePressure(ctx context.Context, needed func() (entries, 
 // Free space in the database must not count as data, because deleting history does not shrink the database.
 // If free space counted, the result would stay true, and history would be deleted again and again.
 func (s *Store) nearQuota(ctx context.Context, ix *mvcc.Index, needed func() (entries, bytes int64)) bool {
-	quota := s.Limits.QuotaBytes
+	quota := s.Settings.QuotaBackendBytes
 	if quota <= 0 {
 		return false
 	}

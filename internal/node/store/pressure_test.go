@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -44,7 +45,7 @@ func TestNearQuota(t *testing.T) {
 		"estimated, nearly full":       {estimated{sized{total: 950_000, inUse: 950_000}}, quota, 490_000, true},
 		"estimated, much must be free": {estimated{sized{total: 990_000, inUse: 990_000}}, quota, 480_000, false},
 	} {
-		n := &Store{Limits: Limits{QuotaBytes: c.quota}, log: c.log}
+		n := &Store{Settings: settings.Store{QuotaBackendBytes: c.quota}, log: c.log}
 		if got := n.nearQuota(t.Context(), mvcc.NewIndex(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
 			t.Errorf("%s: nearQuota = %v, want the opposite", name, got)
 		}

@@ -32,7 +32,7 @@ const pathsTimeout = 300 * time.Millisecond
 
 func (s *Store) fileProofs() []Prover {
 	switch {
-	case s.opts.Files != nil:
+	case s.opts.Storage.Files != nil:
 		return []Prover{{condition.Restart, "the data files", s.proveFiles}}
 	case s.raft == nil && s.equals.Database() == nil:
 		return []Prover{{condition.Restart, "the data", condition.Always(condition.NotSetUp, "it keeps its data in memory")}}
@@ -67,12 +67,12 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 }
 
 func (s *Store) proveFiles(ctx context.Context, effort condition.Effort) condition.Evidence {
-	verify := s.opts.Files.VerifyEnds
+	verify := s.opts.Storage.Files.VerifyEnds
 	if effort == condition.Full {
-		verify = s.opts.Files.VerifyAll
+		verify = s.opts.Storage.Files.VerifyAll
 	}
 	err := verify(ctx)
-	if found := append(s.altered(err), Obstacle(err, s.opts.Dirs)...); err == nil || found != nil {
+	if found := append(s.altered(err), Obstacle(err, s.opts.Storage.Dirs)...); err == nil || found != nil {
 		return condition.KeptUnless(found...)
 	}
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
@@ -83,14 +83,14 @@ func (s *Store) proveFiles(ctx context.Context, effort condition.Effort) conditi
 
 // checkPaths finds deleted, replaced and truncated files. The driver would notice them only at a write, and a member would then exit.
 func (s *Store) checkPaths(ctx context.Context) []condition.Condition {
-	if s.opts.Files == nil {
+	if s.opts.Storage.Files == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, pathsTimeout)
 	defer cancel()
-	err := s.opts.Files.VerifyPaths(ctx)
-	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "stat" && Obstacle(err, s.opts.Dirs) != nil { // each write looks at the path too
-		return planned(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), Obstacle(err, s.opts.Dirs)[0].Plan)
+	err := s.opts.Storage.Files.VerifyPaths(ctx)
+	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "stat" && Obstacle(err, s.opts.Storage.Dirs) != nil { // each write looks at the path too
+		return planned(condition.StorageFailing, "the server cannot reach its files: "+err.Error(), Obstacle(err, s.opts.Storage.Dirs)[0].Plan)
 	}
 	return s.altered(err)
 }
@@ -111,7 +111,7 @@ func (s *Store) altered(err error) []condition.Condition {
 	if self >= 0 {
 		name = setup.Members[self].Name
 	}
-	restore := s.opts.Restorer.From(snapshot)
+	restore := s.opts.Storage.Restorer.From(snapshot)
 	if !stops(restore[0], name) {
 		restore = slices.Insert(restore, 0, remedy.Stop()) // keelson restore --local would first ask this server for a snapshot
 	}

@@ -44,7 +44,7 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 		err = s.LinearizableRead(ctx)
 	}
 	// A relaxed store syncs at its own pace, and notices a stall by itself.
-	if err == nil && effort == condition.Full && s.opts.Relaxed == nil && !s.opts.Past && (s.raft == nil || s.raft.InCharge()) {
+	if err == nil && effort == condition.Full && !s.Settings.Relaxed() && !s.opts.Past && (s.raft == nil || s.raft.InCharge()) {
 		_, err = s.Data.Do(ctx, new(mvcc.Barrier), 0)
 		err = explainForOperator(err)
 	}

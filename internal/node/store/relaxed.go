@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -45,12 +47,20 @@ func (s *Store) begin(ctx context.Context) error {
 	}
 }
 
+// Relaxed returns the settings of relaxed writes, or nil if all writes are strict.
+func (s *Store) Relaxed() *sqllog.Relaxed {
+	if !s.Settings.Relaxed() {
+		return nil
+	}
+	return &sqllog.Relaxed{Interval: cmp.Or(s.Settings.SyncInterval, settings.DefaultSyncInterval), Prefixes: s.Settings.RelaxedPrefixes()}
+}
+
 // relaxAgain is the longest pause between two steps of a relaxer.
 const relaxAgain = 10 * time.Second
 
 // relax begins with relaxed writes, if they are wanted. If it cannot, the server starts as a strict one, and the result tries again.
 func (s *Store) relax(ctx context.Context) Task {
-	if s.opts.Relaxed == nil {
+	if !s.Settings.Relaxed() {
 		return func(context.Context) error { return nil }
 	}
 	r := &relaxer{store: s}
@@ -76,7 +86,7 @@ func (r *relaxer) step(ctx context.Context) {
 	if err == nil {
 		r.relaxed = true
 		s.strictUntil.Store(nil)
-		o := s.opts.Relaxed
+		o := s.Relaxed()
 		s.logger.Info("heartbeats and events are acknowledged before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
 		return
 	}
@@ -102,14 +112,14 @@ func (s *Store) stallFailure() error {
 
 // mayRelax reports whether this server is strict, and could take --sync=relaxed.
 func (s *Store) mayRelax() bool {
-	return s.opts.Relaxed == nil && s.raft != nil && !s.opts.Hosted && len(s.Group.Members()) == 1 && s.Data.Index().WantedSize().Members == 0
+	return !s.Settings.Relaxed() && s.raft != nil && !s.opts.SharesProcess() && len(s.Group.Members()) == 1 && s.Data.Index().WantedSize().Members == 0
 }
 
 func (s *Store) syncMode() *usagepb.SyncMode {
 	m := &usagepb.SyncMode{MayRelax: s.mayRelax()}
 	if until := s.strictUntil.Load(); until != nil {
 		m.StrictUntil = *until
-	} else if r := s.opts.Relaxed; r != nil {
+	} else if r := s.Relaxed(); r != nil {
 		m.IntervalMs = r.Interval.Milliseconds()
 		m.UnsyncedMs = s.Data.Durability().Age.Milliseconds()
 	}
@@ -117,7 +127,7 @@ func (s *Store) syncMode() *usagepb.SyncMode {
 }
 
 func (s *Store) registerRelaxedMetrics(r prometheus.Registerer) error {
-	if s.opts.Relaxed == nil {
+	if !s.Settings.Relaxed() {
 		return nil
 	}
 	return errors.Join(

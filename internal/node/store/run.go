@@ -15,8 +15,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/node/locks"
+	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/history"
@@ -31,6 +31,8 @@ const StopTime = 2 * time.Second
 
 // Front brings clients to a store.
 type Front interface {
+	// Offer is like Attachment.Offer, and is called after those of the attachments.
+	Offer() Offer
 	// Attach is called once, when the store has its IDs. It returns the tasks that serve g. They must stop gracefully.
 	// They must accept no client before Store.AwaitAdmission has returned true.
 	Attach(g *grpc.Server) ([]Task, error)
@@ -41,6 +43,7 @@ type Front interface {
 }
 
 // Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
+// Start must have succeeded.
 func (s *Store) Run(ctx context.Context, front Front) error {
 	// The store, the log and other background tasks must run until all writers have stopped. So they get a context that outlives ctx.
 	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
@@ -127,7 +130,8 @@ func (s *Store) serve(ctx context.Context, front Front, spawn spawners) error {
 	s.Snapshots = snapshot.New(s.snapshotOptions())
 	api := s.apiOptions()
 	api.OnPanic = contain.Handler(ctx)
-	if api.Quotas, err = s.newQuotaGuard(); err != nil {
+	api.Quotas = new(quota.Guard)
+	if err := api.Quotas.Register(s.opts.Reporting.Registry, s.Data.Index); err != nil {
 		return err
 	}
 	g, gctx := errgroup.WithContext(ctx)
@@ -138,7 +142,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn spawners) error {
 	if !s.opts.Dormant {
 		run(s.Lessor.Run)
 		run(func(ctx context.Context) error { return s.Compactor.Run(sqllog.WithCaller(ctx, mvcc.ServerItself)) })
-		run(func(ctx context.Context) error { return s.Data.Patrol(ctx, s.opts.PatrolInterval) })
+		run(func(ctx context.Context) error { return s.Data.Patrol(ctx, s.Settings.PatrolInterval) })
 		run(s.giveWay)
 	}
 	if !s.Group.Launch(gctx, api, spawn.background) {
@@ -166,28 +170,17 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	defer g.Stop() // the front never serves g if the store stops before it admits clients
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
-	usageOptions := s.usageOptions()
-	if _, ok := s.log.(obstacleFinder); ok {
-		usageOptions.WhyNoLeader = s.whyNoDatabase
-	}
-	if s.raft != nil {
-		usageOptions.WhyNoLeader = func() (string, remedy.Plan) {
-			a := s.raft.Absence()
-			return a.WhyNoLeader, a.OfLeader
-		}
-	}
-	overview := usage.New(usageOptions)
-	s.overview = overview
-	usagepb.RegisterUsageServer(g, overview)
 	lockService, err := locks.Register(g, front.Dial, &s.passes)
 	if err != nil {
 		return err
 	}
 	defer lockService.Stop()
-	checks, proofs, err := s.takeOffers(g)
+	offered, err := s.takeOffers(g, front)
 	if err != nil {
 		return err
 	}
+	s.overview = usage.New(offered.overview)
+	usagepb.RegisterUsageServer(g, s.overview)
 	tasks, err := front.Attach(g)
 	if err != nil {
 		return err
@@ -202,8 +195,8 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 		endStreams()
 		stopServing()
 	})
-	defer s.watchConditions(ctx, checks, proofs)()
-	eg.Go(contain.Task(ctx, func() error { return s.checkRegularly(ctx, overview) }))
+	defer s.watchConditions(ctx, offered.checks, offered.proofs)()
+	eg.Go(contain.Task(ctx, func() error { return s.checkRegularly(ctx, s.overview) }))
 	for _, task := range tasks {
 		eg.Go(contain.Task(ctx, func() error { return task(serving) }))
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
@@ -24,13 +25,13 @@ import (
 
 // Store is one etcd: a log, its index, and the services in front of them.
 type Store struct {
-	// These parts are set by Open, for the group, the attachments and the process. They must not change them.
+	// These parts are set by Load, for the group, the attachments and the process. They must not change them.
 	Group     Group
 	Data      *sqllog.Store
 	Lessor    *lessor.Lessor
 	Compactor *compact.Compactor
 	Guard     *raise.Guard
-	Limits    Limits
+	Settings  settings.Store
 	Clock     Clock
 	Tracer    Tracer // nil without tracing
 	// Snapshots is set by Run, before it starts any attachment.
@@ -38,7 +39,7 @@ type Store struct {
 	// Prefixes has the metrics by prefix. It is set by Run, before it attaches the front.
 	Prefixes *usage.Collector
 
-	strictUntil atomic.Pointer[string] // what Options.Relaxed waits for, or nil
+	strictUntil atomic.Pointer[string] // what relaxed writes wait for, or nil
 
 	opts     Options
 	logger   *slog.Logger
@@ -50,6 +51,10 @@ type Store struct {
 	mistakes etcdv3.Mistakes
 	root     *firstRoot // nil without Auth.InitialRootPassword
 
+	compaction settings.Compaction // parsed from Settings
+
+	relay    Relay          // of an attachment, or nil
+	hold     Hold           // of an attachment, or nil
 	attached []Attachment   // those that have been opened
 	overview *usage.Service // set before the store is ready
 
@@ -63,35 +68,87 @@ type Store struct {
 
 	cluster, member atomic.Uint64                // the IDs, once they are known
 	disk            atomic.Pointer[usagepb.Disk] // see checkRoom
-	diskBytes       atomic.Int64                 // the size of the disk of Options.Database, or 0
+	diskBytes       atomic.Int64                 // the size of the disk of Storage.Database, or 0
 	updated         chan struct{}                // wakes giveWay; capacity 1; nil if no history is kept on a disk
 	ready           chan struct{}
 	diverged        chan error // capacity 1
 }
 
-// dueChecksPerRetention is how often within History.Retention the compactor looks for expired history.
+// dueChecksPerRetention is how often within --history-retention the compactor looks for expired history.
 const dueChecksPerRetention = 16
 
-// Open reads the log into memory, and starts the group. Call Run to serve.
-func Open(ctx context.Context, o Options) (*Store, error) {
+// Load reads the log into memory, and opens the attachments. It writes nothing, and talks to no other server. So the caller can look
+// at Store.Data, and decide whether and how the store may start. Call Start and then Run to serve. The caller must call Close.
+func Load(ctx context.Context, o Options) (_ *Store, err error) {
 	o.ensureDefaults()
 	s := &Store{
-		Limits: o.Limits, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group, Tracer: o.Tracer,
-		hub: watch.NewHub(o.hubOptions()), ready: o.Ready, diverged: make(chan error, 1), updated: o.updateSignal(),
+		Settings: o.Settings, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group, Tracer: o.Tracer,
+		hub: watch.NewHub(o.hubOptions()), ready: o.Ready, diverged: make(chan error, 1),
+	}
+	if s.compaction, err = o.Settings.AutoCompaction(); err != nil {
+		return nil, err
 	}
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine
 	s.Guard = raise.NewGuard(guarded{s}, s.logger)
+	for _, a := range o.Attachments {
+		s.relay = cmp.Or(s.relay, a.Relay)
+		s.hold = cmp.Or(s.hold, a.Hold)
+	}
+	if keepsHistory := o.Settings.HistoryRetention > 0 || s.hold != nil; keepsHistory && o.Storage.Database != "" {
+		s.updated = make(chan struct{}, 1)
+	}
+	data, leases := s.engineOptions()
+	s.Lessor = lessor.New(leases)
+	if s.Data, err = sqllog.Open(ctx, data); err != nil {
+		return nil, err
+	}
+	if o.Settings.Relaxed() && len(s.Data.Index().Members()) > 1 {
+		s.Close()
+		return nil, errRelaxedMember
+	}
+	if err := s.openAttachments(); err != nil {
+		s.Close()
+		return nil, err
+	}
+	s.hub.Attach(s.Data)
+	s.hadStandbyRecord = s.Data.Index().Standby().Phase != 0
+	s.Lessor.Attach(s.Data)
+	if o.Auth.InitialRootPassword != "" {
+		s.root = s.newFirstRoot()
+	}
+	s.Compactor = compact.New(s.compactOptions())
+	s.Group.Bind(s)
+	return s, nil
+}
+
+// Start starts the group. A member then takes part in Raft, but the store serves no client before Run.
+func (s *Store) Start(ctx context.Context) error {
+	if err := s.Group.Start(ctx); err != nil {
+		return s.withDataDescription(err)
+	}
+	s.counted.OnSync(s.usage.Synced)
+	return nil
+}
+
+// engineOptions connects the commit loop and the lessor to the group, the attachments and the other parts of the store.
+func (s *Store) engineOptions() (sqllog.Options, lessor.Options) {
+	o := &s.opts
 	leases := lessor.Options{Logger: s.logger, Frozen: o.Past}
 	data := sqllog.Options{
-		Log: s.log, Logger: s.logger, Server: s.member.Load, MinLeaseTTL: o.Limits.MinLeaseTTL, Timeout: o.Limits.Timeout,
-		Cache: o.Shared.Cache, Corrupt: s.Corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
-		CertificateInPuts: o.History.CertificateInPuts,
-		Now:               o.Machine.Now,
-		Machine:           o.Machine,
-		Relaxed:           o.Relaxed,
-		BeforeRevision:    s.beforeRevision,
-		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
+		Log: s.log, Logger: s.logger, Server: s.member.Load, Cache: o.Cache, Now: o.Machine.Now, Machine: o.Machine,
+		MinLeaseTTL:        s.Settings.MinLeaseTTL(),
+		Timeout:            s.Settings.RequestTimeout(),
+		Retain:             s.Settings.HistoryRetention,
+		CertificateInPuts:  s.Settings.HistoryCertificateNames,
+		Relaxed:            s.Relaxed(),
+		Corrupt:            s.Corrupt,
+		Pressed:            s.underSpacePressure,
+		NoCompactionHashes: o.Past,
+		Lineage:            true,
+		PendingLineage:     o.Storage.PendingLineage,
+		BeforeRevision:     s.beforeRevision,
+		Observers:          []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
 	}
 	switch g := o.Group.(type) {
 	case Replicated:
@@ -112,57 +169,33 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	default:
 		panic(fmt.Sprintf("store: a group of type %T is neither Replicated nor Equals", g))
 	}
-	if o.Hold != nil {
+	if s.hold != nil {
 		data.Backup = (&boundedHold{store: s}).limit
-	}
-	if o.Auth.InitialRootPassword != "" {
-		s.root = s.newFirstRoot()
 	}
 	for _, a := range o.Attachments {
 		if a.Observe != nil {
 			data.Observers = append(data.Observers, a.Observe)
 		}
 	}
-	data.Lineage, data.PendingLineage = true, o.PendingLineage
-	s.Lessor = lessor.New(leases)
-	var err error
-	if s.Data, err = sqllog.Open(ctx, data); err != nil {
-		return nil, err
+	return data, leases
+}
+
+func (s *Store) compactOptions() compact.Options {
+	o := compact.Options{
+		Store: s.counted.Compactions(s.Data), Logger: s.logger, Mode: compact.Mode(s.Settings.AutoCompactionMode),
+		Period: s.compaction.Period, Revisions: s.compaction.Revisions, MinRevisions: s.opts.MinRevisions,
+		Due: s.Data.Due, DueEvery: s.Settings.HistoryRetention / dueChecksPerRetention,
 	}
-	if o.Relaxed != nil && len(s.Data.Index().Members()) > 1 {
-		s.Close()
-		return nil, errRelaxedMember
-	}
-	if err := s.openAttachments(); err != nil {
-		s.Close()
-		return nil, err
-	}
-	s.hub.Attach(s.Data)
-	s.hadStandbyRecord = s.Data.Index().Standby().Phase != 0
-	s.Lessor.Attach(s.Data)
-	if s.root != nil {
-		s.root.attach()
-	}
-	h := o.History
-	compaction := compact.Options{
-		Store: s.counted.Compactions(s.Data), Logger: s.logger, Mode: h.Mode,
-		Period: h.Period, Revisions: h.Revisions, MinRevisions: h.MinRevisions,
-		Due: s.Data.Due, DueEvery: h.Retention / dueChecksPerRetention,
-	}
-	if o.Hosted {
-		compaction.RevisionAt = s.revisionAt
-	} else if h.Mode == compact.Periodic {
+	if s.opts.SharesProcess() {
+		o.RevisionAt = s.revisionAt
+	} else if o.Mode == compact.Periodic {
 		// Earlier runs count, or a server that is never up for a whole period would never compact. Downtime does not: clients had no
 		// chance to catch up.
-		compaction.RevisionAt = func(ctx context.Context, _ time.Time) (int64, error) { return s.Data.RevisionAged(ctx, h.Period) }
+		o.RevisionAt = func(ctx context.Context, _ time.Time) (int64, error) {
+			return s.Data.RevisionAged(ctx, s.compaction.Period)
+		}
 	}
-	s.Compactor = compact.New(compaction)
-	if err := s.Group.Start(ctx, s); err != nil {
-		s.Close()
-		return nil, s.withDataDescription(err)
-	}
-	s.counted.OnSync(s.usage.Synced)
-	return s, nil
+	return o
 }
 
 // leadingTerm returns the term in which this member leads, or 0.
@@ -173,8 +206,8 @@ func (s *Store) leadingTerm() uint64 {
 	return 0
 }
 
-// Options returns the options of the store, with their defaults.
-func (s *Store) Options() Options { return s.opts }
+// Options returns the options of the store, with their defaults. The caller must not change them.
+func (s *Store) Options() *Options { return &s.opts }
 
 // ClusterID returns the ID of the store. The result is 0 until Run has found it.
 func (s *Store) ClusterID() uint64 { return s.cluster.Load() }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math"
 	"net"
 	"sync"
 	"testing"
@@ -23,6 +22,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -39,23 +40,25 @@ func (p pipes) Attach(g *grpc.Server) ([]store.Task, error) {
 }
 
 func (p pipes) Dial(ctx context.Context) (net.Conn, error) { return p.DialContext(ctx) }
+func (pipes) Offer() store.Offer                           { return store.Offer{} }
 func (pipes) Ready()                                       {}
 
 // runInMemory runs a store on a log in memory, until stop is called or the test ends.
-func runInMemory(t *testing.T, shared *store.Shared) (c *clientv3.Client, stop func()) {
+func runInMemory(t *testing.T, shared store.Options) (c *clientv3.Client, stop func()) {
 	t.Helper()
 	return runOn(t, memory.NewDatastore(), shared)
 }
 
-func runOn(t *testing.T, log *memory.Datastore, shared *store.Shared) (c *clientv3.Client, stop func()) {
+func runOn(t *testing.T, log *memory.Datastore, shared store.Options) (c *clientv3.Client, stop func()) {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	s := nt.Must[*store.Store](t)(store.Open(t.Context(), store.Options{
-		Log: log, Logger: logger, Shared: shared,
-		Group:  equals.New(equals.Options{Log: log, Logger: logger, Self: func() equals.Self { return equals.Self{Name: "default"} }}),
-		Limits: store.Limits{MaxTxnOps: 128, MaxRequestBytes: 1 << 20, MaxConcurrentStreams: math.MaxUint32},
-		Auth:   store.Auth{BcryptCost: 4},
+	s := nt.Must[*store.Store](t)(store.Load(t.Context(), store.Options{
+		Settings: settings.Default(), Log: log, Logger: logger, Shared: shared.Shared, Cache: shared.Cache,
+		Group: equals.New(equals.Options{Log: log, Logger: logger, Self: func() equals.Self { return equals.Self{Name: "default"} }}),
 	}))
+	if err := s.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 	front := pipes{bufconn.Listen(1 << 16)}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -78,7 +81,7 @@ func runOn(t *testing.T, log *memory.Datastore, shared *store.Shared) (c *client
 // Two stores share a process and a cache, and nothing that a client can see.
 func TestTwoStoresWithoutSockets(t *testing.T) {
 	ctx := nt.Patient(t)
-	shared := &store.Shared{Cache: sqllog.NewCache(1 << 20), Workers: -1}
+	shared := store.Options{Cache: sqllog.NewCache(1 << 20)}
 	red, stopRed := runInMemory(t, shared)
 	blue, _ := runInMemory(t, shared)
 	stores := map[string]*clientv3.Client{"red": red, "blue": blue}
@@ -116,7 +119,7 @@ func TestTwoStoresWithoutSockets(t *testing.T) {
 func TestSharedSlots(t *testing.T) {
 	ctx := nt.Patient(t)
 	t.Setenv("TMPDIR", t.TempDir())
-	shared := &store.Shared{Hashing: make(chan struct{}, 1), Snapshots: make(chan struct{}, 1)}
+	shared := store.Options{Shared: etcdv3.Shared{HashingSlots: make(chan struct{}, 1), SnapshotSlots: make(chan struct{}, 1)}}
 	c, _ := runInMemory(t, shared)
 	snapshot := func() error {
 		stream := nt.Must[pb.Maintenance_SnapshotClient](t)(pb.NewMaintenanceClient(c.ActiveConnection()).Snapshot(ctx, &pb.SnapshotRequest{}))
@@ -129,16 +132,16 @@ func TestSharedSlots(t *testing.T) {
 	}
 
 	// Another store holds both slots.
-	shared.Snapshots <- struct{}{}
-	shared.Hashing <- struct{}{}
+	shared.Shared.SnapshotSlots <- struct{}{}
+	shared.Shared.HashingSlots <- struct{}{}
 	assert.Equal(t, status.Code(snapshot()), codes.ResourceExhausted)
 	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
 	if addUser(short, "a") == nil {
 		t.Error("a password was hashed without a slot")
 	}
-	<-shared.Snapshots
-	<-shared.Hashing
+	<-shared.Shared.SnapshotSlots
+	<-shared.Shared.HashingSlots
 	assert.OK(t, snapshot())
 	assert.OK(t, addUser(ctx, "b"))
 }

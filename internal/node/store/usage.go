@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/usage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -16,23 +16,28 @@ import (
 const revisionCompactions = 5 * time.Minute
 
 func (s *Store) usageOptions() usage.Options {
-	h := s.opts.History
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
-		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.opts.Reporting.Backups,
-		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, View: s.opts.Reporting.View, Setup: s.setup,
+		Size: s.log.Size, QuotaBytes: max(s.Settings.QuotaBackendBytes, 0), Retention: s.Settings.HistoryRetention,
+		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode, Setup: s.setup,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
-	o.RepairBackup = s.opts.Reporting.RepairBackup
 	if s.equals != nil {
 		o.SharedDatabase = true
 		o.Size = s.sizeIfLinked
 	}
-	switch {
-	case h.Mode == compact.Periodic:
-		o.CompactEvery = h.Period
-	case h.Mode == compact.Revision && h.Revisions > 0:
+	o.CompactEvery = s.compaction.Period
+	if s.compaction.Revisions > 0 {
 		o.CompactEvery = revisionCompactions
+	}
+	if _, ok := s.log.(obstacleFinder); ok {
+		o.WhyNoLeader = s.whyNoDatabase
+	}
+	if s.raft != nil {
+		o.WhyNoLeader = func() (string, remedy.Plan) {
+			a := s.raft.Absence()
+			return a.WhyNoLeader, a.OfLeader
+		}
 	}
 	return o
 }
@@ -46,7 +51,7 @@ func (s *Store) Overview(ctx context.Context, proveMS int64) (*usagepb.OverviewR
 // CompactsItself reports whether automatic compaction is on.
 func (s *Store) CompactsItself() bool { return s.usageOptions().CompactEvery > 0 }
 
-// Traffic returns what the clients of this server have asked for since Open.
+// Traffic returns what the clients of this server have asked for since Load.
 func (s *Store) Traffic() usage.Traffic { return s.usage.Total() }
 
 // Size returns the size that counts against the quota. On Postgres that is a query.

@@ -18,7 +18,7 @@ type guarded struct{ s *Store }
 func (g guarded) Index() *mvcc.Index { return g.s.Data.Index() }
 func (g guarded) HasLeader() bool    { return g.s.Group.HasLeader() }
 func (g guarded) Now() time.Time     { return g.s.opts.Machine.Now() }
-func (g guarded) Copies() bool       { return g.s.opts.Relay != nil && g.s.opts.Relay.Copies() }
+func (g guarded) Copies() bool       { return g.s.relay != nil && g.s.relay.Copies() }
 
 func (g guarded) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	return g.s.Data.Linearizable(ctx)
@@ -26,7 +26,7 @@ func (g guarded) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 
 // SkipTerms leaves a relaxed store alone, because its term could not last beyond this run.
 func (g guarded) SkipTerms(n uint64) {
-	if r := g.s.raft; r != nil && g.s.opts.Relaxed == nil && g.s.leadingTerm() != 0 {
+	if r := g.s.raft; r != nil && !g.s.Settings.Relaxed() && g.s.leadingTerm() != 0 {
 		r.RaiseTerm(r.Term() + n)
 	}
 }
@@ -53,7 +53,7 @@ func (s *Store) beforeRevision(ctx context.Context) error {
 	if s.Guard.Clear() {
 		return nil
 	}
-	limited, cancel := context.WithTimeout(ctx, s.Limits.Timeout)
+	limited, cancel := context.WithTimeout(ctx, s.Settings.RequestTimeout())
 	defer cancel()
 	err := s.Guard.Settle(limited)
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {

@@ -133,7 +133,9 @@ func (s *Service) measure(ctx context.Context) *usagepb.OverviewResponse {
 	resp.SharedDatabase, resp.Revision, resp.Keys, resp.QuotaBytes = o.SharedDatabase, ix.Rev, ix.Keys(), o.QuotaBytes
 	resp.Sync, resp.Retained = o.Counters.syncs.report(windowOf(now, keptMS)), s.retained()
 	resp.Lineage = ix.Lineage().Encode()
-	resp.ScheduledBackup, resp.ContinuousBackup = o.Backups()
+	if o.Backups != nil {
+		resp.ScheduledBackup, resp.ContinuousBackup = o.Backups()
+	}
 
 	t := o.Counters.writes.trend(now, o.Counters.startedAt())
 	resp.CompactRevision, resp.CompactedUnixMs, resp.AutoCompaction = max(ix.Compact, 0), t.compactedAt, o.CompactEvery > 0

@@ -62,7 +62,7 @@ type Options struct {
 	QuotaBytes int64
 	// CompactEvery is the period of the automatic compaction, or 0. Retention is --history-retention.
 	CompactEvery, Retention time.Duration
-	// Backups returns the state of each backup, or nil if it is not configured.
+	// Backups returns the state of each backup, or nil if it is not configured. Optional.
 	Backups func() (scheduled, continuous *usagepb.BackupState)
 	// Conditions is the server's list. The service adds those that follow from its overview. Optional.
 	Conditions *condition.List

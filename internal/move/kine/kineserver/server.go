@@ -26,6 +26,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // DefaultSocket is where the server listens if Config.Listener is empty.
@@ -163,7 +164,7 @@ func (c Config) options(table takeover.Options, p Program) (config.Options, erro
 	o.WatchProgressNotifyInterval = cmp.Or(max(c.NotifyInterval, 0), defaultNotifyInterval)
 	if c.CompactInterval > 0 {
 		factor := 1 + (2*rand.Float64()-1)*float64(c.CompactIntervalJitter)/100
-		o.AutoCompactionMode = config.CompactionPeriodic
+		o.AutoCompactionMode = settings.CompactionPeriodic
 		o.AutoCompactionRetention = time.Duration(factor * float64(c.CompactInterval)).String()
 	}
 	if t.CertFile != "" {
