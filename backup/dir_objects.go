@@ -187,12 +187,12 @@ func (d *Dir) ReadObject(ctx context.Context, name string, offset, length int64)
 	return data, objectError("read", d, name, err)
 }
 
-// ListObjects calls fn for each object whose name begins with prefix, in the order of the names. After an error it has not called fn.
+// ScanObjects implements Target. It reads all names first, and passes them on in order.
 // A missing directory is empty. A missing parent is an error, because a disk may not be mounted.
 //
-// ListObjects creates nothing. If d is for writing, it syncs the folders of the objects, and removes what an interrupted PutObject
+// ScanObjects creates nothing. If d is for writing, it syncs the folders of the objects, and removes what an interrupted PutObject
 // left more than an hour ago.
-func (d *Dir) ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error {
+func (d *Dir) ScanObjects(ctx context.Context, prefix string, begin func() Visitor) error {
 	found, err := guarded(ctx, d.objects.running, func(ctx context.Context, p *watchdog) (listing, error) {
 		if _, err := os.Lstat(filepath.Clean(d.path)); errors.Is(err, fs.ErrNotExist) {
 			return nil, ignoreMissing(d.unlessUnmounted(err))
@@ -201,7 +201,8 @@ func (d *Dir) ListObjects(ctx context.Context, prefix string, fn func(name strin
 		return w.found, w.folder(ctx, ".")
 	})
 	if err == nil {
-		found.each(fn)
+		visit := begin()
+		found.each(func(name string, size int64) { visit(name, size) })
 	}
 	return objectError("list", d, prefix, err)
 }

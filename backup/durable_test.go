@@ -46,7 +46,7 @@ func TestContentOutlastsPowerCut(t *testing.T) {
 func TestListedFileOutlastsPowerCut(t *testing.T) {
 	snapshot := Backup{Cluster: 7, Time: at("2000-01-01T00:00:00Z"), Revision: 1}
 	for name, list := range map[string]func(*Dir) error{
-		"a/object":      func(dir *Dir) error { return dir.ListObjects(t.Context(), "a/", func(string, int64) {}) },
+		"a/object":      func(dir *Dir) error { return ListObjects(t.Context(), dir, "a/", func(string, int64) {}) },
 		snapshot.Name(): func(dir *Dir) error { _, err := dir.List(t.Context()); return err },
 	} {
 		for seed := range uint64(10) {

@@ -85,11 +85,12 @@ func (f *fake) List(ctx context.Context) (all []Backup, err error) {
 	return found.backups(), nil
 }
 
-func (f *fake) ListObjects(_ context.Context, _ string, fn func(string, int64)) error {
+func (f *fake) ScanObjects(_ context.Context, _ string, begin func() Visitor) error {
+	visit := begin()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for name, data := range f.files {
-		fn(name, int64(len(data)))
+		visit(name, int64(len(data)))
 	}
 	return nil
 }

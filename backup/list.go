@@ -16,8 +16,18 @@ func namesIn(ctx context.Context, t Target) (listing, error) {
 		return own.listNames(ctx)
 	}
 	found := listing{}
-	if err := t.ListObjects(ctx, namePrefix, func(name string, size int64) { found[name] = size }); err != nil {
+	if err := t.ScanObjects(ctx, namePrefix, found.collect); err != nil {
 		return nil, err
 	}
 	return found, nil
+}
+
+// ListObjects calls fn for each object whose name begins with prefix, in the order of the names. After an error it has not called fn.
+func ListObjects(ctx context.Context, t Target, prefix string, fn func(name string, size int64)) error {
+	found := listing{}
+	err := t.ScanObjects(ctx, prefix, found.collect)
+	if err == nil {
+		found.each(fn)
+	}
+	return err
 }

@@ -96,6 +96,15 @@ func objectError(op string, in fmt.Stringer, name string, err error) error {
 // listing maps the names of objects to their sizes.
 type listing map[string]int64
 
+// collect is the function begin of a scan that fills l.
+func (l listing) collect() Visitor {
+	clear(l)
+	return func(name string, size int64) string {
+		l[name] = size
+		return ""
+	}
+}
+
 // each calls fn for each object, in the order of the names.
 func (l listing) each(fn func(name string, size int64)) {
 	for _, name := range slices.Sorted(maps.Keys(l)) {

@@ -16,20 +16,12 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-// objects is what Dir and S3 have in common for a continuous backup.
-type objects interface {
-	PutObject(ctx context.Context, name string, data []byte) error
-	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
-	RemoveObject(ctx context.Context, name string) error
-}
-
-func objectNames(t *testing.T, place objects, prefix string) (names []string, err error) {
-	err = place.ListObjects(t.Context(), prefix, func(name string, _ int64) { names = append(names, name) })
+func objectNames(t *testing.T, place Target, prefix string) (names []string, err error) {
+	err = ListObjects(t.Context(), place, prefix, func(name string, _ int64) { names = append(names, name) })
 	return names, err
 }
 
-func wantObjects(t *testing.T, place objects, prefix string, want ...string) {
+func wantObjects(t *testing.T, place Target, prefix string, want ...string) {
 	t.Helper()
 	if got, err := objectNames(t, place, prefix); err != nil || !slices.Equal(got, want) {
 		t.Errorf("under %q are %q, with error %v; want %q", prefix, got, err, want)
@@ -37,7 +29,7 @@ func wantObjects(t *testing.T, place objects, prefix string, want ...string) {
 }
 
 // testObjects checks the contract on an empty place.
-func testObjects(t *testing.T, place objects) {
+func testObjects(t *testing.T, place Target) {
 	ctx := t.Context()
 	wantObjects(t, place, "c/")
 	large := strings.Repeat("0123456789", chunk/4)
@@ -48,7 +40,7 @@ func testObjects(t *testing.T, place objects) {
 	wantObjects(t, place, "c/", "c/a/b/1", "c/a/empty", "c/large")
 	wantObjects(t, place, "c/a/b/", "c/a/b/1")
 	wantObjects(t, place, "c/l", "c/large")
-	assert.OK(t, place.ListObjects(ctx, "", func(name string, size int64) {
+	assert.OK(t, ListObjects(ctx, place, "", func(name string, size int64) {
 		if size != int64(len(content[name])) {
 			t.Errorf("%s is listed with %d bytes", name, size)
 		}

@@ -87,7 +87,7 @@ func TestS3ListingCancelledBetweenPages(t *testing.T) {
 		cancel()
 		return 200, page("c/1", "second")
 	}))
-	if err := s.ListObjects(ctx, "c/", func(string, int64) {}); !errors.Is(err, context.Canceled) {
+	if err := ListObjects(ctx, s, "c/", func(string, int64) {}); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want context.Canceled", err)
 	}
 }

@@ -97,7 +97,7 @@ func TestS3DeniedIsPermission(t *testing.T) {
 		})
 		_, listed := s.List(t.Context())
 		_, read := s.ReadObject(t.Context(), "a/b", 0, 1)
-		for _, err := range []error{listed, read, s.ListObjects(t.Context(), "a/", func(string, int64) {})} {
+		for _, err := range []error{listed, read, ListObjects(t.Context(), s, "a/", func(string, int64) {})} {
 			if err == nil || errors.Is(err, fs.ErrPermission) != want {
 				t.Errorf("%s: got %v, want fs.ErrPermission: %v", code, err, want)
 			}

@@ -24,8 +24,7 @@ const conflictTries = 6
 
 var conflictBackoff = wait.Backoff{First: 20 * time.Millisecond, Max: 200 * time.Millisecond}
 
-// CreateObject is like PutObject, but returns fs.ErrExist if the name is taken. It repeats no request whose outcome is unknown,
-// so nothing is still on its way after a success.
+// CreateObject implements Target. It repeats no request whose outcome is unknown, so nothing is still on its way after a success.
 // It returns errors.ErrUnsupported if the server refuses the condition. Some servers ignore it, so the caller must test the server.
 func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
 	if err := checkName(name); err != nil {
@@ -55,8 +54,7 @@ func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
 	}
 }
 
-// ReadSmallObject returns a whole object by one request. It fails if the object has more than limit bytes.
-// The error is fs.ErrNotExist only if the bucket itself answers that it lacks the object.
+// ReadSmallObject implements Target. It sends one request, and believes only the bucket's own answer that the object is missing.
 func (s *S3) ReadSmallObject(ctx context.Context, name string, limit int64) ([]byte, error) {
 	data, err := request(ctx, attempts{s: s}, func(ctx context.Context, c minio.Core) ([]byte, error) {
 		if err := checkName(name); err != nil {

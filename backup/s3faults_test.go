@@ -62,7 +62,7 @@ func TestReadersOutlastFaults(t *testing.T) {
 			return io.ReadAll(r)
 		},
 		"c/1": func(ctx context.Context, s *S3) (names []byte, err error) {
-			err = s.ListObjects(ctx, "c/", func(name string, _ int64) { names = append(names, name...) })
+			err = ListObjects(ctx, s, "c/", func(name string, _ int64) { names = append(names, name...) })
 			return names, err
 		},
 	}
@@ -192,7 +192,7 @@ func TestLongListingOutlastsHiccups(t *testing.T) {
 				}
 				return 200, page("c/"+strconv.Itoa(n), strconv.Itoa(n+1))
 			}))
-			if err := s.ListObjects(WithPatience(t.Context()), "c/", func(string, int64) { names++ }); err != nil || names != pages {
+			if err := ListObjects(WithPatience(t.Context()), s, "c/", func(string, int64) { names++ }); err != nil || names != pages {
 				t.Errorf("hiccups at the pages %v: got %d names and error %v", hiccups, names, err)
 			}
 		})

@@ -63,34 +63,16 @@ func (s *S3) withPrefix(prefix string, list func(prefix string) error) error {
 	return list("")
 }
 
-// ListObjects calls fn for each object whose name begins with prefix, in the order of the names. After an error it has not called fn.
-// A missing bucket is an error.
-func (s *S3) ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error {
-	found, err := s.list(ctx, minio.ListObjectsOptions{Prefix: prefix, Recursive: true})
-	if err == nil {
-		found.each(fn)
-	}
-	return objectError("list", s, prefix, err)
-}
-
-// ScanObjects is like ListObjects, but keeps no names in memory. They come in the bucket's order.
-//
-// It calls begin whenever it starts at the first page, and passes the names to the result. That function returns "", or a name up to
-// which the caller needs none. A directory bucket sends those anyway.
-func (s *S3) ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error {
+// ScanObjects implements Target. It keeps no names in memory, and they come in the bucket's order. A missing bucket is an error.
+// A directory bucket skips no names.
+func (s *S3) ScanObjects(ctx context.Context, prefix string, begin func() Visitor) error {
 	return objectError("list", s, prefix, s.scan(ctx, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}, begin))
 }
 
 // list returns a complete listing.
-func (s *S3) list(ctx context.Context, o minio.ListObjectsOptions) (found listing, err error) {
-	err = s.scan(ctx, o, func() func(string, int64) string {
-		found = listing{}
-		return func(name string, size int64) string {
-			found[name] = size
-			return ""
-		}
-	})
-	return found, err
+func (s *S3) list(ctx context.Context, o minio.ListObjectsOptions) (listing, error) {
+	found := listing{}
+	return found, s.scan(ctx, o, found.collect)
 }
 
 // maxRestarts is how often the names of a listing that must begin again count as progress. A page that always fails must end the listing.

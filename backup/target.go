@@ -6,8 +6,16 @@ import (
 	"io"
 )
 
-// Target is a directory or a bucket that stores backups. Its error messages include the target's location. Its methods return as soon as possible when ctx ends.
+// Target is a directory or a folder in a bucket. [Dir] and [S3] implement it. It holds the scheduled snapshots, the continuous backup,
+// the revocations of certificates, and the records of a pair's witness. All objects share one set of names, which may have slashes.
+//
+// The methods are safe for concurrent use, and return as soon as possible when ctx ends. Their errors name the target's location.
 type Target interface {
+	// String returns the target's path or URL, ending in a slash. Append a name to get the object's full location.
+	String() string
+
+	// These methods are for snapshots, which are too large to hold in memory. Open and Remove also reach all other objects.
+
 	// Put stores b.Size bytes from r under b.Name(). The name appears only when the backup is complete and durable.
 	// So after an error, the backup is either absent or complete.
 	Put(ctx context.Context, b Backup, r io.Reader) error
@@ -19,16 +27,34 @@ type Target interface {
 	Remove(ctx context.Context, name string) error
 	// Sweep removes the given cluster's incomplete backups. An interrupted Put can leave one behind.
 	Sweep(ctx context.Context, cluster uint64) error
-	// String returns the target's path or URL, ending in a slash. Append a backup's name to get the backup's full location.
-	String() string
 
-	// These methods hold the other objects, such as marks and the continuous backup. archive.Objects has their contract.
-	// All objects share one set of names: Open and Remove must also reach what PutObject has stored. ListObjects must take any prefix.
+	// These methods are for objects that fit into memory, such as those of the continuous backup.
+
+	// PutObject stores an object. The name appears only when the object is complete and durable.
 	PutObject(ctx context.Context, name string, data []byte) error
+	// ReadObject reads a part of an object. It returns fewer bytes if the object ends, and fs.ErrNotExist if the object is missing.
 	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
+	// ScanObjects lists the objects whose names begin with prefix, in any order. The listing is complete, or there is an error.
+	// It calls begin before the first name, also if there is none, and passes the names to the result. It calls begin again if it must
+	// start over. Most callers want the function [ListObjects] instead.
+	ScanObjects(ctx context.Context, prefix string, begin func() Visitor) error
+	// RemoveObject removes an object. It returns ErrLocked if a lock protects the object. A missing object is not an error.
 	RemoveObject(ctx context.Context, name string) error
+
+	// These methods are for a witness. Two machines decide by them which one may take over, so an answer must never be a guess.
+	// They may outlast ctx if the target hangs.
+
+	// CreateObject stores a whole object durably. It returns fs.ErrExist if the name is taken, perhaps by an earlier attempt of the
+	// same call. Of all attempts on all machines, at most one takes effect. It returns errors.ErrUnsupported if the target cannot
+	// promise that. After any other error the object may still appear, at any later time. Otherwise no attempt is still on its way.
+	CreateObject(ctx context.Context, name string, data []byte) error
+	// ReadSmallObject returns a whole object that CreateObject has stored. It fails if the object has more than limit bytes.
+	// It returns fs.ErrNotExist only if the target itself exists, and lacks the object.
+	ReadSmallObject(ctx context.Context, name string, limit int64) ([]byte, error)
 }
+
+// A Visitor gets the objects of a listing. It returns "", or a name up to which it needs no more names. A target may send those anyway.
+type Visitor = func(name string, size int64) (skipTo string)
 
 var (
 	// ErrAltered means that a stored backup differs from its snapshot.
@@ -40,6 +66,8 @@ var (
 	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this destination too, or the clock was wrong")
 	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.
 	ErrLocked = errors.New("backup: the backup is locked in the bucket")
+	// ErrNoDirectory means that a directory is missing, where fs.ErrNotExist would mean that only an object is.
+	ErrNoDirectory = errors.New("the directory is missing")
 	// ErrStalled means that an operation was aborted because the target hung or was too slow.
 	ErrStalled = errors.New("backup: the target hangs or is too slow")
 )

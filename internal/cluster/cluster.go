@@ -43,7 +43,7 @@ type Options struct {
 	Loaded func(context.Context, *Cluster) error
 
 	// Witness is --witness. It turns on the rules of drivers/raft/PAIR.md, and needs --peers.
-	Witness witness.Backend
+	Witness *witness.Place
 	// ChecksPeers is set if the peer port demands a verified certificate.
 	ChecksPeers bool
 	// CompareBackup compares a member's data with the backups, for the advice after a lost majority. It may block.

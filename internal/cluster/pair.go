@@ -28,7 +28,7 @@ type pair struct {
 	member  member
 	managed *manager
 
-	place witness.Backend
+	place *witness.Place
 	proof *witness.Fitness
 	began time.Time
 	age   ageCheck
@@ -76,7 +76,7 @@ type oldPact struct {
 	recovered bool
 }
 
-func newPair(c *Cluster, place witness.Backend) *pair {
+func newPair(c *Cluster, place *witness.Place) *pair {
 	return &pair{
 		replica: c.replica, links: c.links, member: c, managed: c.manager,
 		place: place, proof: witness.NewFitness(place), lookAgain: make(chan struct{}, 1),

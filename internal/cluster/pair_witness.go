@@ -39,7 +39,7 @@ var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Sec
 
 // CheckWitness keeps a server without data from starting with a place that proves unfit. A server with data must serve, and reports
 // the place instead. A place that does not answer is no reason to stop either: no pact is made or claimed without a proof.
-func CheckWitness(ctx context.Context, place witness.Backend, dirs datadir.Dirs) error {
+func CheckWitness(ctx context.Context, place *witness.Place, dirs datadir.Dirs) error {
 	raftDir, _ := dirs.FindRaftDir() // the start reports the error
 	if raft.HasPact(raftDir) {
 		return nil // a missing directory is now more likely a share that is not mounted
@@ -48,9 +48,7 @@ func CheckWitness(ctx context.Context, place witness.Backend, dirs datadir.Dirs)
 	defer cancel()
 	brief, cancelBrief := context.WithTimeout(ctx, startTimeout)
 	defer cancelBrief()
-	if dir, ok := place.(*witness.Dir); ok {
-		_ = dir.Make(brief) // the proof fails then, and the member reports that
-	}
+	_ = place.Make(brief)                                                 // the proof fails then, and the member reports that
 	if _, err := os.Stat(datadir.Database.In(dirs.DataDir)); err == nil { // a restored store has no Raft log yet
 		return nil
 	}

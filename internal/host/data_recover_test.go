@@ -18,7 +18,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
@@ -361,13 +360,13 @@ func TestRecoverAdvisesNoFinalPurge(t *testing.T) {
 }
 
 // folderBucket lists only whole folders, as Amazon's directory buckets do.
-type folderBucket struct{ archive.Objects }
+type folderBucket struct{ backup.Target }
 
-func (b folderBucket) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (b folderBucket) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
 	if !strings.HasSuffix(prefix, "/") {
 		return errors.New("the prefix must end in a slash")
 	}
-	return b.Objects.ListObjects(ctx, prefix, fn)
+	return b.Target.ScanObjects(ctx, prefix, begin)
 }
 
 func TestEarlierFoldersInDirectoryBucket(t *testing.T) {

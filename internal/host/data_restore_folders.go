@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
@@ -81,7 +82,7 @@ func (r *backupRestore) warnIfPurged(ctx context.Context) {
 }
 
 // savedFates returns the stores that have had a name, by folder. The result is empty if the backup of the catalog cannot be listed.
-func savedFates(ctx context.Context, place archive.Objects, name string) map[string]fate {
+func savedFates(ctx context.Context, place backup.Target, name string) map[string]fate {
 	history, _ := (&catalogbackup.Backup{Place: place}).History(ctx, name)
 	fates := map[string]fate{}
 	for id, present := range history.Stores {
@@ -98,10 +99,10 @@ func savedFates(ctx context.Context, place archive.Objects, name string) map[str
 }
 
 // foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
-func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map[string]fate {
+func foldersOf(ctx context.Context, place backup.Target, e *catalog.Store) map[string]fate {
 	fates := savedFates(ctx, place, e.Name)
 	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
-	_ = place.ListObjects(ctx, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
+	_ = backup.ListObjects(ctx, place, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
 		folder, _, ok := strings.Cut(name, "/")
 		if _, saved := fates[folder]; ok && !saved {
 			fates[folder] = fateUnknown

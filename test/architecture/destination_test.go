@@ -24,6 +24,7 @@ func TestDestinationIsAValue(t *testing.T) {
 	}{
 		{regexp.MustCompile(`"s3(://|:)?"|\bbackup\.Scheme\b`), "builds or splits a URL", nil},
 		{regexp.MustCompile(`\bbackup\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
+			"internal/cluster/witness/place.go",  // a directory of a witness has methods of its own
 			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
 		{regexp.MustCompile(`\.BackupS3\.[A-Z]\w*\b`), "reads the loose options", []string{

@@ -59,7 +59,7 @@ var allowed = map[string]string{
 	"sqllog/roster": "drivers",
 	"watch":         "drivers sqllog/mvcc",
 
-	"internal/backup/archive":      "drivers sqllog/mvcc",
+	"internal/backup/archive":      "backup drivers sqllog/mvcc",
 	"internal/backup/archive/ship": "backup drivers internal/backup/archive sqllog/mvcc",
 
 	"internal/host/admin":                 "internal/protocol/adminpb internal/host/catalog internal/status/health",
@@ -67,7 +67,7 @@ var allowed = map[string]string{
 	"internal/host/catalog":               "drivers",
 	"internal/node/datastore":             "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/cluster/discovery":          "server/config server/membership",
-	"internal/cluster/witness":            "internal/cluster/oldcopy internal/backup/destination",
+	"internal/cluster/witness":            "backup internal/cluster/oldcopy internal/backup/destination",
 	"internal/etcdclient":                 "etcdfile",
 	"internal/cluster/equals/loss":        "drivers sqllog sqllog/mvcc",
 	"internal/node/locks":                 "internal/node/token",
@@ -78,7 +78,7 @@ var allowed = map[string]string{
 	"internal/cluster/oldcopy":            "",
 	"internal/cluster/selfmanage":         "internal/protocol/peerspb",
 	"internal/cluster/trust":              "internal/cluster/selfmanage",
-	"internal/cluster/pki":                "internal/cluster/selfmanage internal/cluster/trust",
+	"internal/cluster/pki":                "backup internal/cluster/selfmanage internal/cluster/trust",
 	"internal/node/start":                 "drivers drivers/raft internal/protocol/peerspb internal/cluster/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/backup/source/snapshotfile": "etcdfile",
 	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/backup/archive internal/node/datastore server/config server/peer sqllog/mvcc internal/backup/destination",
@@ -104,7 +104,7 @@ var allowed = map[string]string{
 
 	"internal/cluster/sharedsettings": "server/config internal/backup/destination",
 
-	"internal/host/catalogbackup": "internal/backup/archive internal/host/catalog",
+	"internal/host/catalogbackup": "backup internal/backup/archive internal/host/catalog",
 
 	"internal/status/top": "internal/etcdclient internal/protocol/sizepb internal/status/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
 
@@ -128,7 +128,7 @@ var allowed = map[string]string{
 		internal/node/start internal/cluster/equals/loss internal/cluster/witness internal/lineage/raise internal/cluster/selfmanage internal/protocol/peerspb
 		internal/status/bugreport internal/protocol/bugreportpb internal/cluster/sharedsettings internal/cluster/pki internal/cluster/trust
 		internal/cluster/equals internal/node/store internal/backup/restore internal/backup/source internal/node/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc internal/backup/destination`,
-	"internal/host":          "internal/backup/audit internal/protocol/healpb internal/status/health internal/status/reclaim internal/protocol/usagepb drivers etcdfile internal/cluster/equals/loss sqllog internal/host/admin internal/protocol/adminpb internal/backup/archive internal/backup/restore internal/backup/source sqllog/mvcc internal/host/catalog internal/host/catalogbackup internal/node/datastore internal/node/process server/config server/listen",
+	"internal/host":          "backup internal/backup/audit internal/protocol/healpb internal/status/health internal/status/reclaim internal/protocol/usagepb drivers etcdfile internal/cluster/equals/loss sqllog internal/host/admin internal/protocol/adminpb internal/backup/archive internal/backup/restore internal/backup/source sqllog/mvcc internal/host/catalog internal/host/catalogbackup internal/node/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "internal/backup/archive/ship internal/node/process server/config",
 
 	"internal/backup/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
@@ -161,7 +161,7 @@ var allowed = map[string]string{
 	"internal/backup/history": "drivers internal/backup/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/backup/rewind":  "internal/backup/history internal/backup/source server/history/historypb sqllog/mvcc",
 	"internal/backup/audit":   "backup etcdfile internal/backup/archive internal/backup/archive/ship internal/backup/source internal/backup/destination sqllog/mvcc",
-	"internal/damage/heal":    "drivers internal/backup/archive internal/protocol/healpb internal/backup/source sqllog sqllog/mvcc",
+	"internal/damage/heal":    "backup drivers internal/backup/archive internal/protocol/healpb internal/backup/source sqllog sqllog/mvcc",
 	"internal/backup/proof":   "backup etcdfile internal/backup/archive internal/backup/source internal/backup/destination internal/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.

@@ -126,7 +126,7 @@ func (d objectDirectory) get(ctx context.Context, file int) ([]byte, error) {
 
 func (d objectDirectory) list(ctx context.Context) (map[int]int64, error) {
 	sizes := map[string]int64{}
-	err := d.ListObjects(ctx, "store/", func(name string, size int64) { sizes[name] = size })
+	err := backup.ListObjects(ctx, d, "store/", func(name string, size int64) { sizes[name] = size })
 	return numbered(sizes, objectName), err
 }
 
@@ -139,7 +139,7 @@ func (d objectDirectory) sweep(ctx context.Context) error {
 	return err
 }
 
-type witnessDirectory struct{ *witness.Dir }
+type witnessDirectory struct{ *witness.Place }
 
 const recordsFolder = "witness-v1/cluster/"
 

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/keelson-io/keelson/backup"
 )
 
 // Catalog is what the names and the notes in a place say.
@@ -18,7 +20,7 @@ type Catalog struct {
 	// Strays are the other names in the folder of continuous backups, or a thousand of them.
 	Strays []string
 
-	place Objects
+	place backup.Target
 }
 
 // Store is the backup of one store.
@@ -27,23 +29,23 @@ type Store struct {
 	// Timelines has the newest first (rule AR4).
 	Timelines []*Timeline
 
-	place Objects
+	place backup.Target
 	bad   badBases
 	// compared is set once findForks has read the loose ends of this listing.
 	compared bool
 }
 
 // List reads the catalog of a place.
-func List(ctx context.Context, place Objects) (*Catalog, error) { return list(ctx, place, root) }
+func List(ctx context.Context, place backup.Target) (*Catalog, error) { return list(ctx, place, root) }
 
-func list(ctx context.Context, place Objects, prefix string) (*Catalog, error) {
+func list(ctx context.Context, place backup.Target, prefix string) (*Catalog, error) {
 	c, _, err := listWith(ctx, place, nil, func() (*names, error) { return listNames(ctx, place, prefix, nil) })
 	return c, err
 }
 
 // listWith makes a catalog from a listing, and from the notes that have lineages. It returns those for the next call.
 // If a server keeps replacing a note, the timeline's lineage stays unknown.
-func listWith(ctx context.Context, place Objects, known descents, listNames func() (*names, error)) (*Catalog, descents, error) {
+func listWith(ctx context.Context, place backup.Target, known descents, listNames func() (*names, error)) (*Catalog, descents, error) {
 	for attempt := 1; ; attempt++ {
 		n, err := listNames()
 		if err != nil {
@@ -62,7 +64,7 @@ func listWith(ctx context.Context, place Objects, known descents, listNames func
 	}
 }
 
-func (n *names) catalog(place Objects) (*Catalog, error) {
+func (n *names) catalog(place backup.Target) (*Catalog, error) {
 	if n.newer {
 		return nil, fmt.Errorf("%s: %w", place, ErrNewer)
 	}
@@ -91,7 +93,7 @@ func (n *names) catalog(place Objects) (*Catalog, error) {
 }
 
 // Place returns the place that was listed.
-func (c *Catalog) Place() Objects { return c.place }
+func (c *Catalog) Place() backup.Target { return c.place }
 
 // ParseStoreID reads a store's ID as a listing shows it.
 func ParseStoreID(text string) (StoreID, error) {

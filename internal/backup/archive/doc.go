@@ -24,19 +24,3 @@
 //
 // A View is safe for concurrent use. The other types are not.
 package archive
-
-import "context"
-
-// Objects is a place that holds objects. Names have slashes. *backup.Dir and *backup.S3 implement it.
-type Objects interface {
-	// PutObject stores an object. The name appears only when the object is complete and durable.
-	PutObject(ctx context.Context, name string, data []byte) error
-	// ReadObject reads a part of an object. It returns fewer bytes if the object ends, and fs.ErrNotExist if the object is missing.
-	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	// ListObjects calls fn for each object below a folder, whose name ends in a slash. The listing is complete, or there is an error.
-	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
-	// RemoveObject removes an object. It returns backup.ErrLocked if a lock protects the object. A missing object is not an error.
-	RemoveObject(ctx context.Context, name string) error
-	// String returns the place's path or URL, ending in a slash.
-	String() string
-}

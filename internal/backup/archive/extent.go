@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 )
@@ -67,7 +68,7 @@ type extentCache struct {
 }
 
 // load returns the bytes of an extent. Concurrent callers share one fetch. If that fails, the next caller tries again.
-func (c *extentCache) load(ctx context.Context, place Objects, e *extent) ([]byte, error) {
+func (c *extentCache) load(ctx context.Context, place backup.Target, e *extent) ([]byte, error) {
 	for {
 		data, other := c.claim(e)
 		switch {
@@ -97,7 +98,7 @@ func (c *extentCache) claim(e *extent) (data []byte, other <-chan struct{}) {
 	return e.data, other
 }
 
-func (c *extentCache) fetch(ctx context.Context, place Objects, e *extent) ([]byte, error) {
+func (c *extentCache) fetch(ctx context.Context, place backup.Target, e *extent) ([]byte, error) {
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()

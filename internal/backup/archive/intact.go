@@ -3,6 +3,8 @@ package archive
 import (
 	"context"
 	"slices"
+
+	"github.com/keelson-io/keelson/backup"
 )
 
 // Used returns the objects of the timeline's spans.
@@ -33,7 +35,7 @@ func (s *Span) Needed() []*Object {
 
 // Check returns a *BadObjectError if an object is damaged. It needs no key. Of an object above wholeBytes it checks only the table
 // and the length.
-func Check(ctx context.Context, place Objects, o *Object, wholeBytes int64) (err error) {
+func Check(ctx context.Context, place backup.Target, o *Object, wholeBytes int64) (err error) {
 	const usualTable = 8 << 10
 	if o.Size <= wholeBytes {
 		_, err = ReadPieces(ctx, place, o)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
@@ -92,7 +93,7 @@ func (c *Catalog) readDescents(ctx context.Context, known descents) (used descen
 	return used, gone
 }
 
-func readDescent(ctx context.Context, place Objects, o *Object) (Noted, error) {
+func readDescent(ctx context.Context, place backup.Target, o *Object) (Noted, error) {
 	if o.Size > 2*lineage.MaxBytes {
 		return Noted{}, nil
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 )
 
@@ -19,7 +20,7 @@ import (
 //	    other way on. So no span gets shorter, and no branch is hidden.
 //	N2  The oldest sources stay in the listing. So the server removes them when it may, and the next ones appear.
 //	N3  A Lister skips the names that it has left out before, and takes the merged objects among them from its memory. It does that
-//	    only in a bucket that lists in order, and never near the end of a timeline.
+//	    only in a place that lists in order, and never near the end of a timeline.
 //	N4  A Lister reads all names again, so rarely that this costs one page for each listing.
 
 const (
@@ -30,11 +31,6 @@ const (
 	// recentMerges is more than the number of objects at the end of a timeline that were merged once, and will be merged again.
 	recentMerges = 64
 )
-
-// scanner is a place that lists without keeping the names. See backup.S3.ScanObjects.
-type scanner interface {
-	ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error
-}
 
 // Lister lists one place again and again. The zero value is ready, and safe for concurrent use.
 type Lister struct {
@@ -61,7 +57,7 @@ type folderID struct {
 }
 
 // List is like the function List. Timeline.Omitted lacks the names that it has skipped.
-func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
+func (l *Lister) List(ctx context.Context, place backup.Target) (*Catalog, error) {
 	c, used, err := listWith(ctx, place, *cmp.Or(l.descents.Load(), new(descents)), func() (*names, error) {
 		last := l.last.Load()
 		n, err := listNames(ctx, place, root, last)
@@ -100,18 +96,11 @@ type names struct {
 	skipFrom, skipTo string
 }
 
-func listNames(ctx context.Context, place Objects, prefix string, known *memory) (n *names, err error) {
-	begin := func() func(string, int64) string {
+func listNames(ctx context.Context, place backup.Target, prefix string, known *memory) (n *names, err error) {
+	err = place.ScanObjects(ctx, prefix, func() backup.Visitor {
 		n = &names{folders: map[folderID]*folderNames{}, known: known}
 		return n.add
-	}
-	if s, ok := place.(scanner); ok {
-		err = s.ScanObjects(ctx, prefix, begin)
-	} else {
-		known = nil
-		add := begin()
-		err = place.ListObjects(ctx, prefix, func(name string, size int64) { add(name, size) })
-	}
+	})
 	if err != nil {
 		return nil, fmt.Errorf("list the backup: %w", err)
 	}

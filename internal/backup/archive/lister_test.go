@@ -6,12 +6,13 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // sortedNames is a bucket that lists in order, and counts the names that it sends.
 type sortedNames struct {
-	Objects
+	backup.Target
 	names []string
 	sent  int
 	// stubborn makes it skip nothing.

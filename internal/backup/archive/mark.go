@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"time"
+
+	"github.com/keelson-io/keelson/backup"
 )
 
 const (
@@ -59,12 +61,12 @@ func markName(id StoreID) string {
 }
 
 // ReadHostMark is Store.ReadMark for the destination of a host.
-func ReadHostMark(ctx context.Context, place Objects) (Mark, error) {
+func ReadHostMark(ctx context.Context, place backup.Target) (Mark, error) {
 	return (&Store{ID: WholeHost, place: place}).ReadMark(ctx)
 }
 
 // PutMark replaces the mark of a store.
-func PutMark(ctx context.Context, place Objects, id StoreID, m Mark) error {
+func PutMark(ctx context.Context, place backup.Target, id StoreID, m Mark) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err

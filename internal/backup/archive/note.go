@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 )
 
@@ -107,7 +108,7 @@ func (s *Store) NewNote(t *Timeline, reason Reason) *Object {
 }
 
 // PutNote stores a note in a place, and adds it to the timeline.
-func (t *Timeline) PutNote(ctx context.Context, place Objects, o *Object) error {
+func (t *Timeline) PutNote(ctx context.Context, place backup.Target, o *Object) error {
 	err := place.PutObject(ctx, o.Name(), Encode(o, nil))
 	if err == nil {
 		t.Notes = append(slices.Clip(t.Notes), o)

@@ -10,12 +10,13 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // reader reads the pieces of objects. It is safe for concurrent use.
 type reader struct {
-	place      Objects
+	place      backup.Target
 	identities []age.Identity
 	machine    machine.Machine
 	kept       atomic.Int64 // the size of the meta blocks in memory

@@ -15,13 +15,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // oneObject is a place with a single object. It counts the reads, and fails them on request.
 type oneObject struct {
-	Objects
+	backup.Target
 	data  []byte
 	reads atomic.Int64
 	away  atomic.Bool

@@ -55,12 +55,12 @@ func (b *bucket) ReadObject(ctx context.Context, name string, offset, length int
 	return b.Dir.ReadObject(ctx, name, offset, length)
 }
 
-func (b *bucket) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (b *bucket) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
 	b.listings.Add(1)
 	for b.hangs.Load() {
 		time.Sleep(time.Second)
 	}
-	return b.Dir.ListObjects(ctx, prefix, fn)
+	return b.Dir.ScanObjects(ctx, prefix, begin)
 }
 
 type site struct {

@@ -83,13 +83,10 @@ func (d Destination) OpenPatiently(warn func(error)) (backup.Target, error) {
 	if err != nil || !d.InBucket() {
 		return storage, err
 	}
-	p := &patient{storage, warn}
-	if s, ok := storage.(scanner); ok {
-		return &patientScanner{p, s}, nil
-	}
-	return p, nil
+	return &patient{storage, warn}, nil
 }
 
+// patient is a bucket whose reads outlast an outage.
 type patient struct {
 	backup.Target
 	warn func(error)
@@ -107,16 +104,6 @@ func (p *patient) ReadObject(ctx context.Context, name string, offset, length in
 	return p.Target.ReadObject(Patiently(ctx, p.warn), name, offset, length)
 }
 
-// scanner is a backup.Target that can list without keeping the names. See backup.S3.ScanObjects.
-type scanner interface {
-	ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error
-}
-
-type patientScanner struct {
-	*patient
-	scanner scanner
-}
-
-func (p *patientScanner) ScanObjects(ctx context.Context, prefix string, begin func() func(string, int64) string) error {
-	return p.scanner.ScanObjects(Patiently(ctx, p.warn), prefix, begin)
+func (p *patient) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+	return p.Target.ScanObjects(Patiently(ctx, p.warn), prefix, begin)
 }

@@ -12,7 +12,7 @@ const SchemeS3 = "s3"
 
 // Scheme is a kind of bucket. Its destinations are written as NAME://BUCKET/PREFIX.
 type Scheme struct {
-	// Open returns the client. To serve as a witness, that needs the methods of witness.BucketClient too.
+	// Open returns the client.
 	Open Opener
 	// Pin returns the settings of S3 with the defaults that the variables and files of AWS name. Only s3:// has it.
 	Pin func(Access) S3Settings

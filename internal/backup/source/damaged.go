@@ -24,6 +24,6 @@ func ExcuseMark(b backup.Backup) string { return DamageMark(b) + "-excused" }
 // DamageMarks returns the names of the marks in a place.
 func DamageMarks(ctx context.Context, place backup.Target) (map[string]bool, error) {
 	marks := map[string]bool{}
-	err := place.ListObjects(ctx, damageFolder, func(name string, _ int64) { marks[name] = true })
+	err := backup.ListObjects(ctx, place, damageFolder, func(name string, _ int64) { marks[name] = true })
 	return marks, err
 }

@@ -27,9 +27,7 @@ func ReachedIn(ctx context.Context, listed *archive.Catalog) (int64, error) {
 
 // HistoriesIn returns the histories of the timelines, and those of the snapshots if they can be listed.
 func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History, err error) {
-	if place, ok := listed.Place().(backup.Target); ok {
-		found, err = snapshotHistories(ctx, place)
-	}
+	found, err = snapshotHistories(ctx, listed.Place())
 	for _, store := range listed.Stores {
 		for _, t := range store.Timelines {
 			found = append(found, historyOf(t))

@@ -45,11 +45,10 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 		return nil
 	}
 	t, err := c.store.Newest(ctx, c.identities)
-	target, hasSnapshots := c.listed.Place().(backup.Target)
-	if err != nil || !hasSnapshots {
+	if err != nil {
 		return err
 	}
-	all, err := Snapshots(ctx, target)
+	all, err := Snapshots(ctx, c.listed.Place())
 	switch {
 	case errors.Is(err, backup.ErrForbidden):
 		c.notes = []string{fmt.Sprintf("A snapshot may be newer than the continuous backup. These credentials cannot %v.", err)}
@@ -60,7 +59,7 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 	for i, found := range c.standings(t, all) {
 		switch b := all[i]; {
 		case found.Lacked() && (newer == nil || b.Revision >= newer.Snapshot.Revision):
-			newer = &NewerSnapshotError{target.String(), b, t}
+			newer = &NewerSnapshotError{c.listed.Place().String(), b, t}
 		case found == standing.Foreign && i == len(all)-1:
 			c.notes = []string{fmt.Sprintf("The last snapshot in this destination, %s, is of another store, and is not restored.", b.Name())}
 		}

@@ -18,7 +18,7 @@ import (
 func newBucket(t *testing.T) string {
 	url := "mem://" + t.Name() + "/"
 	t.Cleanup(func() {
-		assert.OK(t, memFolder(url).ListObjects(t.Context(), "", func(name string, _ int64) { memObjects.Delete(url + name) }))
+		assert.OK(t, backup.ListObjects(t.Context(), memFolder(url), "", func(name string, _ int64) { memObjects.Delete(url + name) }))
 	})
 	return url + "prod"
 }

@@ -202,7 +202,7 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 	}
 	return s.openAsService(p, func(bucket backup.Target) error {
 		probe := "keelson-probe-" + rand.Text()
-		if err := bucket.ListObjects(ctx, probe, func(string, int64) {}); err != nil {
+		if err := backup.ListObjects(ctx, bucket, probe, func(string, int64) {}); err != nil {
 			return err
 		}
 		switch {

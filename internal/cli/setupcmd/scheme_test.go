@@ -43,10 +43,11 @@ func (f memFolder) ReadObject(_ context.Context, name string, offset, length int
 	return io.ReadAll(io.NewSectionReader(bytes.NewReader(object.([]byte)), offset, length))
 }
 
-func (f memFolder) ListObjects(_ context.Context, prefix string, fn func(string, int64)) error {
+func (f memFolder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	for url, object := range memObjects.Range {
 		if rest, ok := strings.CutPrefix(url.(string), string(f)+prefix); ok {
-			fn(prefix+rest, int64(len(object.([]byte))))
+			visit(prefix+rest, int64(len(object.([]byte))))
 		}
 	}
 	return nil

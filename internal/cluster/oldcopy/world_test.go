@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -111,14 +112,15 @@ func (o object) beginsAnew(h *history) bool {
 	return o.isFirst() && o.line == 0 && o.changes > h.changes
 }
 
-// place is a witness.Backend in memory. Only one goroutine creates objects, and none reads meanwhile.
+// place is a bucket in memory. Only one goroutine creates objects, and none reads meanwhile.
 type place struct {
+	backup.Target
 	objects []object
 	writer  object
 }
 
-func (p *place) Create(ctx context.Context, name string, data []byte) error {
-	if _, err := p.Read(ctx, name); err == nil {
+func (p *place) CreateObject(ctx context.Context, name string, data []byte) error {
+	if _, err := p.ReadSmallObject(ctx, name, 0); err == nil {
 		return fs.ErrExist
 	}
 	o := p.writer
@@ -127,18 +129,19 @@ func (p *place) Create(ctx context.Context, name string, data []byte) error {
 	return nil
 }
 
-func (p *place) Read(_ context.Context, name string) ([]byte, error) {
+func (p *place) ReadSmallObject(_ context.Context, name string, _ int64) ([]byte, error) {
 	if i := slices.IndexFunc(p.objects, func(o object) bool { return o.name == name }); i >= 0 {
 		return p.objects[i].data, nil
 	}
 	return nil, fs.ErrNotExist
 }
 
-func (p *place) List(_ context.Context, folder string) (names []string, _ error) {
+func (p *place) ScanObjects(_ context.Context, _ string, begin func() backup.Visitor) error {
+	visit := begin()
 	for _, o := range p.objects {
-		names = append(names, strings.TrimPrefix(o.name, folder))
+		visit(o.name, 0)
 	}
-	return names, nil
+	return nil
 }
 
 func (*place) String() string { return "memory" }
@@ -206,12 +209,12 @@ func (w *world) as(h *history, m *member) witness.Witness {
 	}
 	w.place.writer = object{knew: h.has, release: release, byLearner: !m.voter, line: m.line, changes: h.changes, defies: w.recovery&^h.has != 0}
 	w.pacts = nil
-	return witness.Witness{Place: &w.place, Name: m.String(), Stage: stage}
+	return witness.Witness{Place: witness.NewBucket(&w.place), Name: m.String(), Stage: stage}
 }
 
 func (w *world) listed() []oldcopy.Pact {
 	if w.pacts == nil {
-		w.pacts = append([]oldcopy.Pact{}, must(witness.Witness{Place: &w.place}.All(context.Background(), nil))...)
+		w.pacts = append([]oldcopy.Pact{}, must(witness.Witness{Place: witness.NewBucket(&w.place)}.All(context.Background(), nil))...)
 	}
 	return w.pacts
 }
@@ -223,7 +226,7 @@ func (w *world) look(id string) oldcopy.Pact {
 	if id == "" || !slices.ContainsFunc(w.place.objects, func(o object) bool { return strings.Contains(o.name, id) }) {
 		return oldcopy.Pact{ID: id}
 	}
-	return must(witness.Witness{Place: &w.place}.Look(context.Background(), id))
+	return must(witness.Witness{Place: witness.NewBucket(&w.place)}.Look(context.Background(), id))
 }
 
 // atStart returns the complete facts of a member that starts with the rest of its history.

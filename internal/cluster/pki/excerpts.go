@@ -11,23 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
 // This file keeps the record's public part in the destination of the backup. It implements the rules EX5 to EX7.
-
-// ExcerptStorage is the destination of a backup. *backup.Dir and *backup.S3 implement it.
-type ExcerptStorage interface {
-	PutObject(ctx context.Context, name string, data []byte) error
-	// ReadObject returns fs.ErrNotExist for a missing object.
-	ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
-	RemoveObject(ctx context.Context, name string) error
-	// String returns the path or URL, ending in a slash.
-	String() string
-}
 
 const (
 	excerptFolder, excerptSuffix = "revocations/v1/", ".json"
@@ -57,7 +47,7 @@ func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + exce
 type Excerpts = []*trust.Excerpt
 
 // ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
-func ReadExcerpts(ctx context.Context, place ExcerptStorage) (Excerpts, error) {
+func ReadExcerpts(ctx context.Context, place backup.Target) (Excerpts, error) {
 	all, err := readExcerpts(ctx, place)
 	if errors.As(err, new(*damagedExcerpt)) {
 		err = fmt.Errorf("%w: put an intact copy there, or remove the file", err)
@@ -66,7 +56,7 @@ func ReadExcerpts(ctx context.Context, place ExcerptStorage) (Excerpts, error) {
 }
 
 // readExcerpts gives no advice, because the keeper has a plan.
-func readExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err error) {
+func readExcerpts(ctx context.Context, place backup.Target) (all Excerpts, err error) {
 	for range listings {
 		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -75,9 +65,9 @@ func readExcerpts(ctx context.Context, place ExcerptStorage) (all Excerpts, err 
 	return all, err
 }
 
-func readExcerptsOnce(ctx context.Context, place ExcerptStorage) (all Excerpts, _ error) {
+func readExcerptsOnce(ctx context.Context, place backup.Target) (all Excerpts, _ error) {
 	var names []string
-	err := place.ListObjects(ctx, excerptFolder, func(name string, _ int64) {
+	err := backup.ListObjects(ctx, place, excerptFolder, func(name string, _ int64) {
 		if strings.HasSuffix(name, excerptSuffix) {
 			names = append(names, name)
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -16,14 +17,15 @@ import (
 
 // slowPlace has one object, and delays each listing. It refuses writes.
 type slowPlace struct {
-	ExcerptStorage
+	backup.Target
 	delay time.Duration
 	text  []byte
 }
 
-func (p slowPlace) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (p slowPlace) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	if wait.Sleep(ctx, p.delay) {
-		fn(prefix+"x.json", 0)
+		visit(prefix+"x.json", 0)
 	}
 	return ctx.Err()
 }

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -34,7 +35,7 @@ type KeeperOptions struct {
 	// Witness is set if two machines make a pair.
 	Witness bool
 	// Backup is the destination of the server's backups, or nil.
-	Backup ExcerptStorage
+	Backup backup.Target
 	// Settings returns what a newcomer takes over from this server.
 	Settings func() ([]byte, error)
 	// Describe answers a Question. Optional.

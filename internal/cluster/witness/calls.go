@@ -21,9 +21,9 @@ func forListing(ctx context.Context) context.Context {
 }
 
 // run returns the result of do, or an error as soon as ctx ends. So do may outlive the call, and must share no memory with the caller.
-func (c calls) run(ctx context.Context, do func() ([]byte, error)) ([]byte, error) {
+func run[T any](ctx context.Context, c calls, do func() (T, error)) (none T, _ error) {
 	if err := ctx.Err(); err != nil {
-		return nil, err
+		return none, err
 	}
 	tokens := c.direct
 	if ctx.Value(listingKey{}) != nil {
@@ -32,32 +32,20 @@ func (c calls) run(ctx context.Context, do func() ([]byte, error)) ([]byte, erro
 	select {
 	case tokens <- struct{}{}:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("no response to earlier calls: %w", ctx.Err())
+		return none, fmt.Errorf("no response to earlier calls: %w", ctx.Err())
 	}
-	var data []byte
+	var value T
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		data, err = do()
+		value, err = do()
 		<-tokens
 		done <- err
 	}()
 	select {
 	case err := <-done:
-		return data, err
+		return value, err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("no answer: %w", ctx.Err())
+		return none, fmt.Errorf("no answer: %w", ctx.Err())
 	}
-}
-
-// list is like run, for a call that returns names.
-func (c calls) list(ctx context.Context, call func() ([]string, error)) ([]string, error) {
-	var names []string
-	if _, err := c.run(ctx, func() (_ []byte, err error) {
-		names, err = call()
-		return nil, err
-	}); err != nil {
-		return nil, err // the call may still run, and set the names
-	}
-	return names, nil
 }

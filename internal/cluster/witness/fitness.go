@@ -36,7 +36,7 @@ var (
 //
 // A faulty server may pass a race by chance. So one failed race counts for the life of the Fitness.
 type Fitness struct {
-	place Backend
+	place *Place
 	// racing has a token while a race runs. The token guards raced, the time of the last race that the place has passed.
 	racing chan struct{}
 	raced  time.Time
@@ -47,7 +47,7 @@ type Fitness struct {
 }
 
 // NewFitness returns a Fitness that knows nothing yet.
-func NewFitness(p Backend) *Fitness { return &Fitness{place: p, racing: make(chan struct{}, 1)} }
+func NewFitness(p *Place) *Fitness { return &Fitness{place: p, racing: make(chan struct{}, 1)} }
 
 // Unfit returns an ErrUnfit if that is the last verdict. It sends no request.
 func (p *Fitness) Unfit() error {
@@ -74,7 +74,7 @@ func (p *Fitness) Renew(ctx context.Context) error {
 	}
 	err := Probe(ctx, p.place)
 	// A race shows nothing in a directory, because this machine's kernel puts the creations in order.
-	if _, ok := p.place.(*Bucket); ok && err == nil {
+	if p.place.dir == nil && err == nil {
 		return p.raceIfDue(ctx)
 	}
 	return p.record(err)
@@ -110,7 +110,7 @@ func (p *Fitness) raceIfDue(ctx context.Context) (err error) {
 
 // Probe is the quick part of a Fitness. It shows that the place can be written and read, and refuses to create an object that it has.
 // It returns ErrUnfit if the place does not refuse.
-func Probe(ctx context.Context, p Backend) error {
+func Probe(ctx context.Context, p *Place) error {
 	// The first creation succeeds in a new place. So does the second, if somebody has just emptied the place.
 	for range 3 {
 		data := []byte(rand.Text() + "\n")
@@ -129,7 +129,7 @@ func Probe(ctx context.Context, p Backend) error {
 }
 
 // race shows that only one of several overlapping creations takes effect. It must follow a Probe.
-func race(ctx context.Context, p Backend) error {
+func race(ctx context.Context, p *Place) error {
 	before, err := p.Read(ctx, probe)
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func bodyOf(racer int) []byte { return fmt.Appendln(nil, racer) }
 
 // createAtOnce holds back the bodies of several creations until the server has all their headers. A server that tests the condition
 // before it reads a body then lets all win. The bodies leave together, which may also catch a shorter gap between test and write.
-func createAtOnce(ctx context.Context, p Backend, name string) (results [racers]error) {
+func createAtOnce(ctx context.Context, p *Place, name string) (results [racers]error) {
 	var begun, done sync.WaitGroup
 	release := make(chan struct{})
 	begun.Add(racers)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/holdback"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -24,8 +25,9 @@ const (
 	overwrites   = "ignores the condition"
 )
 
-// server is a BucketClient in memory.
+// server is a bucket in memory.
 type server struct {
+	backup.Target
 	habit   string
 	objects sync.Map
 }
@@ -103,8 +105,4 @@ func TestProofNoticesAWorseServer(t *testing.T) {
 			}
 		})
 	}
-}
-
-func (*server) ListObjects(context.Context, string, func(string, int64)) error {
-	return errors.ErrUnsupported
 }

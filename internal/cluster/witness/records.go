@@ -57,7 +57,7 @@ const (
 
 // Witness is one member's access to the records of its cluster.
 type Witness struct {
-	Place   Backend
+	Place   *Place
 	Cluster uint64
 	// Name is the member's name. Each record names its Stage.
 	Name  string

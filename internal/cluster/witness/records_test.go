@@ -11,11 +11,14 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -67,55 +70,37 @@ func TestPactIsNoPath(t *testing.T) {
 
 // overwriting stores every object, and then returns its answer.
 type overwriting struct {
-	Backend
+	backup.Target
 	answer error
 	data   []byte
 }
 
-func (o *overwriting) Create(_ context.Context, _ string, data []byte) error {
+func (o *overwriting) CreateObject(_ context.Context, _ string, data []byte) error {
 	o.data = data
 	return o.answer
 }
 
-func (o *overwriting) Read(context.Context, string) ([]byte, error) { return o.data, nil }
+func (o *overwriting) ReadSmallObject(context.Context, string, int64) ([]byte, error) {
+	return o.data, nil
+}
 
 func TestProbe(t *testing.T) {
 	sound := NewDir(t.TempDir())
 	for i, c := range []struct {
-		place Backend
+		place *Place
 		want  error
 	}{
 		{sound, nil},
 		{sound, nil},
-		{&overwriting{}, ErrUnfit},
-		{&overwriting{answer: fs.ErrExist}, ErrUnfit},
-		{&overwriting{answer: errors.ErrUnsupported}, ErrUnfit},
-		{&overwriting{answer: fs.ErrPermission}, fs.ErrPermission},
+		{NewBucket(&overwriting{}), ErrUnfit},
+		{NewBucket(&overwriting{answer: fs.ErrExist}), ErrUnfit},
+		{NewBucket(&overwriting{answer: errors.ErrUnsupported}), ErrUnfit},
+		{NewBucket(&overwriting{answer: fs.ErrPermission}), fs.ErrPermission},
 	} {
 		if err := Probe(t.Context(), c.place); !errors.Is(err, c.want) {
 			t.Errorf("case %d: got %v, want %v", i, err, c.want)
 		}
 	}
-}
-
-// dirBucket is a bucket whose objects are the files of a directory.
-type dirBucket struct{ *Dir }
-
-func (b dirBucket) CreateObject(ctx context.Context, name string, data []byte) error {
-	return b.Create(ctx, name, data)
-}
-
-func (b dirBucket) ReadSmallObject(ctx context.Context, name string, _ int64) ([]byte, error) {
-	return b.Read(ctx, name)
-}
-
-func (b dirBucket) ListObjects(_ context.Context, prefix string, fn func(string, int64)) error {
-	return fs.WalkDir(os.DirFS(b.root), ".", func(name string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() && strings.HasPrefix(name, prefix) {
-			fn(name, 0)
-		}
-		return err
-	})
 }
 
 func TestPactsOfOneCluster(t *testing.T) {
@@ -127,7 +112,7 @@ func TestPactsOfOneCluster(t *testing.T) {
 	isNewest := func(p oldcopy.Pact) bool {
 		return reflect.DeepEqual(p, oldcopy.Pact{ID: last, Known: true, Begin: newest})
 	}
-	for _, place := range []Backend{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
+	for _, place := range []*Place{NewDir(t.TempDir()), NewBucket(backup.NewWriteDir(t.TempDir()))} {
 		w := Witness{Place: place, Cluster: 7, Stage: oldcopy.Stage{At: newest.At}}
 		for range 2 * sampledPacts {
 			pact, err := w.Begin(t.Context())
@@ -220,7 +205,7 @@ func TestRecordsOfOtherReleases(t *testing.T) {
 
 // hangingBucket never answers a read of one pact.
 type hangingBucket struct {
-	dirBucket
+	backup.Target
 	pact    string
 	release <-chan struct{}
 }
@@ -229,14 +214,14 @@ func (b hangingBucket) ReadSmallObject(ctx context.Context, name string, limit i
 	if strings.Contains(name, b.pact) {
 		<-b.release
 	}
-	return b.dirBucket.ReadSmallObject(ctx, name, limit)
+	return b.Target.ReadSmallObject(ctx, name, limit)
 }
 
 func TestListingThatHangsHoldsUpNoClaim(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		dir := NewDir(t.TempDir())
 		old, err := Witness{Place: dir}.Begin(t.Context())
-		w := Witness{Place: NewBucket(hangingBucket{dirBucket{dir}, old, t.Context().Done()})}
+		w := Witness{Place: NewBucket(hangingBucket{dir.target, old, t.Context().Done()})}
 		pact, failed := w.Begin(t.Context())
 		if err = errors.Join(err, failed); err != nil {
 			t.Fatal(err)
@@ -253,5 +238,27 @@ func TestListingThatHangsHoldsUpNoClaim(t *testing.T) {
 		if p, err := w.Claim(ctx, pact, "T"); err != nil || !p.WonBy("T") {
 			t.Errorf("got %+v, %v; want that the claim wins", p, err)
 		}
+	})
+}
+
+func TestHangingCallsAreBounded(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		d, repaired := NewDir(t.TempDir()), make(chan struct{})
+		var stuck atomic.Int32
+		for range 2 * maxCalls {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			_, err := run(ctx, d.running, func() ([]byte, error) {
+				stuck.Add(1)
+				<-repaired
+				return nil, nil
+			})
+			cancel()
+			assert.Equal(t, errors.Is(err, context.DeadlineExceeded), true)
+		}
+		if n := stuck.Load(); n != maxCalls {
+			t.Errorf("%d calls hang, want %d", n, maxCalls)
+		}
+		close(repaired)
+		assert.OK(t, d.Create(t.Context(), "1", nil))
 	})
 }

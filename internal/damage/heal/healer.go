@@ -11,7 +11,7 @@ import (
 	"filippo.io/age"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -32,7 +32,7 @@ const (
 // Options say where a Healer finds values, and where it notes damage. All fields are optional.
 type Options struct {
 	// Place has the store's continuous backup. Identities returns its secret keys.
-	Place      archive.Objects
+	Place      backup.Target
 	Identities func() ([]age.Identity, error)
 	// SourceFlags lead keelson backup heal to the server's backups of either kind. Encrypted is set if it needs a key too.
 	SourceFlags []string

@@ -13,8 +13,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog"
@@ -23,7 +23,7 @@ import (
 
 // hangingPlace counts its listings, and answers none.
 type hangingPlace struct {
-	archive.Objects
+	backup.Target
 	listings atomic.Int64
 }
 

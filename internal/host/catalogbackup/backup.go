@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 )
@@ -32,7 +33,7 @@ const maxRecord = 2 << 20
 // Backup is the backup of a catalog.
 type Backup struct {
 	// Place is the host's whole place for backups.
-	Place archive.Objects
+	Place backup.Target
 	// Recipients can read the servers' keys. Without any, the keys are left out.
 	Recipients []age.Recipient
 }
@@ -54,7 +55,7 @@ func (b *Backup) History(ctx context.Context, name string) (History, error) {
 
 func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, error) {
 	all, newer := map[string]History{}, false
-	err := b.Place.ListObjects(ctx, prefix, func(name string, _ int64) {
+	err := backup.ListObjects(ctx, b.Place, prefix, func(name string, _ int64) {
 		if r, ok := parseRecord(name); ok {
 			all[r.store] = append(all[r.store], r)
 		}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/backups"
@@ -35,7 +36,7 @@ func (h *Hosting) RestoreTarget(t Tenant) restore.Target {
 }
 
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
-func (h *Hosting) Backups(folder string) (archive.Objects, error) {
+func (h *Hosting) Backups(folder string) (backup.Target, error) {
 	o := h.Flags(Tenant{ID: folder})
 	return backups.Open(&o)
 }

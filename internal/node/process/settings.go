@@ -185,7 +185,7 @@ func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
 }
 
 // witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
-func witnessOf(o *config.Options) (witness.Backend, error) {
+func witnessOf(o *config.Options) (*witness.Place, error) {
 	d, err := o.WitnessDestination()
 	if err != nil || !d.IsSet() {
 		return nil, err

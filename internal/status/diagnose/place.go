@@ -21,9 +21,6 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// ErrNoDirectory is for a place that is missing, where fs.ErrNotExist would mean that only an object is.
-var ErrNoDirectory = errors.New("the directory is missing")
-
 // Place returns the plan for a directory or a bucket whose use has ended with err, which may be nil.
 func Place(name string, err error) (plan remedy.Plan) {
 	if destination.IsURL(name) {
@@ -79,7 +76,7 @@ func directory(dir string, err error) remedy.Plan {
 			OrIf("it is on a local disk", remedy.RepairDisk(dir))
 	case errors.Is(err, fs.ErrPermission):
 		return unlessStuck(func() remedy.Plan { return refused(dir, err, os.Geteuid()) })
-	case errors.Is(err, ErrNoDirectory), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, fs.ErrExist):
+	case errors.Is(err, backup.ErrNoDirectory), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, fs.ErrExist):
 		return unlessStuck(func() remedy.Plan { return missing(dir) })
 	}
 	return nil

@@ -34,7 +34,7 @@ func TestPlace(t *testing.T) {
 		{dir, syscall.EIO, "Repair the disk"},
 		{dir, context.DeadlineExceeded, "start the file server"},
 		{dir, fs.ErrNotExist, "writable again"}, // only a file is missing
-		{dir + "/gone", ErrNoDirectory, "is not mounted"},
+		{dir + "/gone", backup.ErrNoDirectory, "is not mounted"},
 		{bucket, backup.ErrNoCredentials, "credentials"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "SignatureDoesNotMatch"}, "credentials"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "RequestTimeTooSkewed"}, "Set the clock"},

@@ -28,7 +28,7 @@ func AwaitBackup(t *testing.T, place string, revision int64) *archive.Store {
 }
 
 // AwaitBackupIn is like AwaitBackup, for any place.
-func AwaitBackupIn(t *testing.T, place archive.Objects, revision int64) (store *archive.Store) {
+func AwaitBackupIn(t *testing.T, place backup.Target, revision int64) (store *archive.Store) {
 	t.Helper()
 	await.Until(t, fmt.Sprint("a backup of revision ", revision), func() bool {
 		c, err := archive.List(t.Context(), place)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 )
@@ -79,22 +80,23 @@ func isOvertaken(store *archive.Store, t *archive.Timeline) bool {
 
 // remembering is a place that knows the names and sizes of its removed objects.
 type remembering interface {
-	archive.Objects
+	backup.Target
 	Removed() map[string]int64
 }
 
 // withRemoved lists the removed objects too.
 type withRemoved struct{ remembering }
 
-func (p withRemoved) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (p withRemoved) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	sizes := map[string]int64{}
-	if err := p.remembering.ListObjects(ctx, prefix, func(name string, size int64) { sizes[name] = size }); err != nil {
+	if err := backup.ListObjects(ctx, p.remembering, prefix, func(name string, size int64) { sizes[name] = size }); err != nil {
 		return err
 	}
 	maps.Copy(sizes, p.Removed())
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		if strings.HasPrefix(name, prefix) {
-			fn(name, sizes[name])
+			visit(name, sizes[name])
 		}
 	}
 	return nil

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/keelson-io/keelson/backup"
 )
 
 // Bucket is one bucket, and the http.Handler that serves it. URLs have the bucket's name in the path.
@@ -47,8 +49,10 @@ func (b *Bucket) Names() []string {
 	return slices.Sorted(maps.Keys(b.objects))
 }
 
-// Folder is a direct view of a part of the bucket, without faults or HTTP. It implements archive.Objects.
+// Folder is a direct view of a part of the bucket, without faults or HTTP. It implements backup.Target.
 type Folder struct {
+	backup.Target // for the methods that the checks do not call
+
 	bucket *Bucket
 	prefix string
 }
@@ -58,7 +62,7 @@ func (b *Bucket) Objects(prefix string) *Folder {
 	if prefix = strings.Trim(prefix, "/"); prefix != "" {
 		prefix += "/"
 	}
-	return &Folder{b, prefix}
+	return &Folder{bucket: b, prefix: prefix}
 }
 
 func (f *Folder) String() string { return "s3://" + f.bucket.name + "/" + f.prefix }
@@ -70,6 +74,9 @@ func (f *Folder) PutObject(_ context.Context, name string, data []byte) error {
 	f.bucket.objects[f.prefix+name] = newObject(bytes.Clone(data))
 	return nil
 }
+
+// List shows no snapshots. The checks read the continuous backup through a Folder, and a newer snapshot must not stop them.
+func (f *Folder) List(context.Context) ([]backup.Backup, error) { return nil, nil }
 
 // ReadObject returns a copy of a part of an object.
 func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64) ([]byte, error) {
@@ -83,13 +90,14 @@ func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64
 	return bytes.Clone(rest[:min(length, int64(len(rest)))]), nil
 }
 
-// ListObjects calls fn for each object whose name begins with prefix, in order. It shows the objects of one instant.
-func (f *Folder) ListObjects(_ context.Context, prefix string, fn func(name string, size int64)) error {
+// ScanObjects visits each object whose name begins with prefix, in order. It shows the objects of one instant.
+func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	f.bucket.mu.Lock()
 	found := f.bucket.entries(f.prefix+prefix, "")
 	f.bucket.mu.Unlock()
 	for _, e := range found {
-		fn(e.Key[len(f.prefix):], e.Size)
+		visit(e.Key[len(f.prefix):], e.Size)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func TestObjects(t *testing.T) {
 			t.Errorf("a removed object: %v", err)
 		}
 		var listed []string
-		assert.OK(t, client.ListObjects(ctx, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
+		assert.OK(t, backup.ListObjects(ctx, client, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
 		if len(listed) != 2*pageSize+1 || !slices.Equal(listed, b.Names()) {
 			t.Errorf("listed %v of %v", listed, b.Names())
 		}

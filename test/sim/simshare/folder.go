@@ -10,17 +10,20 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
-// Folder is a direct view of a part of the share, without faults. It implements archive.Objects, and shares no code with package backup.
+// Folder is a direct view of a part of the share, without faults. It implements backup.Target, and shares no code with package backup.
 type Folder struct {
+	backup.Target // for the methods that the checks do not call
+
 	share *Share
 	name  string
 }
 
 // Objects returns a folder below Path, or that path itself for "".
-func (s *Share) Objects(folder string) *Folder { return &Folder{s, folder} }
+func (s *Share) Objects(folder string) *Folder { return &Folder{share: s, name: folder} }
 
 func (f *Folder) String() string { return "the share's " + path.Join(top, f.name) + "/" }
 
@@ -33,8 +36,9 @@ func isUnfinished(name string) bool {
 	return strings.HasPrefix(path.Base(name), ".") || strings.HasSuffix(name, ".part")
 }
 
-// ListObjects calls fn for each whole file whose name begins with prefix, in order. A file that is removed meanwhile is left out.
-func (f *Folder) ListObjects(_ context.Context, prefix string, fn func(name string, size int64)) error {
+// ScanObjects visits each whole file whose name begins with prefix, in order. A file that is removed meanwhile is left out.
+func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	sizes := map[string]int64{}
 	var names []string
 	err := fs.WalkDir(os.DirFS(f.path("")), ".", func(name string, e fs.DirEntry, err error) error {
@@ -56,10 +60,13 @@ func (f *Folder) ListObjects(_ context.Context, prefix string, fn func(name stri
 	})
 	slices.Sort(names)
 	for _, name := range names {
-		fn(name, sizes[name])
+		visit(name, sizes[name])
 	}
 	return err
 }
+
+// List shows no snapshots. The checks read the continuous backup through a Folder, and a newer snapshot must not stop them.
+func (f *Folder) List(context.Context) ([]backup.Backup, error) { return nil, nil }
 
 // ReadObject returns a part of a file.
 func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64) ([]byte, error) {

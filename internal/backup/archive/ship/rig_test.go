@@ -56,6 +56,8 @@ var errAway = errors.New("the bucket is away")
 
 // place is a bucket in memory.
 type place struct {
+	backup.Target // for the methods that a continuous backup does not call
+
 	mu      sync.Mutex
 	objects map[string][]byte
 	puts    int
@@ -122,12 +124,13 @@ func (p *place) ReadObject(ctx context.Context, name string, offset, length int6
 	return part, err
 }
 
-func (p *place) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (p *place) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+	visit := begin()
 	time.Sleep(p.listTime)
 	return p.with(ctx, func() error {
 		for name, data := range p.objects {
 			if strings.HasPrefix(name, prefix) {
-				fn(name, int64(len(data)))
+				visit(name, int64(len(data)))
 			}
 		}
 		return nil

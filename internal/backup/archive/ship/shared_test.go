@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -20,8 +21,8 @@ type route struct {
 	listed func() error
 }
 
-func (r route) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
-	if err := r.place.ListObjects(ctx, prefix, fn); err != nil {
+func (r route) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+	if err := r.place.ScanObjects(ctx, prefix, begin); err != nil {
 		return err
 	}
 	return r.listed()

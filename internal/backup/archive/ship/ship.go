@@ -25,7 +25,7 @@ import (
 
 // Options says where and how a store is backed up.
 type Options struct {
-	Place archive.Objects
+	Place backup.Target
 	// Interval is the longest wait before an upload.
 	Interval time.Duration
 	// KeepFor is how far back the backup reaches. 0 keeps everything.

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -149,11 +150,12 @@ type unmounted struct {
 	lost atomic.Bool
 }
 
-func (u *unmounted) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+func (u *unmounted) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
 	if u.lost.Load() {
+		begin()
 		return nil
 	}
-	return u.place.ListObjects(ctx, prefix, fn)
+	return u.place.ScanObjects(ctx, prefix, begin)
 }
 
 // If the leader's uploads stop, a follower keeps the log, and goes on without a gap when it leads.

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
@@ -106,7 +107,7 @@ func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error 
 }
 
 // Probe is Shipper.Probe for a server without a store.
-func Probe(ctx context.Context, place archive.Objects, store archive.StoreID, timeline archive.TimelineID) error {
+func Probe(ctx context.Context, place backup.Target, store archive.StoreID, timeline archive.TimelineID) error {
 	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindNote, Reason: archive.Probe, Tag: rand.Uint32()}
 	if err := place.PutObject(ctx, o.Name(), archive.Encode(o, nil)); err != nil {
 		return err

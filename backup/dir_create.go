@@ -1,7 +1,6 @@
-package witness
+package backup
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,10 +14,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/status/diagnose"
 )
 
-// Dir is a Backend in a directory, usually on a share.
+// This file has the objects of a Dir that are created only once. They are the records of a witness, usually on a share.
 //
 // An object is written and synced under a random name. A hard link then gives it its own name, which the file server refuses if that
 // name is taken. Without hard links, the object is a folder with the one file innerFile, and is renamed into place. No server renames
@@ -26,10 +24,6 @@ import (
 //
 // The members may run as different users. So the root directory alone decides who has access: new folders get its group and its
 // permissions, whatever the umask is, and files are readable for all who reach them.
-type Dir struct {
-	root    string
-	running calls
-}
 
 const (
 	innerFile = "record"
@@ -39,47 +33,29 @@ const (
 	fuseMagic = 0x65735546
 )
 
-// NewDir returns the place at path. It does not access it.
-func NewDir(path string) *Dir {
-	return &Dir{root: filepath.Clean(path), running: newCalls()}
-}
-
-// String implements Backend.
-func (d *Dir) String() string { return d.root }
-
-// Make creates the root directory if it is missing, with the group and the permissions of its parent. The parent must exist.
-func (d *Dir) Make(ctx context.Context) error {
-	if _, err := d.running.run(ctx, func() ([]byte, error) { return nil, d.makeRoot() }); err != nil {
-		return fmt.Errorf("create %s: %w", d, err)
-	}
-	return nil
-}
-
-func (d *Dir) makeRoot() error {
-	if _, err := accessOf(d.root); err == nil {
+// MakeShared creates the directory if it is missing, with the group and the permissions of its parent. The parent must exist.
+func (d *Dir) MakeShared() error {
+	if _, err := accessOf(d.path); err == nil {
 		return nil
 	}
-	parent, err := accessOf(filepath.Dir(d.root))
+	parent, err := accessOf(filepath.Dir(filepath.Clean(d.path)))
 	if err != nil {
 		return err
 	}
 	if parent.mode&fs.ModeSticky != 0 {
 		parent.mode &^= 0o002 // the users of a directory such as /tmp do not trust each other
 	}
-	if err := parent.mkdir(d.root); err != nil {
+	if err := parent.mkdir(d.path); err != nil {
 		return withoutVerdict(err)
 	}
-	_, err = accessOf(d.root)
+	_, err = accessOf(d.path)
 	return err
 }
 
-// Create implements Backend. It returns errors.ErrUnsupported if the file system has no exclusive creation.
-func (d *Dir) Create(ctx context.Context, name string, data []byte) error {
-	data = bytes.Clone(data)
-	if _, err := d.running.run(ctx, func() ([]byte, error) { return nil, d.create(ctx, name, data) }); err != nil {
-		return fmt.Errorf("create %s in %s: %w", name, d, err)
-	}
-	return nil
+// CreateObject implements Target. Unlike PutObject it never creates the directory: a missing one may be a share that is not mounted,
+// and each machine would then have a witness of its own.
+func (d *Dir) CreateObject(ctx context.Context, name string, data []byte) error {
+	return objectError("create", d, name, d.create(ctx, name, data))
 }
 
 func (d *Dir) create(ctx context.Context, name string, data []byte) error {
@@ -87,7 +63,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	root, err := accessOf(d.root)
+	root, err := accessOf(d.path)
 	if err != nil {
 		return err
 	}
@@ -104,7 +80,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err // a late record would use up a pact for nothing
 	}
-	// NFS may send the link twice, and report that the name is taken. A Backend allows that. Inode numbers could tell, but some shares
+	// NFS may send the link twice, and report that the name is taken. The contract of CreateObject allows that. Inode numbers could tell, but some shares
 	// invent them.
 	err = disk.LinkFile(draft, file)
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, fs.ErrPermission) {
@@ -174,16 +150,13 @@ func renameAsFolder(draft, file string, root access) error {
 	return err
 }
 
-// Read implements Backend.
-func (d *Dir) Read(ctx context.Context, name string) ([]byte, error) {
-	data, err := d.running.run(ctx, func() ([]byte, error) { return d.read(name) })
-	if err != nil {
-		return nil, fmt.Errorf("read %s in %s: %w", name, d, err)
-	}
-	return data, nil
+// ReadSmallObject implements Target.
+func (d *Dir) ReadSmallObject(_ context.Context, name string, limit int64) ([]byte, error) {
+	data, err := d.readCreated(name, limit)
+	return data, objectError("read", d, name, err)
 }
 
-func (d *Dir) read(name string) ([]byte, error) {
+func (d *Dir) readCreated(name string, limit int64) ([]byte, error) {
 	folders, file, err := d.locate(name)
 	if err != nil {
 		return nil, err
@@ -194,7 +167,7 @@ func (d *Dir) read(name string) ([]byte, error) {
 	info, err := os.Stat(file)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESTALE) {
 		// NFS remembers a missing name until it sees that the folder has changed. Opening a folder makes it ask the server.
-		for _, folder := range append([]string{d.root}, folders...) {
+		for _, folder := range append([]string{d.path}, folders...) {
 			if f, err := os.Open(folder); err == nil {
 				f.Close()
 			}
@@ -202,7 +175,7 @@ func (d *Dir) read(name string) ([]byte, error) {
 		info, err = os.Stat(file)
 	}
 	if err != nil {
-		if _, err := accessOf(d.root); err != nil {
+		if _, err := accessOf(d.path); err != nil {
 			return nil, err
 		}
 		return nil, err
@@ -214,29 +187,28 @@ func (d *Dir) read(name string) ([]byte, error) {
 	if info.IsDir() {
 		file = filepath.Join(file, innerFile)
 	}
-	data, err := readSmallFile(file)
+	data, err := readSmallFile(file, limit)
 	return data, withoutVerdict(err)
 }
 
-// List implements Backend.
-func (d *Dir) List(ctx context.Context, folder string) ([]string, error) {
-	names, err := d.running.list(ctx, func() ([]string, error) { return d.list(filepath.Join(d.root, folder)) })
-	if err != nil {
-		return nil, fmt.Errorf("list %s in %s: %w", folder, d, err)
-	}
-	return names, nil
+// ListCreated returns the entries of the wanted subfolders of a folder, as SUBFOLDER/NAME. It differs from ScanObjects in three ways:
+// a missing directory is an error, an object may be a folder, and it opens no other subfolder. A NAS adds folders of its own, which
+// may be unreadable.
+func (d *Dir) ListCreated(folder string, wanted func(subfolder string) bool) ([]string, error) {
+	names, err := d.listCreated(d.file(folder), wanted)
+	return names, objectError("list", d, folder, err)
 }
 
-func (d *Dir) list(folder string) (names []string, _ error) {
+func (d *Dir) listCreated(folder string, wanted func(string) bool) (names []string, _ error) {
 	if err := disk.BeforeRead(folder); err != nil {
 		return nil, err
 	}
 	subfolders, err := os.ReadDir(folder)
 	if errors.Is(err, fs.ErrNotExist) {
-		_, err = accessOf(d.root)
+		_, err = accessOf(d.path)
 	}
 	for _, sub := range subfolders {
-		if CheckPact(sub.Name()) != nil { // a NAS adds files and folders of its own, which may be unreadable
+		if !wanted(sub.Name()) {
 			continue
 		}
 		objects, err := os.ReadDir(filepath.Join(folder, sub.Name()))
@@ -250,15 +222,15 @@ func (d *Dir) list(folder string) (names []string, _ error) {
 	return names, err
 }
 
-func readSmallFile(path string) ([]byte, error) {
+func readSmallFile(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, MaxRecord+1))
-	if len(data) > MaxRecord {
-		return nil, fmt.Errorf("the file has more than %d bytes", MaxRecord)
+	data, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if int64(len(data)) > limit {
+		return nil, fmt.Errorf("the file has more than %d bytes", limit)
 	}
 	return data, err
 }
@@ -270,10 +242,10 @@ func (d *Dir) locate(name string) (folders []string, file string, _ error) {
 	}
 	for i, c := range name {
 		if c == '/' {
-			folders = append(folders, filepath.Join(d.root, name[:i]))
+			folders = append(folders, filepath.Join(d.path, name[:i]))
 		}
 	}
-	return folders, filepath.Join(d.root, name), nil
+	return folders, filepath.Join(d.path, name), nil
 }
 
 // withoutVerdict keeps the error of another step from saying that the object exists, or is missing.
@@ -297,7 +269,7 @@ func (e missingError) Error() string {
 	return "the directory " + string(e) + " is missing: see whether its share is mounted, and create it only there"
 }
 
-func (missingError) Unwrap() error { return diagnose.ErrNoDirectory }
+func (missingError) Unwrap() error { return ErrNoDirectory }
 
 // accessOf examines a directory that must exist. Its error is never fs.ErrNotExist.
 func accessOf(dir string) (access, error) {

@@ -1,7 +1,6 @@
-package witness
+package backup
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,11 +11,11 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
-	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/kit/standin"
 )
+
+const smallLimit = 4096
 
 func wantOutcome(t *testing.T, got, want error) {
 	t.Helper()
@@ -32,24 +31,23 @@ func wantNoVerdict(t *testing.T, err error, says string) {
 	}
 }
 
-// A stand-in applies to one goroutine, so the tests that have one call create instead of Create.
 func TestDirHasOneCreator(t *testing.T) {
 	const creators, objects = 6, 10
 	for name, withoutLinks := range map[string]int{"links": 0, "no links": creators, "mixed": creators / 2} {
 		t.Run(name, func(t *testing.T) {
-			d := NewDir(t.TempDir())
+			d := NewWriteDir(t.TempDir())
 			var wins [objects]atomic.Int32
 			var all sync.WaitGroup
 			create := func(t *testing.T) {
 				for i := range objects {
 					object := fmt.Sprint("a/b/", i)
-					err := d.create(t.Context(), object, []byte(t.Name()))
+					err := d.CreateObject(t.Context(), object, []byte(t.Name()))
 					if err == nil {
 						wins[i].Add(1)
 					} else {
 						wantOutcome(t, err, fs.ErrExist)
 					}
-					got, unread := d.Read(t.Context(), object)
+					got, unread := d.ReadSmallObject(t.Context(), object, smallLimit)
 					if unread != nil || len(got) != len(t.Name()) || (string(got) == t.Name()) != (err == nil) {
 						t.Errorf("after the outcome %v, read %q, %v", err, got, unread)
 					}
@@ -66,7 +64,7 @@ func TestDirHasOneCreator(t *testing.T) {
 				})
 			}
 			all.Wait()
-			left, err := os.ReadDir(filepath.Join(d.root, "a/b"))
+			left, err := os.ReadDir(filepath.Join(d.path, "a/b"))
 			if errors.Is(err, fs.ErrNotExist) {
 				t.Skip("no creator has run")
 			}
@@ -79,47 +77,47 @@ func TestDirHasOneCreator(t *testing.T) {
 	}
 }
 
-func TestDirRoot(t *testing.T) {
+func TestCreateObjectNeedsTheDirectory(t *testing.T) {
 	ctx, share := t.Context(), filepath.Join(t.TempDir(), "share")
-	d := NewDir(share + "/witness/")
-	wantNoVerdict(t, d.Make(ctx), "mounted")
+	d := NewWriteDir(share + "/witness/")
+	wantNoVerdict(t, d.MakeShared(), "mounted")
 	wantOutcome(t, os.Mkdir(share, 0o700), nil)
-	wantNoVerdict(t, d.Create(ctx, "a/1", nil), "mounted")
-	_, err := d.Read(ctx, "a/1")
+	wantNoVerdict(t, d.CreateObject(ctx, "a/1", nil), "mounted")
+	_, err := d.ReadSmallObject(ctx, "a/1", smallLimit)
 	wantNoVerdict(t, err, "mounted")
 
-	wantOutcome(t, errors.Join(d.Make(ctx), d.Make(ctx)), nil)
-	_, err = d.Read(ctx, "a/1")
+	wantOutcome(t, errors.Join(d.MakeShared(), d.MakeShared()), nil)
+	_, err = d.ReadSmallObject(ctx, "a/1", smallLimit)
 	wantOutcome(t, err, fs.ErrNotExist)
-	wantOutcome(t, d.Create(ctx, "a/1", nil), nil)
-	wantOutcome(t, d.Create(ctx, "a/1", nil), fs.ErrExist)
-	wantOutcome(t, d.Create(ctx, "../1", nil), fs.ErrInvalid)
+	wantOutcome(t, d.CreateObject(ctx, "a/1", nil), nil)
+	wantOutcome(t, d.CreateObject(ctx, "a/1", nil), fs.ErrExist)
+	wantOutcome(t, d.CreateObject(ctx, "../1", nil), fs.ErrInvalid)
 }
 
-func TestDirWithStrangeFiles(t *testing.T) {
-	ctx, d := t.Context(), NewDir(t.TempDir())
-	wantOutcome(t, d.Create(ctx, "a/large", make([]byte, MaxRecord+1)), nil)
+func TestCreateObjectAmongStrangeFiles(t *testing.T) {
+	ctx, d := t.Context(), NewWriteDir(t.TempDir())
+	wantOutcome(t, d.CreateObject(ctx, "a/large", make([]byte, smallLimit+1)), nil)
 	for name, says := range map[string]string{"a/large": "more than", "a/large/1": "not a directory", "a": innerFile} {
-		_, err := d.Read(ctx, name)
+		_, err := d.ReadSmallObject(ctx, name, smallLimit)
 		wantNoVerdict(t, err, says)
 	}
-	wantNoVerdict(t, d.Create(ctx, "a/large/1", nil), "not a directory")
-	wantNoVerdict(t, NewDir(d.root+"/a/large").Make(ctx), "not a directory")
+	wantNoVerdict(t, d.CreateObject(ctx, "a/large/1", nil), "not a directory")
+	wantNoVerdict(t, NewWriteDir(d.path+"/a/large").MakeShared(), "not a directory")
 }
 
-func TestDirDoesNotFallBackAfterUnknownOutcome(t *testing.T) {
-	d := NewDir(t.TempDir())
+func TestCreateObjectDoesNotFallBackAfterUnknownOutcome(t *testing.T) {
+	d := NewWriteDir(t.TempDir())
 	standin.NoHardLinks(t, syscall.EIO)
-	wantOutcome(t, d.create(t.Context(), "1", nil), syscall.EIO)
+	wantOutcome(t, d.CreateObject(t.Context(), "1", nil), syscall.EIO)
 }
 
-func TestDirIsDurableAndShared(t *testing.T) {
+func TestCreatedObjectIsDurableAndShared(t *testing.T) {
 	share, err := filepath.EvalSymlinks(t.TempDir())
 	wantOutcome(t, errors.Join(err, os.Chmod(share, 0o770)), nil)
 	defer syscall.Umask(syscall.Umask(0o077))
 	survives := standin.PowerCut(t)
-	d := NewDir(share + "/w")
-	wantOutcome(t, errors.Join(d.makeRoot(), d.create(t.Context(), "a/b/1", nil)), nil)
+	d := NewWriteDir(share + "/w")
+	wantOutcome(t, errors.Join(d.MakeShared(), d.CreateObject(t.Context(), "a/b/1", nil)), nil)
 	for name, want := range map[string]fs.FileMode{"w": 0o770, "w/a": 0o770, "w/a/b": 0o770, "w/a/b/1": 0o644} {
 		path := filepath.Join(share, name)
 		info, err := os.Stat(path)
@@ -128,26 +126,4 @@ func TestDirIsDurableAndShared(t *testing.T) {
 			t.Errorf("%s has the mode %v, want %v; durable: %t", name, info.Mode(), want, survives(path))
 		}
 	}
-}
-
-func TestHangingCallsAreBounded(t *testing.T) {
-	simtime.Test(t, func(t *testing.T) {
-		d, mended := NewDir(t.TempDir()), make(chan struct{})
-		var stuck atomic.Int32
-		for range 2 * maxCalls {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err := d.running.run(ctx, func() ([]byte, error) {
-				stuck.Add(1)
-				<-mended
-				return nil, nil
-			})
-			cancel()
-			wantOutcome(t, err, context.DeadlineExceeded)
-		}
-		if n := stuck.Load(); n != maxCalls {
-			t.Errorf("%d calls hang, want %d", n, maxCalls)
-		}
-		close(mended)
-		wantOutcome(t, d.Create(t.Context(), "1", nil), nil)
-	})
 }
