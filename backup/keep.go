@@ -47,7 +47,7 @@ func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, list
 	}
 	recalled := store.recall(ctx, m.Target, own)
 	line, accepted := []Backup{made}, []Backup(nil)
-	for i, found := range store.standingsSeen(own, func(b Backup) standing.Sighting { return recalled[b.Name()] }) {
+	for i, found := range store.standingsSeen(own, func(b Backup) standing.Observation { return recalled[b.Name()] }) {
 		switch old := own[i]; {
 		case found == standing.Accepted:
 			accepted = append(accepted, old)

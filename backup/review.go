@@ -98,7 +98,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 
 // seen returns what the Runner knows of a backup besides its mark: that it could not store the mark, or that the backup is older than the
 // Runner and was ahead of the store at the start.
-func (r *Runner) seen(b Backup) standing.Sighting {
+func (r *Runner) seen(b Backup) standing.Observation {
 	aheadAtStart := r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
 	if aheadAtStart || r.buried[b.Name()] {
 		return standing.Missing

@@ -44,7 +44,7 @@ func (s *Store) Copies() []standing.Copy {
 // nil, the store is about to begin one.
 func (s *Store) Standings(own *Timeline, others ...standing.Copy) []standing.Standing {
 	copies := s.Copies()
-	store := standing.Store{AnyCluster: true, Timeline: &standing.Timeline{Number: math.MaxInt64}}
+	store := standing.Reference{AnyCluster: true, Timeline: &standing.Timeline{Number: math.MaxInt64}}
 	if own != nil {
 		c := own.Copy()
 		store.Revision, store.Lineage, store.Timeline = c.Revision, own.Lineage, c.Timeline

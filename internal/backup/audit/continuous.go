@@ -150,7 +150,7 @@ func (c *continuous) examineOnce(ctx context.Context, attempt int) (e condition.
 	err = checkNewest(ctx, v.Catalog, store)
 	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
 	switch overtaken := source.NewestWhole(store) != v.Own; {
-	case newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
+	case newer != nil && standing.OfOne(standing.Reference{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
 		return again(c.catchUp(ctx, nil, c.shipper.Flush))
 	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
 		return again(c.catchUp(ctx, nil, c.shipper.Resume))

@@ -44,7 +44,7 @@ type continuous struct {
 func newContinuous(b *Set) (c *continuous, err error) {
 	c = &continuous{set: b}
 	if c.recipients, err = agekeys.Recipients(b.flags.BackupRecipients); err != nil {
-		return nil, fmt.Errorf("--backup-recipient: %w", err)
+		return nil, err
 	}
 	c.target, err = Open(b.flags)
 	return c, err

@@ -121,16 +121,16 @@ func furthestLacked(own cluster.DataExtent, s *archive.Store, snapshots []backup
 	for i, t := range s.Timelines {
 		switch head := t.Head(); {
 		case head == nil:
-		case slices.Contains(own.Unapplied, head.End):
+		case slices.Contains(own.Unapplied, head.End): // the member crashed before it applied the batch, and a recovery keeps it
 			copies[i].Seen = standing.InStore
-		case head.Last.Revision == own.Revision && head.End.Position > own.Position:
+		case head.Last.Revision == own.Revision && head.End.Position > own.Position: // changes of users or leases make no revision
 			copies[i].Seen = standing.Missing
 		}
 	}
 	for _, b := range snapshots {
 		copies = append(copies, b.Copy())
 	}
-	standings := standing.Of(standing.Store{Cluster: own.Cluster, Revision: own.Revision, Lineage: own.Lineage}, copies)
+	standings := standing.Of(standing.Reference{Cluster: own.Cluster, Revision: own.Revision, Lineage: own.Lineage}, copies)
 	for i, next := range s.Timelines {
 		if standings[i].Lacked() && next.Head() != nil && (t == nil || next.Head().Last.Revision > t.Head().Last.Revision) {
 			t = next

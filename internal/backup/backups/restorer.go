@@ -89,7 +89,8 @@ func NewRestorer(into restore.Target, remedies *restore.Remedies) (*Restorer, er
 	return r, agekeys.CheckPair(r.identities, o.BackupRecipients)
 }
 
-// Look carries out the listing of start.ListBackup.
+// Look carries out the step start.ListBackup. It reports whether the destination has a backup, whether that backup's store may still
+// run, and which other members the store had. Those may have newer data than the backup.
 func (r *Restorer) Look(ctx context.Context) *start.Backup {
 	store, err := r.listBackup(ctx)
 	b := &start.Backup{Found: store != nil, Unusable: err}
@@ -111,7 +112,8 @@ func (r *Restorer) Look(ctx context.Context) *start.Backup {
 	return b
 }
 
-// listBackup lists the place. It returns nil and no error only if the place holds no backup of any kind.
+// listBackup lists the destination. It returns nil and no error only if that holds no backup of any kind. The server begins an empty
+// store then, so every doubt is an error.
 func (r *Restorer) listBackup(ctx context.Context) (_ *archive.Store, err error) {
 	if r.backups == nil {
 		if r.backups, err = r.place.Open(); err != nil {
@@ -137,16 +139,22 @@ func (r *Restorer) listBackup(ctx context.Context) (_ *archive.Store, err error)
 	case err != nil:
 		return nil, unreadableError{err}
 	case len(scheduled) > 0:
-		backup.Sort(scheduled)
-		newest := scheduled[len(scheduled)-1]
-		for _, b := range scheduled {
-			if b.Cluster == newest.Cluster && b.Mark == "" && b.Revision > newest.Revision { // its clock was behind
-				newest = b
-			}
-		}
-		return nil, &onlySnapshotsError{r.backups.String(), newest}
+		return nil, &onlySnapshotsError{r.backups.String(), newestSnapshot(scheduled)}
 	}
 	return nil, nil
+}
+
+// newestSnapshot returns the last snapshot by time, unless its cluster has an unmarked one with a higher revision. The clock was
+// behind when that one was made.
+func newestSnapshot(all []backup.Backup) backup.Backup {
+	backup.Sort(all)
+	newest := all[len(all)-1]
+	for _, b := range all {
+		if b.Cluster == newest.Cluster && b.Mark == "" && b.Revision > newest.Revision {
+			newest = b
+		}
+	}
+	return newest
 }
 
 // unreadableError means that a place may hold a backup.
@@ -197,6 +205,7 @@ func (r *Restorer) Restore(ctx context.Context, report func(string)) error {
 				report(fmt.Sprintf("%s: %d of %d keys", step, done, total))
 			}
 		},
+		// A backup that has changed during the restore belongs to a store that still runs. Serving the copy would be a split brain.
 		Confirm: func() error {
 			now, err := r.listBackup(ctx)
 			if now == nil || err != nil {

@@ -54,44 +54,44 @@ func newScheduled(b *Set) (s *scheduled, err error) {
 	return s, err
 }
 
-func (b *scheduled) attach(to *store.Options) {
-	b.log, b.loadedAt, b.slots = to.Log, time.Now(), to.Shared.Snapshots
-	to.Attach(store.Attachment{Open: b.open, Offer: b.offer, Run: b.run, Span: store.WithFront})
+func (s *scheduled) attach(to *store.Options) {
+	s.log, s.loadedAt, s.slots = to.Log, time.Now(), to.Shared.Snapshots
+	to.Attach(store.Attachment{Open: s.open, Offer: s.offer, Run: s.run, Span: store.WithFront})
 }
 
-func (b *scheduled) open(s *store.Store) error {
-	b.store = s
-	b.loaded = s.Data.Index().Rev
-	s.Guard.AddBackup(b.recall)
+func (s *scheduled) open(opened *store.Store) error {
+	s.store = opened
+	s.loaded = opened.Data.Index().Rev
+	opened.Guard.AddBackup(s.recall)
 	return nil
 }
 
-func (b *scheduled) offer() store.Offer {
-	o := b.runnerOptions()
-	o.Logger.Info("scheduled backups are on", "schedule", b.set.flags.BackupSchedule, "target", b.target.String())
+func (s *scheduled) offer() store.Offer {
+	o := s.runnerOptions()
+	o.Logger.Info("scheduled backups are on", "schedule", s.set.flags.BackupSchedule, "target", s.target.String())
 	runner := backup.NewRunner(o)
-	audited := audit.Schedule{Runner: runner, Place: b.target, Keep: o.Keep, Cluster: o.Cluster}
-	if c := b.set.continuous; c != nil {
+	audited := audit.Schedule{Runner: runner, Place: s.target, Keep: o.Keep, Cluster: o.Cluster}
+	if c := s.set.continuous; c != nil {
 		audited.Continuous = c.Shipper
 	}
-	b.auditor = audit.Scheduled(b.set.auditOptions(b.store), audited)
-	b.runner.Store(runner)
-	return store.Offer{Metrics: runner, Proofs: restoreProof("the snapshots", b.auditor.Prove)}
+	s.auditor = audit.Scheduled(s.set.auditOptions(s.store), audited)
+	s.runner.Store(runner)
+	return store.Offer{Metrics: runner, Proofs: restoreProof("the snapshots", s.auditor.Prove)}
 }
 
-func (b *scheduled) run(ctx context.Context) error {
-	defer b.auditor.Start(ctx)()
-	return b.runner.Load().Run(ctx)
+func (s *scheduled) run(ctx context.Context) error {
+	defer s.auditor.Start(ctx)()
+	return s.runner.Load().Run(ctx)
 }
 
 // state returns nil until the store serves. It gives the time from the newest backup until the next is due as the interval.
-func (b *scheduled) state() *usagepb.BackupState {
-	runner, clock := b.runner.Load(), b.set.flags.Machine
+func (s *scheduled) state() *usagepb.BackupState {
+	runner, clock := s.runner.Load(), s.set.flags.Machine
 	if runner == nil {
 		return nil
 	}
-	state := &usagepb.BackupState{InCharge: b.store.Group.InCharge(), Failing: runner.Stats().Failed, Failure: audit.Cause(runner.Failure())}
-	from := b.schedule.Next(clock.Now())
+	state := &usagepb.BackupState{InCharge: s.store.Group.InCharge(), Failing: runner.Stats().Failed, Failure: audit.Cause(runner.Failure())}
+	from := s.schedule.Next(clock.Now())
 	if last, age := runner.Last(); !last.Time.IsZero() {
 		from = last.Time
 		if made := clock.Now().Add(-age); from.Sub(made) > time.Second { // the clock has gone back
@@ -99,16 +99,16 @@ func (b *scheduled) state() *usagepb.BackupState {
 		}
 		state.LastUnixMs = max(from.UnixMilli(), 0)
 	}
-	state.IntervalMs = max(b.schedule.Next(from).Sub(from).Milliseconds(), 0)
+	state.IntervalMs = max(s.schedule.Next(from).Sub(from).Milliseconds(), 0)
 	return state
 }
 
-func (b *scheduled) runnerOptions() backup.Options {
-	f, snapshots := b.set.flags, b.store.Snapshots
+func (s *scheduled) runnerOptions() backup.Options {
+	f, snapshots := s.set.flags, s.store.Snapshots
 	places := backup.Places{Snapshots: snapshots.Dir(), Backups: f.BackupDestination().Dir(), Stores: dataDirs(f)}
 	return backup.Options{
 		Source: func(ctx context.Context) (*backup.Snapshot, error) {
-			release, err := b.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
+			release, err := s.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
 			if err != nil {
 				return nil, err
 			}
@@ -120,34 +120,34 @@ func (b *scheduled) runnerOptions() backup.Options {
 			}
 			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: state.Rev, Lineage: state.Lineage(), Taken: taken}, nil
 		},
-		Target: b.target, Schedule: b.schedule, Cluster: b.store.ClusterID(), Leads: b.store.Group.InCharge, Logger: b.store.Options().Logger,
-		Ready:    func(ctx context.Context) error { return b.checkRoom(ctx, places) },
+		Target: s.target, Schedule: s.schedule, Cluster: s.store.ClusterID(), Leads: s.store.Group.InCharge, Logger: s.store.Options().Logger,
+		Ready:    func(ctx context.Context) error { return s.checkRoom(ctx, places) },
 		Keep:     backup.Keep{Count: f.BackupKeep, For: f.BackupKeepFor},
 		Now:      f.Machine.Now,
-		Revision: func() int64 { return b.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: f.BackupRecipients,
-		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
-		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
-		KeepEncrypted: !f.BackupUnencrypted, Report: b.reportSnapshots,
+		Revision: func() int64 { return s.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: f.BackupRecipients,
+		Loaded: s.loadedRevision(), LoadedAt: s.loadedAt,
+		Committed: s.committedRevision, Lineage: func() *lineage.Lineage { return s.store.Data.Index().Lineage() },
+		KeepEncrypted: !f.BackupUnencrypted, Report: s.reportSnapshots,
 		OthersEncrypted: func(ctx context.Context) (bool, error) {
-			encrypted, err := source.ContinuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
+			encrypted, err := source.ContinuousEncrypted(ctx, s.target, archive.StoreID(s.store.Data.Index().Identity().Store))
 			return encrypted, explainUnlisted(err)
 		},
 	}
 }
 
 // loadedRevision returns the store's revision before it serves clients. It returns 0 if other members may be ahead.
-func (b *scheduled) loadedRevision() int64 {
-	members := b.store.Data.Index().Members()
-	alone := len(members) == 1 && members[0].ID == b.store.MemberID()
-	ownLog := b.set.flags.Datastore == "" // a shared log has every acknowledged write
-	if ownLog && !alone && !b.set.flags.ForceNewCluster {
+func (s *scheduled) loadedRevision() int64 {
+	members := s.store.Data.Index().Members()
+	alone := len(members) == 1 && members[0].ID == s.store.MemberID()
+	ownLog := s.set.flags.Datastore == "" // a shared log has every acknowledged write
+	if ownLog && !alone && !s.set.flags.ForceNewCluster {
 		return 0
 	}
-	return b.loaded
+	return s.loaded
 }
 
-func (b *scheduled) committedRevision(ctx context.Context) (int64, error) {
-	ix, err := b.store.Data.Linearizable(ctx)
+func (s *scheduled) committedRevision(ctx context.Context) (int64, error) {
+	ix, err := s.store.Data.Linearizable(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -155,15 +155,15 @@ func (b *scheduled) committedRevision(ctx context.Context) (int64, error) {
 }
 
 // reportSnapshots sets the conditions of the scheduled backups.
-func (b *scheduled) reportSnapshots(f backup.Findings) {
-	conditions := b.store.Options().Conditions
+func (s *scheduled) reportSnapshots(f backup.Findings) {
+	conditions := s.store.Options().Conditions
 	if f.Buried != nil {
-		b.learnOfBuried(f.Buried)
+		s.learnOfBuried(f.Buried)
 		text := f.Buried.Error()
 		if f.Unmarked {
 			text += ". This cannot be recorded in the backup's destination, so a restart may forget it"
 		}
-		conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Plan: b.set.remedies.Snapshot(f.Buried.Backup)})
+		conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Plan: s.set.remedies.Snapshot(f.Buried.Backup)})
 	} else {
 		conditions.Clear(condition.BuriedSnapshot)
 	}
@@ -187,8 +187,8 @@ func verifyBackupHash(r io.Reader) error {
 
 // checkRoom checks that there is space for a snapshot, and for its copy in a backup directory. Scheduled backups run unattended,
 // so they must not fill a disk that the store may need.
-func (b *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
-	size, err := b.snapshotSize(ctx)
+func (s *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
+	size, err := s.snapshotSize(ctx)
 	if err != nil {
 		return err
 	}
@@ -201,12 +201,12 @@ func (b *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
 
 // snapshotSize estimates the size of a snapshot. A snapshot omits compacted history and unused space. If the driver reports the
 // exact number of bytes in use, the result is at most that number.
-func (b *scheduled) snapshotSize(ctx context.Context) (int64, error) {
-	needs := etcdfile.EstimateSize(b.store.Data.Index().Versions())
-	if _, estimated := b.log.(drivers.Estimator); estimated {
+func (s *scheduled) snapshotSize(ctx context.Context) (int64, error) {
+	needs := etcdfile.EstimateSize(s.store.Data.Index().Versions())
+	if _, estimated := s.log.(drivers.Estimator); estimated {
 		return needs, nil
 	}
-	_, inUse, err := b.log.Size(ctx)
+	_, inUse, err := s.log.Size(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -214,13 +214,13 @@ func (b *scheduled) snapshotSize(ctx context.Context) (int64, error) {
 }
 
 // awaitSnapshotSlot waits until the host has room for making a snapshot. The caller must call release, unless there is an error.
-func (b *scheduled) awaitSnapshotSlot(ctx context.Context) (release func(), err error) {
-	if b.slots == nil {
+func (s *scheduled) awaitSnapshotSlot(ctx context.Context) (release func(), err error) {
+	if s.slots == nil {
 		return func() {}, nil
 	}
 	select {
-	case b.slots <- struct{}{}:
-		return func() { <-b.slots }, nil
+	case s.slots <- struct{}{}:
+		return func() { <-s.slots }, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -33,39 +33,44 @@ func (c *continuous) recall(ctx context.Context) (raise.Evidence, error) {
 	}, nil
 }
 
-// recall lists the snapshots of this cluster.
-//
-// A snapshot without a lineage is left to learnOfBuried. Only its revision shows that the store lacks it, and a raise would hide that.
-func (b *scheduled) recall(ctx context.Context) (raise.Evidence, error) {
-	all, err := b.target.List(ctx)
+// recall lists the snapshots of this cluster for the Guard.
+func (s *scheduled) recall(ctx context.Context) (raise.Evidence, error) {
+	all, err := s.target.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	earlier := func(x backup.Backup) bool { return x.Time.UnixMilli() < b.loadedAt.UnixMilli() }
-	b.mayBeUnmounted.Store(b.loaded > 1 && !slices.ContainsFunc(all, earlier)) // this run's first snapshot can precede the listing
-	listed := b.store.Data.Index()
-	all = slices.DeleteFunc(all, func(x backup.Backup) bool {
-		found := writesOf(x, listed)
-		guessed := !listed.Lineage().Related(x.Point) && !found.Proven() && found != standing.Waived && found != standing.Buried
-		return x.Cluster != b.store.ClusterID() || x.Mark == "" && guessed
+	// A store with writes should find a snapshot of an earlier run. This run's first snapshot can precede the listing, and does not count.
+	earlier := func(b backup.Backup) bool { return b.Time.UnixMilli() < s.loadedAt.UnixMilli() }
+	s.mayBeUnmounted.Store(s.loaded > 1 && !slices.ContainsFunc(all, earlier))
+
+	// A snapshot without a lineage is left to learnOfBuried, unless it has a mark. Only its revision shows that the store lacks it, and
+	// a raise would hide that before the mark is written.
+	listed := s.store.Data.Index()
+	all = slices.DeleteFunc(all, func(b backup.Backup) bool {
+		found := writesOf(b, listed)
+		lineageTells := listed.Lineage().Related(b.Point) || found.Proven() || found == standing.Waived || found == standing.Buried
+		return b.Cluster != s.store.ClusterID() || b.Mark == "" && !lineageTells
 	})
-	slices.SortFunc(all, func(x, y backup.Backup) int { return cmp.Compare(y.Revision, x.Revision) })
+	slices.SortFunc(all, func(a, b backup.Backup) int { return cmp.Compare(b.Revision, a.Revision) })
+
 	// One lineage is enough to tell whether only settings are lost: that of the furthest snapshot that seems lost.
 	var theirs *lineage.Lineage
-	furthest := slices.IndexFunc(all, func(x backup.Backup) bool { return writesOf(x, listed) == standing.Buried })
+	furthest := slices.IndexFunc(all, func(b backup.Backup) bool { return writesOf(b, listed) == standing.Buried })
 	if furthest >= 0 {
-		theirs, _ = backup.ReadLineage(ctx, b.target, all[furthest]) // without it the snapshot's point decides
+		theirs, _ = backup.ReadLineage(ctx, s.target, all[furthest]) // without it the snapshot's point decides
 	}
 	return func(_ context.Context, ix *mvcc.Index) (histories []raise.History) {
 		own, last := ix.Lineage(), lastOwn(all, earlier, ix)
 		judged := false // a mark also stands for the snapshots below it: one that has only a clone's raise gets none
-		for i, x := range all {
-			h := historyOf(x)
-			judged = judged || x.Mark != ""
+		for i, b := range all {
+			h := historyOf(b)
+			judged = judged || b.Mark != ""
 			// A wrong clock must hide no loss. So the time counts only for a snapshot that a server has judged, or that follows a restore.
-			h.Outlasted = last.After(x.Time) && (judged || x.Point.Restored > own.Point().Restored)
+			followsRestore := b.Point.Restored > own.Point().Restored
+			h.Outlasted = last.After(b.Time) && (judged || followsRestore)
 			if i == furthest {
-				h.Lineage, h.Lost = theirs, theirs == nil && writesOf(x, ix) == standing.Buried
+				h.Lineage = theirs
+				h.Lost = theirs == nil && writesOf(b, ix) == standing.Buried
 			}
 			histories = append(histories, h)
 		}
@@ -85,19 +90,23 @@ func lastOwn(all []backup.Backup, earlier func(backup.Backup) bool, ix *mvcc.Ind
 
 // writesOf returns how a snapshot would stand without its mark. Clients have seen its revisions, even if their loss is accepted.
 func writesOf(b backup.Backup, ix *mvcc.Index) standing.Standing {
-	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: b.Revision, Point: b.Point})
+	return standing.OfOne(standing.Reference{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: b.Revision, Point: b.Point})
 }
 
 func historyOf(b backup.Backup) raise.History {
 	return raise.History{Name: "the snapshot " + b.Name(), Revision: b.Revision}
 }
 
-// learnOfBuried passes on a buried snapshot that recall has not seen. One with a lineage that appears after recall is a clone's.
-func (b *scheduled) learnOfBuried(buried *backup.BuriedError) {
-	guessed := buried.Loss == lineage.Loss{}
-	if buried.Backup.Cluster == b.store.ClusterID() && (guessed || buried.Loss.Last > 0 && b.mayBeUnmounted.Load()) {
+// learnOfBuried passes on a buried snapshot that recall has not seen.
+//
+// A snapshot with a lineage that appears after recall is a clone's, and its revisions are no reason for a raise. The exception is a
+// destination that may have been unmounted during recall: the snapshot may then have been there all the time.
+func (s *scheduled) learnOfBuried(buried *backup.BuriedError) {
+	onlyByRevision := buried.Loss == lineage.Loss{}
+	missedByRecall := buried.Loss.Last > 0 && s.mayBeUnmounted.Load()
+	if buried.Backup.Cluster == s.store.ClusterID() && (onlyByRevision || missedByRecall) {
 		h := historyOf(buried.Backup)
 		h.Lost = true
-		b.store.Guard.Learn(raise.Of(h))
+		s.store.Guard.Learn(raise.Of(h))
 	}
 }

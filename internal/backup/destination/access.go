@@ -35,7 +35,7 @@ type S3Settings struct {
 	SSEKMSKeyID string `json:"backup-s3-sse-kms-key-id"`
 }
 
-// With returns d with the means to reach it. It implements invariant 3.
+// With returns d with the means to reach it. Only s3:// keeps the settings of S3, so that no other client gets those credentials.
 func (d Destination) With(a Access) Destination {
 	if !d.IsS3() {
 		a.S3 = S3Settings{}

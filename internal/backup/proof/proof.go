@@ -169,9 +169,9 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 		}
 		c.result.Locked = cmp.Or(c.result.Locked, v.Locked)
 	}
-	c.recorded(st.MarkDamage(ctx, verdicts))
+	c.warnIfUnrecorded(st.MarkDamage(ctx, verdicts))
 	if !c.ChecksumsOnly && c.Timeline == "" && c.result.Locked == nil {
-		c.recorded(st.UnmarkIntact(ctx, verdicts))
+		c.warnIfUnrecorded(st.UnmarkIntact(ctx, verdicts))
 	}
 	if source.Contested(st) && c.Timeline == "" {
 		c.fault("", source.Explain(archive.ErrContested))
@@ -189,8 +189,8 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 	return nil
 }
 
-// recorded takes the result of a change of the marks of damage. The place may be read-only, so an error does not end the proof.
-func (c *prover) recorded(err error) {
+// warnIfUnrecorded takes the result of a change of the marks of damage. The place may be read-only, so an error does not end the proof.
+func (c *prover) warnIfUnrecorded(err error) {
 	if err != nil && !c.unrecorded {
 		c.unrecorded = true
 		c.Observer.Note(fmt.Sprintf("warning: the result cannot be recorded in the destination, so keelson status may not show it: %v", err))
@@ -218,9 +218,9 @@ func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) (*arc
 	switch newest := source.NewestWhole(st); {
 	case c.Timeline != "" || newest == nil: // the server may write another timeline
 	case k.Outcome == Different && k.related:
-		c.recorded(st.MarkDifferent(ctx, newest))
+		c.warnIfUnrecorded(st.MarkDifferent(ctx, newest))
 	case k.Outcome == Equal:
-		c.recorded(st.UnmarkDifferent(ctx, newest))
+		c.warnIfUnrecorded(st.UnmarkDifferent(ctx, newest))
 	}
 	c.result.Server = k.Outcome
 	c.Observer.Compared(k)

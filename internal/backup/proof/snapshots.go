@@ -29,7 +29,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 		return nil
 	}
 	marks, err := source.DamageMarks(ctx, c.Place)
-	c.recorded(err)
+	c.warnIfUnrecorded(err)
 	for i, b := range all {
 		c.Observer.Status("reading " + b.Name())
 		stored, err := c.Place.Open(ctx, b.Name())
@@ -40,22 +40,24 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			proved, fault = c.checkSnapshot(r, b)
 			err = errors.Join(r.err, stored.Close())
 		}
+		// An operator may accept the damage of any snapshot but the last, which a restore would choose.
+		damageAccepted := marks[source.ExcuseMark(b)] && i < len(all)-1
 		switch {
 		case errors.Is(err, fs.ErrNotExist): // it has expired meanwhile
 			continue
 		case err != nil:
 			return err
-		case fault != nil && marks[source.ExcuseMark(b)] && i < len(all)-1: // a restore would choose the last one
+		case fault != nil && damageAccepted:
 			c.accepted(fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
 			continue
 		case fault != nil:
 			c.fault("", fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
-			c.recorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
+			c.warnIfUnrecorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
 			continue
 		}
 		for _, mark := range []string{source.DamageMark(b), source.ExcuseMark(b)} {
 			if proved && marks[mark] {
-				c.recorded(c.Place.RemoveObject(ctx, mark))
+				c.warnIfUnrecorded(c.Place.RemoveObject(ctx, mark))
 			}
 		}
 		c.result.Snapshots++

@@ -103,7 +103,7 @@ func (s *Source) authBeside(ctx context.Context) bool {
 // notePassedOver tells the user of the neighbour that has gone furthest beyond a snapshot with the given lineage.
 func (s *Source) notePassedOver(l *lineage.Lineage) {
 	passedOver := func(p lineage.Point) bool {
-		return l.Related(p) && standing.OfOne(standing.Store{Lineage: l}, standing.Copy{Point: p}) == standing.Buried
+		return l.Related(p) && standing.OfOne(standing.Reference{Lineage: l}, standing.Copy{Point: p}) == standing.Buried
 	}
 	var furthest History
 	for _, h := range s.neighbours {

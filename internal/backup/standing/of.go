@@ -8,7 +8,7 @@ import (
 )
 
 // Of returns the standing of each copy. The newer of two timelines must come first.
-func Of(s Store, copies []Copy) []Standing {
+func Of(s Reference, copies []Copy) []Standing {
 	j := newJudge(s, copies)
 	found := make([]Standing, len(copies))
 	for i, c := range copies {
@@ -31,7 +31,7 @@ func Of(s Store, copies []Copy) []Standing {
 }
 
 // OfOne is Of for a copy by itself.
-func OfOne(s Store, c Copy) Standing { return Of(s, []Copy{c})[0] }
+func OfOne(s Reference, c Copy) Standing { return Of(s, []Copy{c})[0] }
 
 // judged is a copy with its standing so far.
 type judged struct {
@@ -40,11 +40,14 @@ type judged struct {
 }
 
 type judge struct {
-	store     Store
+	store     Reference
 	timelines []Copy
-	// covers has the timelines that may cover another copy (SG4).
+	// covers has the timelines that may cover another copy. An accepted one is not among them: it may expire first, and the other
+	// copy's writes would be lost without a word. Besides, the store may still have had those writes when the operator accepted the
+	// loss, as with a drill.
 	covers []judged
-	// accepted has the clones of which an operator has accepted a snapshot (SG5).
+	// accepted has the clones of which an operator has accepted a snapshot. That snapshot stands for all others of its clone. A clone
+	// may go on making snapshots, and the operator would otherwise have to accept each one.
 	accepted map[clone]bool
 }
 
@@ -56,7 +59,7 @@ type clone struct {
 
 func cloneOf(c Copy) clone { return clone{c.Cluster, c.Point.Restored} }
 
-func newJudge(s Store, copies []Copy) *judge {
+func newJudge(s Reference, copies []Copy) *judge {
 	j := &judge{store: s, accepted: map[clone]bool{}}
 	for _, c := range copies {
 		switch {
@@ -69,7 +72,7 @@ func newJudge(s Store, copies []Copy) *judge {
 	return j
 }
 
-// alone returns the standing of a copy before SG3 is applied.
+// alone returns the standing of a copy, whether or not a timeline covers it.
 func (j *judge) alone(c Copy) Standing {
 	switch t := c.Timeline; {
 	case t == nil:
@@ -81,13 +84,14 @@ func (j *judge) alone(c Copy) Standing {
 		return Empty
 	}
 	found := j.byWrites(c)
-	if c.Accepted || c.Timeline == nil && found.Lacked() && j.accepted[cloneOf(c)] {
+	ofAcceptedClone := c.Timeline == nil && found.Lacked() && j.accepted[cloneOf(c)]
+	if c.Accepted || ofAcceptedClone {
 		return Accepted
 	}
 	return found
 }
 
-// byWrites implements SG1.
+// byWrites judges a copy by the lineage if that can tell, and otherwise by observations, claims and revisions.
 func (j *judge) byWrites(c Copy) Standing {
 	s := j.store
 	verdict := s.Lineage.Judge(c.Point)
@@ -120,7 +124,8 @@ func (j *judge) byWrites(c Copy) Standing {
 	return Assumed
 }
 
-// byClaims implements SG2.
+// byClaims judges a timeline of which the lineage says nothing. A server begins a timeline only if its log continues no other one. So
+// every other timeline may have lost writes, and is suspect until a note or a claim explains it.
 func (j *judge) byClaims(t *Timeline) Standing {
 	began := j.store.Timeline // the oldest timeline whose history the store goes on with
 	for _, older := range j.timelines {
@@ -148,7 +153,7 @@ func (j *judge) byClaims(t *Timeline) Standing {
 
 // wasIdleDrill reports whether a restore has no writes of its own, and another timeline has gone on without it.
 func (j *judge) wasIdleDrill(c Copy) bool {
-	restored := Store{Revision: c.Revision, Lineage: c.Timeline.Lineage, Timeline: c.Timeline}
+	restored := Reference{Revision: c.Revision, Lineage: c.Timeline.Lineage, Timeline: c.Timeline}
 	return c.Timeline.onlyRestored() && slices.ContainsFunc(Of(restored, j.timelines), Standing.Lacked)
 }
 
@@ -157,11 +162,11 @@ func (t *Timeline) Follows(older *Timeline) bool {
 	if t.Origin != AfterGap || t.Number != older.Rank+1 {
 		return false
 	}
-	found := OfOne(Store{Revision: t.Began, Lineage: t.Lineage}, Copy{Revision: older.Reached, Point: older.Lineage.Point()})
+	found := OfOne(Reference{Revision: t.Began, Lineage: t.Lineage}, Copy{Revision: older.Reached, Point: older.Lineage.Point()})
 	return found.Own() && found != Raised
 }
 
-// coveredTimeline reports whether another timeline has all writes of c (SG3). Of two with the same writes, the newer one covers the older.
+// coveredTimeline reports whether another timeline has all writes of c. Of two with the same writes, the newer one covers the older.
 func (j *judge) coveredTimeline(c judged) bool {
 	return slices.ContainsFunc(j.covers, func(t judged) bool {
 		switch {
@@ -177,7 +182,7 @@ func (j *judge) coveredTimeline(c judged) bool {
 	})
 }
 
-// amongTimelines returns the standing of a snapshot that the store lacks (SG3).
+// amongTimelines returns the standing of a snapshot that the store lacks. That is Covered if a timeline has all its writes.
 func (j *judge) amongTimelines(c judged) Standing {
 	onlyByRevision := *c.standing == Suspect && c.Seen != Missing && j.store.Timeline != nil
 	covers := func(t judged) bool {

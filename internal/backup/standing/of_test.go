@@ -48,7 +48,7 @@ type row struct {
 	want Standing
 }
 
-func check(t *testing.T, name string, s Store, rows []row) {
+func check(t *testing.T, name string, s Reference, rows []row) {
 	t.Helper()
 	var copies []Copy
 	var want []Standing
@@ -61,34 +61,34 @@ func check(t *testing.T, name string, s Store, rows []row) {
 }
 
 func TestSnapshots(t *testing.T) {
-	store := Store{Cluster: 7, Revision: 50, Lineage: present}
+	store := Reference{Cluster: 7, Revision: 50, Lineage: present}
 	dropped := *present
 	dropped.Generations = slices.Delete(slices.Clone(present.Generations), 1, 2)
 	clone := func(id uint64, revision int64) Copy {
 		return snapshot(8, wrote(drill, id, raise+50, revision), revision)
 	}
 	for name, c := range map[string]struct {
-		store Store
+		store Reference
 		rows  []row
 	}{
-		"its own": {store, []row{{snapshot(7, copied, 10), Held}, {missing(snapshot(7, earlier, 40)), Held}, {snapshot(7, present, 99), Held}}},
-		"lost":    {store, []row{{snapshot(7, lost, 20), Buried}, {snapshot(7, unrelated, 5), Buried}}},
-		"SG4":     {store, []row{{snapshot(7, lost, 20), Buried}, {accepted(snapshot(7, further, 30)), Accepted}}},
+		"its own":                      {store, []row{{snapshot(7, copied, 10), Held}, {missing(snapshot(7, earlier, 40)), Held}, {snapshot(7, present, 99), Held}}},
+		"lost":                         {store, []row{{snapshot(7, lost, 20), Buried}, {snapshot(7, unrelated, 5), Buried}}},
+		"an accepted copy covers none": {store, []row{{snapshot(7, lost, 20), Buried}, {accepted(snapshot(7, further, 30)), Accepted}}},
 		"restored": {
-			Store{Cluster: 7, Revision: raise + 30, Lineage: copied.Restore(raise + 30).Waive(lost.Point())},
+			Reference{Cluster: 7, Revision: raise + 30, Lineage: copied.Restore(raise + 30).Waive(lost.Point())},
 			[]row{{snapshot(7, copied, 10), Inherited}, {snapshot(7, lost, 20), Waived}, {snapshot(7, further, 30), Buried}},
 		},
 		"no lineage":       {store, []row{{snapshot(7, nil, 50), Assumed}, {snapshot(7, nil, 51), Suspect}, {missing(snapshot(7, nil, 20)), Suspect}}},
-		"raised since":     {Store{Revision: raise + 20}, []row{{snapshot(0, nil, 10), Raised}, {missing(snapshot(0, nil, 20)), Suspect}}},
-		"a busy store":     {Store{Revision: raise}, []row{{snapshot(0, nil, raise/3), Assumed}, {snapshot(0, nil, 2*raise/3), Assumed}}},
-		"dropped":          {Store{Revision: 50, Lineage: &dropped}, []row{{snapshot(0, earlier, 40), Forgotten}, {snapshot(0, earlier, 51), Suspect}}},
-		"dropped, and had": {Store{Revision: 50, Lineage: &dropped}, []row{{inStore(snapshot(0, earlier, 40)), Held}}},
+		"raised since":     {Reference{Revision: raise + 20}, []row{{snapshot(0, nil, 10), Raised}, {missing(snapshot(0, nil, 20)), Suspect}}},
+		"a busy store":     {Reference{Revision: raise}, []row{{snapshot(0, nil, raise/3), Assumed}, {snapshot(0, nil, 2*raise/3), Assumed}}},
+		"dropped":          {Reference{Revision: 50, Lineage: &dropped}, []row{{snapshot(0, earlier, 40), Forgotten}, {snapshot(0, earlier, 51), Suspect}}},
+		"dropped, and had": {Reference{Revision: 50, Lineage: &dropped}, []row{{inStore(snapshot(0, earlier, 40)), Held}}},
 		"other clusters":   {store, []row{{snapshot(8, unrelated, 90), Foreign}, {missing(snapshot(8, nil, 90)), Foreign}, {snapshot(8, lost, 20), Buried}}},
 		"drills":           {store, []row{{snapshot(8, drill, raise+50), Inherited}, {clone(6, raise+51), Buried}}},
-		"SG5": {store, []row{
+		"accepted clones": {store, []row{
 			{accepted(clone(6, raise+51)), Accepted}, {clone(6, raise+60), Accepted}, {snapshot(8, lost, 20), Buried}, {snapshot(9, lost, 20), Buried},
 		}},
-		"SG6": {Store{AnyCluster: true, Revision: 50, Lineage: present}, []row{
+		"an unknown cluster": {Reference{AnyCluster: true, Revision: 50, Lineage: present}, []row{
 			{snapshot(8, unrelated, 90), Suspect}, {snapshot(8, unrelated, 50), Foreign},
 			{accepted(snapshot(7, lost, 20)), Accepted}, {snapshot(7, further, 30), Buried},
 		}},
@@ -104,15 +104,15 @@ func TestTimelines(t *testing.T) {
 		return timeline(number, AfterRestore, l, raise+from, raise+from)
 	}
 	for name, rows := range map[string][]row{
-		"lost":          {own(present), {timeline(2, 0, lost, 1, 20), Buried}, {timeline(1, 0, copied, 1, 10), Held}},
-		"no base":       {own(present), {unfinished(timeline(1, 0, nil, 1, 20)), Empty}},
-		"SG3":           {own(present), {timeline(2, 0, lost, 1, 20), Covered}, {timeline(1, 0, further, 1, 30), Buried}},
-		"twins":         {own(present), {timeline(2, 0, lost, 1, 20), Buried}, {timeline(1, 0, lost, 1, 20), Covered}},
-		"SG4":           {own(present), {accepted(timeline(2, 0, further, 1, 30)), Accepted}, {timeline(1, 0, lost, 1, 20), Buried}},
-		"a note is old": {own(present), {contained(timeline(1, 0, lost, 1, 20)), Buried}},
-		"another store": {own(present), {ofOther(timeline(2, 0, further, 1, 30)), Foreign}, {timeline(1, 0, lost, 1, 20), Buried}},
+		"lost":                         {own(present), {timeline(2, 0, lost, 1, 20), Buried}, {timeline(1, 0, copied, 1, 10), Held}},
+		"no base":                      {own(present), {unfinished(timeline(1, 0, nil, 1, 20)), Empty}},
+		"covered":                      {own(present), {timeline(2, 0, lost, 1, 20), Covered}, {timeline(1, 0, further, 1, 30), Buried}},
+		"twins":                        {own(present), {timeline(2, 0, lost, 1, 20), Buried}, {timeline(1, 0, lost, 1, 20), Covered}},
+		"an accepted copy covers none": {own(present), {accepted(timeline(2, 0, further, 1, 30)), Accepted}, {timeline(1, 0, lost, 1, 20), Buried}},
+		"a note is old":                {own(present), {contained(timeline(1, 0, lost, 1, 20)), Buried}},
+		"another store":                {own(present), {ofOther(timeline(2, 0, further, 1, 30)), Foreign}, {timeline(1, 0, lost, 1, 20), Buried}},
 
-		"SG2":                  {own(nil), {timeline(2, 0, nil, 1, 5), Suspect}, {contained(timeline(1, 0, nil, 1, 5)), Assumed}},
+		"no lineage":           {own(nil), {timeline(2, 0, nil, 1, 5), Suspect}, {contained(timeline(1, 0, nil, 1, 5)), Assumed}},
 		"a gap":                {{timeline(2, AfterGap, nil, 30, 50), Held}, {timeline(1, 0, nil, 1, 20), Covered}},
 		"a gap that went back": {{timeline(2, AfterGap, nil, 10, 50), Held}, {timeline(1, 0, nil, 1, 20), Suspect}},
 		"a gap and a raise":    {{timeline(2, AfterGap, nil, raise, raise), Held}, {timeline(1, 0, nil, 1, 20), Suspect}},
@@ -128,12 +128,12 @@ func TestTimelines(t *testing.T) {
 			{snapshot(8, unrelated, 90), Foreign}, {snapshot(8, nil, 60), Covered}, {snapshot(8, nil, 59), Suspect}, {snapshot(7, lost, 70), Buried},
 		},
 		"in a hole of that store": {own(present), {withHole(ofOther(timeline(1, 0, nil, 1, 90))), Foreign}, {snapshot(7, nil, 60), Suspect}},
-		"a covered timeline is no excuse": {
+		"a covered timeline hides no loss": {
 			{timeline(2, AfterGap, nil, 30, 50), Held}, {timeline(1, 0, nil, 1, 20), Covered}, {missing(snapshot(7, nil, 15)), Suspect},
 		},
 	} {
 		first := rows[0].copy
-		check(t, name, Store{AnyCluster: true, Revision: first.Revision, Lineage: first.Timeline.Lineage, Timeline: first.Timeline}, rows)
+		check(t, name, Reference{AnyCluster: true, Revision: first.Revision, Lineage: first.Timeline.Lineage, Timeline: first.Timeline}, rows)
 	}
 }
 
@@ -149,6 +149,6 @@ func TestStoreWithoutTimeline(t *testing.T) {
 		"an older snapshot":  {{timeline(1, 0, nil, 70, 80), Suspect}, {snapshot(7, nil, 60), Covered}, {snapshot(7, nil, 81), Suspect}},
 		"a gap without base": {{unfinished(timeline(2, AfterGap, nil, 70, 70)), Empty}, {timeline(1, 0, nil, 1, 60), Suspect}},
 	} {
-		check(t, name, Store{Cluster: 7, Revision: 50, Lineage: present}, rows)
+		check(t, name, Reference{Cluster: 7, Revision: 50, Lineage: present}, rows)
 	}
 }

@@ -29,7 +29,7 @@ const (
 	Waived Standing = "waived"
 	// Accepted: an operator has given the copy up, with keelson backup accept.
 	Accepted Standing = "accepted"
-	// Covered: a timeline has all the writes, and answers for them (SG3).
+	// Covered: a timeline has all the writes, so only that timeline is reported.
 	Covered Standing = "covered"
 	// Empty: the timeline has no moment, or no write of its own.
 	Empty Standing = "empty"
@@ -54,15 +54,20 @@ func (s Standing) Own() bool { return s.Proven() || s == Assumed || s == Forgott
 // Lacked reports whether the copy must be kept, reported, and not passed over.
 func (s Standing) Lacked() bool { return s == Buried || s == Suspect }
 
-// Store is what the copies are compared with: a running store, or a moment that a restore would choose.
-type Store struct {
-	// AnyCluster is set if Cluster is not known (SG6).
-	Cluster    uint64
+// Reference is what the copies are compared with: a running store, or a moment that a restore would choose.
+type Reference struct {
+	// Cluster is the store's cluster ID. A snapshot with another ID counts only if its lineage shows it to be of a relative. It cannot
+	// simply be ignored, because a restore may change the ID.
+	Cluster uint64
+	// AnyCluster is set if Cluster is not known, as to a reader of a continuous backup. To that reader, the snapshot of an unrelated
+	// store may be that of a successor, so it is judged as if it had no lineage. The reader cannot tell a clone either, so it asks about
+	// each snapshot.
 	AnyCluster bool
 	Revision   int64
 	// Lineage is nil if it is not known.
 	Lineage *lineage.Lineage
-	// Timeline is the one that the store writes, or nil (SG2). If that is among the copies, the pointers are equal.
+	// Timeline is the one that the store writes. If that is among the copies, the pointers are equal. If it is nil, timelines without
+	// a lineage are compared by their revisions.
 	Timeline *Timeline
 }
 
@@ -75,17 +80,17 @@ type Copy struct {
 	Point    lineage.Point
 	// Accepted is set if an operator has given the copy up.
 	Accepted bool
-	Seen     Sighting
+	Seen     Observation
 	// Timeline is nil for a snapshot.
 	Timeline *Timeline
 }
 
-// Sighting is what a server has found out about a copy by other means than the store's lineage.
-type Sighting int
+// Observation is what a server has found out about a copy by other means than the store's lineage.
+type Observation int
 
 const (
 	// InStore: the store has all writes of the copy. That overrules the lineage, which lags behind the log.
-	InStore Sighting = iota + 1
+	InStore Observation = iota + 1
 	// Missing: the store lacked writes of the copy at some time. The lineage overrules that, because the writes may have returned.
 	Missing
 )

@@ -232,7 +232,7 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 
 // writesOf returns how the writes of a timeline stand to the store, whatever an operator or another timeline says of them.
 func writesOf(t *archive.Timeline, ix *mvcc.Index) standing.Standing {
-	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point()})
+	return standing.OfOne(standing.Reference{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point()})
 }
 
 // continues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.

@@ -212,7 +212,8 @@ func (a account) machineRole() provider {
 	return byFunc(ec2rolecreds.New(func(o *ec2rolecreds.Options) { o.Client = client }).Retrieve)
 }
 
-// tokenService returns the STS for the roles of a profile. It implements invariant 1.
+// tokenService returns the STS for the roles of a profile. For a bucket of another vendor that is Amazon's STS only if a setting
+// says so. The vendor's keys and tokens must not be sent to Amazon by default.
 func (a account) tokenService(p config.SharedConfig) sts.Options {
 	o := sts.Options{Region: cmp.Or(a.Region, s3utils.GetRegionFromURL(*a.endpoint), p.Region, "us-east-1")}
 	own, general := a.endpoints(p, "sts")

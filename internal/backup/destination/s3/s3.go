@@ -67,7 +67,11 @@ func open(d destination.Destination) (backup.Target, error) {
 	if o.Credentials, err = (account{settingsOf(d.Access()), endpoint}).source(); err != nil {
 		return nil, err
 	}
-	return backup.OpenS3(o)
+	client, err := backup.OpenS3(o)
+	if err != nil {
+		return nil, err // a nil *backup.S3 would not be a nil Target
+	}
+	return client, nil
 }
 
 func pin(a destination.Access) destination.S3Settings {

@@ -4,6 +4,7 @@ import (
 	"encoding/pem"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
@@ -77,4 +78,16 @@ func TestPinned(t *testing.T) {
 	assert.Equal(t, d.PinnedByVariables().Access().S3, settings{CredentialsFile: profile})
 	d = d.WithGetenv(env("AWS_ENDPOINT_URL=https://variable AWS_REGION=r"))
 	assert.Equal(t, d.PinnedByVariables().Access().S3, settings{Endpoint: "https://variable", Region: "r", CredentialsFile: profile})
+}
+
+// A start keeps the target for its next listing, so a failed attempt must leave none.
+func TestFailedOpenReturnsNoTarget(t *testing.T) {
+	keys := map[string]string{"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
+	d := destination.S3("bucket", "").With(destination.Access{
+		S3:     destination.S3Settings{Endpoint: "https://s3.test", CAFile: filepath.Join(t.TempDir(), "missing")},
+		Getenv: func(name string) string { return keys[name] },
+	})
+	if target, err := d.Open(); err == nil || target != nil {
+		t.Errorf("got %#v and %v, want nil and an error", target, err)
+	}
 }
