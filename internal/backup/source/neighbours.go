@@ -27,9 +27,7 @@ func ReachedIn(ctx context.Context, listed *archive.Catalog) (int64, error) {
 
 // HistoriesIn returns the histories of the timelines, and those of the snapshots if they can be listed.
 func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History, err error) {
-	if place, ok := listed.Place().(backup.Target); ok {
-		found, err = snapshotHistories(ctx, place)
-	}
+	found, err = snapshotHistories(ctx, listed.Place())
 	for _, store := range listed.Stores {
 		for _, t := range store.Timelines {
 			found = append(found, historyOf(t))
@@ -105,7 +103,7 @@ func (s *Source) authBeside(ctx context.Context) bool {
 // notePassedOver tells the user of the neighbour that has gone furthest beyond a snapshot with the given lineage.
 func (s *Source) notePassedOver(l *lineage.Lineage) {
 	passedOver := func(p lineage.Point) bool {
-		return l.Related(p) && standing.OfOne(standing.Store{Lineage: l}, standing.Copy{Point: p}) == standing.Buried
+		return l.Related(p) && standing.OfOne(standing.Reference{Lineage: l}, standing.Copy{Point: p}) == standing.Buried
 	}
 	var furthest History
 	for _, h := range s.neighbours {
