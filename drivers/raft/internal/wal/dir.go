@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// Suffixes of the temporary directories next to the log (W10).
+// Suffixes of the temporary directories next to the log.
 const (
 	newSuffix = ".new" // under construction; never opened as a log
 	oldSuffix = ".old" // the previous log; valid only while the log's own directory is missing
@@ -54,6 +54,10 @@ func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 
 // Replace is like Create, but replaces an existing log, which must be closed. After a crash or an error, either the
 // old or the new log is intact.
+//
+// The new directory is complete before it gets its final name. Replace first adds the suffix .old to the old directory, and then gives
+// the new directory the final name. Each rename is synced. Last, Replace deletes the old directory. While no directory has the final
+// name, the .old directory is the log.
 func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
 	if err := recoverDirs(o); err != nil {
@@ -122,7 +126,7 @@ func undo(from, to string) error {
 	return datadir.Rename(from, to)
 }
 
-// recoverDirs cleans up after an interrupted Replace (W10). It restores the old log if needed, and deletes leftovers.
+// recoverDirs cleans up after an interrupted Replace. It restores the old log if needed, and deletes leftovers.
 func recoverDirs(o Options) error {
 	there, err := datadir.Exists(o.Dir)
 	if err != nil {

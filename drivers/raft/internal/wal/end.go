@@ -8,9 +8,28 @@ import (
 	"slices"
 )
 
-// This file judges the bytes after the last valid frame of the log: they are damage (W14), or the end is certain or uncertain (W15).
+// This file judges the bytes after the last valid frame of the log. No later frame proves that the last write was synced. So an invalid
+// frame there may be a torn write, which nobody was told of, or damage to an acknowledged one. There are three verdicts.
+//
+// The end is damaged if no crash can have left it. Only then does Open refuse it. An invalid frame is damaged in four cases:
+//   - A later frame records it as proven.
+//   - The segment has a stop note, which is written only after all frames are on disk.
+//   - It matches its CRC, but its magic number or one bit of its length is wrong.
+//   - It was written over zeros, and no bytes that are still zero can explain the wrong CRC. Over the old content of a reused file,
+//     a torn frame can look like any damaged one. If the frame spans several 4 KiB blocks, one flipped bit must explain the CRC,
+//     because a power cut can destroy the block that flash is writing.
+//
+// The end is certain if a stop note directly follows the last frame. It is also certain if the rest of that frame's sector is unused,
+// because the next frame would have begun there. Then the file must also have no trace of a later frame, and no note that a newer
+// segment was begun.
+//
+// Every other end is uncertain, and Open reports a Doubt. Such an end looks the same after a crash as after the loss of synced frames.
+//
+// So flipped bits, destroyed sectors, a shortened file and a deleted one never remove a synced frame in silence. One loss goes
+// unnoticed: the sector or block in which the last frames began returns to its earlier content, and no trace of them remains. The
+// files are then those of a crash before these writes.
 
-// Doubt describes an uncertain end of the log (W15). A crash alone can cause it, and then no synced frame is lost.
+// Doubt describes an uncertain end of the log. A crash alone can cause it, and then no synced frame is lost.
 type Doubt struct {
 	// Path and Offset locate the end of the last valid frame.
 	Path   string
@@ -30,7 +49,7 @@ type remains struct {
 	off     int64  // where the remains begin in data
 	seq     uint64 // the sequence number that a frame at off would have
 	stopped bool   // the segment has a stop note
-	unused  bool   // the segment's file cannot be a reused one (W11)
+	unused  bool   // the segment's file cannot be a reused one
 	full    bool   // the segment has no room for another frame as large as its largest
 }
 
@@ -45,7 +64,7 @@ func (r *recovery) judgeEnd(s *segment, data []byte) error {
 		m.data = data[:max(m.off, int64(len(data))-stopBytes)]
 	}
 	m.unused = r.state.cutPoint.segment == 1 // no segment was ever dropped
-	m.full = slices.ContainsFunc(r.frames, func(f frame) bool { return m.off+f.end-f.off > r.o.closedAt(len(data)) })
+	m.full = m.lacksRoom(r.frames, r.o.closedAt(len(data)))
 	if what := m.damage(); what != "" {
 		return corrupt(s.path, m.off, what)
 	}
@@ -57,6 +76,11 @@ func (r *recovery) judgeEnd(s *segment, data []byte) error {
 
 func (m remains) rest() []byte { return m.data[m.off:] }
 
+// lacksRoom reports whether one more of these frames would grow the segment beyond its limit.
+func (m remains) lacksRoom(frames []frame, limit int64) bool {
+	return slices.ContainsFunc(frames, func(f frame) bool { return m.off+f.end-f.off > limit })
+}
+
 // begun reports whether the remains begin with the segment's magic number.
 func (m remains) begun() bool {
 	return len(m.rest()) >= 4 && binary.LittleEndian.Uint32(m.rest()) == m.seal.magic
@@ -67,7 +91,7 @@ func (m remains) numbered() bool {
 	return len(m.rest()) >= frameHeader && binary.LittleEndian.Uint64(m.rest()[16:]) == m.seq
 }
 
-// damage says why no crash can have left the remains, or returns "" (W14).
+// damage says why no crash can have left the remains, or returns "".
 func (m remains) damage() string {
 	if f, ok := m.proof(m.data, m.off+frameAlign, m.seq); ok {
 		return fmt.Sprintf("the frame is not valid, and was on disk when the one at offset %d was written", f.off)
@@ -120,7 +144,8 @@ func (m remains) writtenWhole() bool {
 		return false
 	}
 	// A power cut can fill the block that flash is writing with any bytes. The magic number vouches only for the frame's first block.
-	if m.off+size > roundUp(m.off+1, blockBytes) && !m.seal.oneBitOff(b[:size]) {
+	spansBlocks := m.off+size > roundUp(m.off+1, blockBytes)
+	if spansBlocks && !m.seal.oneBitOff(b[:size]) {
 		return false
 	}
 	end := frameHeader + m.withoutPadding(b[frameHeader:frameHeader+int64(length)])
@@ -146,7 +171,9 @@ func (m remains) overZeros(size int64) bool {
 	block := m.off / blockBytes * blockBytes
 	// The count of unproven frames may be old content if it is in another sector than the magic number.
 	proven := (m.off+frameAlign)%sectorBytes != 0 && binary.LittleEndian.Uint32(m.rest()[12:]) == 0
-	return m.unused || proven && m.initialSize <= block && block < m.off && m.off+size <= block+blockBytes
+	// The writes of earlier frames began in this block and cleared it, and the frame does not leave it.
+	inClearedBlock := m.initialSize <= block && block < m.off && m.off+size <= block+blockBytes
+	return m.unused || proven && inClearedBlock
 }
 
 // withoutPadding returns the length of a frame's records, without the zeros of WAL.pad.
@@ -201,12 +228,13 @@ func (s seal) completes(frame []byte, open []int64) bool {
 	return reduce(found) == 0
 }
 
-// doubt says why synced frames may be missing, or returns "" (W15).
+// doubt says why synced frames may be missing, or returns "".
 func (m remains) doubt() string {
 	rest := m.rest()
 	sector := rest[:min(int64(len(rest)), roundUp(m.off, sectorBytes)-m.off)] // the rest of the last frame's sector
 	// In a reused file, old bytes follow the initial content.
-	old := m.off == m.initialSize && !m.unused && !m.numbered()
+	oldBytes := m.off == m.initialSize && !m.unused && !m.numbered()
+	sectorWritten := !oldBytes && len(bytes.TrimLeft(sector, "\x00")) > 0
 	switch {
 	case m.stopped && len(rest) == 0:
 		return ""
@@ -215,7 +243,7 @@ func (m remains) doubt() string {
 	case m.begun() && len(rest) < frameHeader,
 		m.begun() && frameSize(uint64(binary.LittleEndian.Uint32(rest[8:]))) > int64(len(rest)):
 		return "the file ends inside a frame: a write was interrupted, or the file was shortened"
-	case m.begun(), !old && len(bytes.TrimLeft(sector, "\x00")) > 0:
+	case m.begun(), sectorWritten:
 		return "an invalid frame follows: a write was interrupted, or the frame was damaged"
 	case len(sector) == 0:
 		return "the last frame ends with its sector, so the loss of later sectors would leave no trace"

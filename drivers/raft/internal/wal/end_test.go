@@ -121,7 +121,7 @@ func harm(r *rand.Rand, data []byte, end int64) (harmed []byte, how string) {
 	return data, fmt.Sprintf("a flipped bit at %d", at)
 }
 
-// Damage never changes an entry. It removes entries only if the end is reported as uncertain (W15).
+// Damage never changes an entry. It removes entries only if the end is reported as uncertain.
 func TestDamagedEndIsNeverHidden(t *testing.T) {
 	eachEnding(t, 6, func(t *testing.T, _ string, e *ending) {
 		want, err := observe(e.w)
@@ -151,7 +151,7 @@ func TestDamagedEndIsNeverHidden(t *testing.T) {
 	})
 }
 
-// A flipped bit in the last frame is refused if no tear can explain it (W14).
+// A flipped bit in the last frame is refused if no tear can explain it.
 func TestFlippedBitInLastFrame(t *testing.T) {
 	eachEnding(t, 4, func(t *testing.T, kind string, e *ending) {
 		// In a reused file, only the rest of a block that has an earlier frame is known to have been zeros.
@@ -179,7 +179,7 @@ func TestFlippedBitInLastFrame(t *testing.T) {
 	})
 }
 
-// No mix of old and new sectors is refused, even if they differ in one bit, or a sector has only the beginning of its new bytes (W14).
+// No mix of old and new sectors is refused, even if they differ in one bit, or a sector has only the beginning of its new bytes.
 func TestTornFrameIsNeverRefused(t *testing.T) {
 	eachEnding(t, 10, func(t *testing.T, _ string, e *ending) {
 		before, last := e.file(), e.w.state.last()
@@ -215,7 +215,7 @@ func TestTornFrameIsNeverRefused(t *testing.T) {
 	})
 }
 
-// The end is certain after each stop. After a kill it is certain if unused space follows in the last frame's sector (W15).
+// The end is certain after each stop. After a kill it is certain if unused space follows in the last frame's sector.
 func TestCertainEnd(t *testing.T) {
 	eachEnding(t, 8, func(t *testing.T, kind string, e *ending) {
 		for e.r.IntN(2) == 0 && e.w.end%sectorBytes != 0 {
@@ -277,7 +277,7 @@ func TestNewestSegmentIsMissingAfterEarlySwitch(t *testing.T) {
 	}
 }
 
-// The sector in which the last write began returns to its earlier content. The rest of that write is a trace (W15).
+// The sector in which the last write began returns to its earlier content. The rest of that write is a trace.
 func TestSectorReturnsToEarlierContent(t *testing.T) {
 	for _, c := range []struct {
 		name, kind string
@@ -324,7 +324,7 @@ func TestNewLogIsCertain(t *testing.T) {
 	}
 }
 
-// Flash can destroy the block that it is writing when the power fails. That write was not acknowledged, so the log must open (W14).
+// Flash can destroy the block that it is writing when the power fails. That write was not acknowledged, so the log must open.
 func TestDestroyedBlockOfLastWrite(t *testing.T) {
 	for _, kind := range []string{"new", "held"} {
 		e := newEnding(t, kind, 1)

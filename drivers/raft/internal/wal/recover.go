@@ -30,7 +30,7 @@ func Read(o Options) (*WAL, error) {
 	o.files = opener{readOnly: o.ReadOnly, written: o.Written}
 	if o.ReadOnly {
 		if there, err := datadir.Exists(o.Dir); err == nil && !there {
-			o.Dir += oldSuffix // Replace was interrupted, so the old directory is still the log (W10)
+			o.Dir += oldSuffix // Replace was interrupted, so the old directory is still the log
 		}
 	} else if err := recoverDirs(o); err != nil {
 		return nil, err
@@ -166,19 +166,20 @@ func (r *recovery) readLast() (*segment, error) {
 	return s, r.judgeEnd(s, data)
 }
 
-// findTail finds the end of the last segment. It returns an error if the segment's initial content is damaged (W7).
+// findTail finds the end of the last segment. It returns an error if the segment's initial content is damaged.
 func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	t := tail{end: fileHeader, seq: s.first}
 	proven := s.first - 1
 	for _, f := range frames {
 		t.end, t.seq, proven = f.end, f.seq+1, max(proven, f.proves())
 	}
+	// The initial content was synced before the segment got its name, so no crash can have torn it.
 	if t.end < s.initialSize {
 		return t, corrupt(s.path, t.end, "the frame is not valid, and was on disk when the segment was made")
 	}
 	from := t.end
 	for _, f := range slices.Backward(frames) {
-		if f.seq <= proven || f.off < s.initialSize {
+		if onDisk := f.seq <= proven || f.off < s.initialSize; onDisk {
 			break
 		}
 		from = f.off
@@ -208,6 +209,7 @@ func (r *recovery) readOthers(last *segment) error {
 		if buf, err = readAll(s.f, buf); err != nil {
 			return err
 		}
+		// This segment was synced before the next one was made. So a frame that is missing here is damage, and not a torn write.
 		frames := s.scan(buf, until)
 		if n := s.first + uint64(len(frames)); n != until || len(frames) == 0 {
 			return corrupt(s.path, endOf(frames), fmt.Sprintf("frame %d is not valid, and the next segment begins with %d", n, until))
@@ -285,13 +287,13 @@ func (r *recovery) sameLog(frame int, kind byte, body []byte) error {
 	return err
 }
 
-// check verifies that Raft can start from the recovered state (W9).
+// check verifies that Raft can start from the recovered state.
 func (r *recovery) check(last *segment) error {
 	s := &r.state
 	if s.gap {
 		return corrupt(last.path, r.tail.end, fmt.Sprintf("entries are missing after %d", s.last()))
 	}
-	if !(s.cutPoint.index <= s.snapIndex() && s.snapIndex() <= s.hard.GetCommit() && s.hard.GetCommit() <= s.last()) {
+	if !slices.IsSorted([]uint64{s.cutPoint.index, s.snapIndex(), s.hard.GetCommit(), s.last()}) {
 		return corrupt(last.path, r.tail.end, fmt.Sprintf("impossible state: compacted to %d, snapshot at %d, committed to %d and ending at %d", s.cutPoint.index, s.snapIndex(), s.hard.GetCommit(), s.last()))
 	}
 	return nil
@@ -311,8 +313,9 @@ func (w *WAL) Repair() error {
 	return nil
 }
 
-// finish makes the recovered frames durable by writing the unproven ones again (W4), and deletes unneeded files. The next frame
-// starts a new segment, so that it cannot overwrite the remains of a failed write (W5).
+// finish makes the recovered frames durable, and deletes unneeded files. It writes the unproven frames again: an fsync of the previous
+// process may have failed, and they could then be in the page cache alone. The next frame starts a new segment, so that it cannot
+// overwrite the remains of a failed write.
 func (r *recovery) finish(w *WAL) error {
 	t, o, last := r.tail, r.o, w.current
 	if err := rewrite(last.f, t.unproven, t.end-int64(len(t.unproven))); err != nil {

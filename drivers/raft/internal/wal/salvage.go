@@ -32,8 +32,8 @@ type Salvaged struct {
 	Progress uint64
 }
 
-// wreck is a segment that may be damaged anywhere.
-type wreck struct {
+// damagedSegment is a segment that may be damaged anywhere.
+type damagedSegment struct {
 	header // only header.seal and header.number are certain to be set
 	data   []byte
 	frames []frame
@@ -42,14 +42,17 @@ type wreck struct {
 // Salvage reads every valid frame in the log's directory, also after damage, in garbage and in the spare file. It changes nothing.
 func Salvage(o Options) (*Salvaged, error) {
 	o = o.withDefaults()
-	wrecks, newest, err := readWrecks(o.Dir)
+	segments, newest, err := readDamaged(o.Dir)
 	if err != nil {
 		return nil, err
 	}
 	frames := map[uint64]frame{}
-	for i, w := range wrecks {
+	for i, w := range segments {
+		// A failed write can leave a valid frame behind. The next segment reuses that frame's sequence number, so the frames from its
+		// first number on were never part of the log. That number is unknown if the next segment's header is damaged.
+		endUnknown := i+1 == len(segments) || segments[i+1].first == 0
 		for _, f := range w.frames {
-			if i+1 == len(wrecks) || wrecks[i+1].first == 0 || f.seq < wrecks[i+1].first { // W5
+			if endUnknown || f.seq < segments[i+1].first {
 				frames[f.seq] = f
 			}
 		}
@@ -66,15 +69,17 @@ func Salvage(o Options) (*Salvaged, error) {
 		if st.snap != before {
 			s.Snapshots = append(s.Snapshots, st.snap)
 		}
-		s.Whole = hasEntries || seq == 1 || s.Whole && seq == last+1
+		// Only the frames after the last entry matter here. A missing one may have had later entries.
+		noFrameMissing := seq == 1 || s.Whole && seq == last+1
+		s.Whole = hasEntries || noFrameMissing
 		last = seq
 	}
 	s.Identity, s.Commit = st.id, st.hard.GetCommit()
-	if len(wrecks) == 0 || wrecks[len(wrecks)-1].number != newest {
+	if newestUnreadable := len(segments) == 0 || segments[len(segments)-1].number != newest; newestUnreadable {
 		s.Whole = false
 		return s, nil
 	}
-	s.judgeEnd(wrecks[len(wrecks)-1], &st, o)
+	s.judgeEnd(segments[len(segments)-1], &st, o)
 	return s, nil
 }
 
@@ -97,8 +102,8 @@ func (s *Salvaged) add(records []byte) (found bool, err error) {
 	return found, err
 }
 
-// judgeEnd reads the stop note of the newest segment, and applies W14 and W15 to the bytes after its last valid frame.
-func (s *Salvaged) judgeEnd(w wreck, st *state, o Options) {
+// judgeEnd reads the stop note of the newest segment, and clears s.Whole unless the end of that segment is certain (end.go).
+func (s *Salvaged) judgeEnd(w damagedSegment, st *state, o Options) {
 	m := remains{segment: &segment{header: w.header}, id: st.id, data: w.data, unused: st.cutPoint.segment == 1}
 	if at := len(w.data) - stopBytes; at >= 0 {
 		progress := binary.LittleEndian.Uint64(w.data[at+16:])
@@ -116,15 +121,15 @@ func (s *Salvaged) judgeEnd(w wreck, st *state, o Options) {
 	if m.stopped {
 		m.data = w.data[:max(m.off, int64(len(w.data))-stopBytes)]
 	}
-	m.full = slices.ContainsFunc(w.frames, func(f frame) bool { return m.off+f.end-f.off > o.closedAt(len(w.data)) })
+	m.full = m.lacksRoom(w.frames, o.closedAt(len(w.data)))
 	s.Whole = s.Whole && m.off >= w.initialSize && m.damage() == "" && m.doubt() == ""
 }
 
-// readWrecks returns the segments whose salt is known, in order, and the highest number of any segment file.
-func readWrecks(dir string) (wrecks []wreck, newest uint64, _ error) {
+// readDamaged returns the segments whose salt is known, in order, and the highest number of any segment file.
+func readDamaged(dir string) (segments []damagedSegment, newest uint64, _ error) {
 	files, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		dir += oldSuffix // W10
+		dir += oldSuffix // Replace was interrupted, so the old directory is still the log
 		files, err = os.ReadDir(dir)
 	}
 	if err != nil {
@@ -146,15 +151,15 @@ func readWrecks(dir string) (wrecks []wreck, newest uint64, _ error) {
 		case errors.Is(err, drivers.ErrNewer):
 			return nil, 0, err
 		case err == nil:
-			wrecks = append(wrecks, wreck{h, data, h.seal.carve(data)})
+			segments = append(segments, damagedSegment{h, data, h.seal.carve(data)})
 		case named:
 			if w, ok := withoutHeader(number, data); ok {
-				wrecks = append(wrecks, w)
+				segments = append(segments, w)
 			}
 		}
 	}
-	slices.SortFunc(wrecks, func(a, b wreck) int { return cmp.Compare(a.number, b.number) })
-	return wrecks, newest, nil
+	slices.SortFunc(segments, func(a, b damagedSegment) int { return cmp.Compare(a.number, b.number) })
+	return segments, newest, nil
 }
 
 // readPastErrors reads a file. It returns zeros for the blocks that the disk cannot read.
@@ -179,9 +184,9 @@ func readPastErrors(path string) ([]byte, error) {
 
 // withoutHeader reads a segment with a damaged header. It tries the salt of the stop note, and that of the header with up to one bit
 // flipped. Only the right salt makes a frame valid.
-func withoutHeader(number uint64, data []byte) (wreck, bool) {
+func withoutHeader(number uint64, data []byte) (damagedSegment, bool) {
 	if len(data) < fileHeader+frameHeader {
-		return wreck{}, false
+		return damagedSegment{}, false
 	}
 	salt := binary.LittleEndian.Uint64(data[16:])
 	for bit := range 64 {
@@ -190,13 +195,13 @@ func withoutHeader(number uint64, data []byte) (wreck, bool) {
 			break
 		}
 	}
-	w := wreck{number: number, seal: newSeal(salt), data: data}
+	w := damagedSegment{number: number, seal: newSeal(salt), data: data}
 	if w.frames = w.seal.carve(data); len(w.frames) > 0 {
 		return w, true
 	}
 	note := data[len(data)-stopBytes:]
 	if string(note[:len(stopMagic)]) != stopMagic {
-		return wreck{}, false
+		return damagedSegment{}, false
 	}
 	w.seal = newSeal(binary.LittleEndian.Uint64(note[len(stopMagic):]))
 	w.frames = w.seal.carve(data)

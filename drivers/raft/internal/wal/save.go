@@ -29,7 +29,8 @@ func (w *WAL) Save(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) err
 	if err := w.checkSave(&b); err != nil {
 		return err
 	}
-	if b.hard == nil && len(entries) == 0 && (!sync || w.unproven == 0) {
+	isEmpty, needsSync := b.hard == nil && len(entries) == 0, sync && w.unproven > 0
+	if isEmpty && !needsSync {
 		return nil
 	}
 	metas, err := w.write(&b, sync, w.SegmentBytes())
@@ -47,7 +48,7 @@ func (w *WAL) Save(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) err
 	return nil
 }
 
-// checkSave rejects a batch if Raft could not restart from the resulting log (W9).
+// checkSave rejects a batch if Raft could not restart from the resulting log.
 func (w *WAL) checkSave(b *batch) error {
 	s := &w.state
 	last := s.last()
@@ -78,10 +79,11 @@ func (w *WAL) checkSave(b *batch) error {
 	return nil
 }
 
-// checkHardState rejects a hard state that lowers the term or changes a vote.
+// checkHardState rejects a hard state that lowers the term or changes a vote. Either would let a term have two leaders.
 func (s *state) checkHardState(hard *raftpb.HardState) error {
 	term, vote := s.hard.GetTerm(), s.hard.GetVote()
-	if hard.GetTerm() < term || hard.GetTerm() == term && vote != 0 && hard.GetVote() != vote {
+	changesVote := hard.GetTerm() == term && vote != 0 && hard.GetVote() != vote
+	if hard.GetTerm() < term || changesVote {
 		return fmt.Errorf("a hard state of term %d with vote %x cannot be saved after one of term %d with vote %x", hard.GetTerm(), hard.GetVote(), term, vote)
 	}
 	return nil
@@ -135,8 +137,9 @@ func (w *WAL) Compact(index uint64) error {
 		return err
 	}
 	s := &w.state
+	needsRetired := s.cutPoint.segment <= w.retired // the same index can then still free a segment
 	switch {
-	case index < s.cutPoint.index, index == s.cutPoint.index && s.cutPoint.segment > w.retired:
+	case index < s.cutPoint.index, index == s.cutPoint.index && !needsRetired:
 		return fmt.Errorf("compact the Raft log to %d: %w", index, raft.ErrCompacted)
 	case index > s.snapIndex():
 		return fmt.Errorf("compact the Raft log to %d, its snapshot is at %d: %w", index, s.snapIndex(), raft.ErrUnavailable)
@@ -186,7 +189,8 @@ func (w *WAL) DropRetired(index uint64) error {
 	}
 	w.writing.Lock()
 	defer w.writing.Unlock()
-	if w.collect(nil); w.state.cutPoint.segment <= w.retired || len(w.garbage) > 0 {
+	w.collect(nil)
+	if w.state.cutPoint.segment <= w.retired || len(w.garbage) > 0 {
 		return ErrNeeded
 	}
 	return nil

@@ -99,8 +99,10 @@ func newImage(number, first uint64, head, body *batch) (image, error) {
 // errUndoFailed means that creating a segment failed, but the segment may exist after a crash.
 var errUndoFailed = errors.New("a failed write could not be undone")
 
-// make durably creates the segment (W6). If "reuse" is not empty, it is the path of an old file to overwrite. If make fails, the
+// make durably creates the segment. If "reuse" is not empty, it is the path of an old file to overwrite. If make fails, the
 // segment does not exist, unless the error is errUndoFailed: then it may exist.
+//
+// The file is synced before it gets its final name. So a crash never leaves a segment without a valid header and state.
 func (im image) make(files opener, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
@@ -121,6 +123,7 @@ func (im image) make(files opener, dir string, allocate int64, reuse string) (*s
 	if err == nil {
 		return newSegment(im.header, path, f), nil
 	}
+	// The rename may reach the disk later. The segment would then hide the frames that the current segment gets from here on.
 	_ = f.Close()
 	if uerr := unmake(dir, path, temp); uerr != nil {
 		return nil, fmt.Errorf("%w: %w", errUndoFailed, errors.Join(err, uerr))
@@ -128,7 +131,7 @@ func (im image) make(files opener, dir string, allocate int64, reuse string) (*s
 	return nil, err
 }
 
-// overwrite reuses an old segment's file for the image (rule W11 in doc.go). Reuse makes later syncs cheaper: the file's blocks already
+// overwrite reuses an old segment's file for the image. Reuse makes later syncs cheaper: the file's blocks already
 // exist, so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(files opener, dir, spare string) (file, error) {
 	// The file's rename must be durable before its content changes. Otherwise a crash could leave the new content under the old name.
@@ -161,7 +164,7 @@ func (im image) write(files opener, temp string, allocate int64) (file, error) {
 		err = f.Truncate(0)
 	}
 	if err == nil {
-		// Fill up the last sector, so that the end is certain even if the file could not be preallocated (W15).
+		// Fill up the last sector, so that the end is certain even if the file could not be preallocated.
 		zeros := make([]byte, min(roundUp(im.initialSize, sectorBytes), allocate)-im.initialSize)
 		_, err = f.WriteAt(append(im.bytes, zeros...), 0)
 	}

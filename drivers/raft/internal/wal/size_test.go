@@ -43,7 +43,7 @@ func TestSmallSegments(t *testing.T) {
 			if end, err := w.LastIndex(); err != nil || end != last {
 				t.Errorf("the log ends at %d, want %d: %v", end, last, err)
 			}
-			// The last small file has no room for another such frame, so a newer file could be missing (W15).
+			// The last small file has no room for another such frame, so a newer file could be missing.
 			if doubt := w.Doubt(); pause > 0 && doubt == nil {
 				t.Error("the end of a full small file counts as certain")
 			}

@@ -119,7 +119,7 @@ func (s *state) head() *batch {
 	return &batch{id: new(s.id), hard: s.hard, snap: s.snap, cutPoint: new(s.cutPoint)}
 }
 
-// withCommit raises a hard state's commit index and term to at least the snapshot's. Raft refuses to start with lower ones (W9).
+// withCommit raises a hard state's commit index and term to at least the snapshot's. Raft refuses to start with lower ones.
 func withCommit(hard *raftpb.HardState, snap *raftpb.Snapshot) *raftpb.HardState {
 	index, term := snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	if index == 0 || hard.GetCommit() >= index && hard.GetTerm() >= term {

@@ -10,9 +10,13 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A stop note fills the last bytes of a segment's file, and says that the log was closed there (W13):
+// A stop note fills the last bytes of a segment's file, after the last frame. It says that the log was closed there:
 //
 //	magic (8), the segment's salt (8), progress (8), the complement of progress (8)
+//
+// Only the last segment has a stop note, and only while the log is closed. Open durably cuts off those bytes before a new segment is
+// made, in every Keelson version. So no crash leaves a note in an earlier segment. Such a note proves that an old file was put among
+// newer ones.
 const (
 	stopMagic = "keelstop"
 	stopBytes = 32
@@ -41,7 +45,8 @@ func (w *WAL) Stop(progress uint64) error {
 	})
 }
 
-// endInsideSector appends an empty frame if the log ends with a sector, and unused space follows. That end would be uncertain (W15).
+// endInsideSector appends an empty frame if the log ends with a sector, and unused space follows. Open would doubt such an end, because
+// the loss of the following sectors leaves no trace.
 func (w *WAL) endInsideSector() error {
 	if w.fresh || w.growing || w.end%sectorBytes != 0 {
 		return nil
@@ -58,7 +63,7 @@ func (s *segment) stopNote(progress uint64) []byte {
 	return note
 }
 
-// nextNote returns the last bytes of a file whose segment has a successor (W15).
+// nextNote returns the last bytes of a file whose segment has a successor. The note lets Open notice that the newest file was deleted.
 func (s *segment) nextNote() []byte {
 	return binary.LittleEndian.AppendUint64([]byte("keelnext"), s.seal.salt)
 }
@@ -86,7 +91,7 @@ func (s *segment) readStop() (progress uint64, stopped bool, err error) {
 	return progress, slices.Equal(note, s.stopNote(progress)), nil
 }
 
-// checkStops returns ErrMixed if a stop note contradicts the other files (W13).
+// checkStops returns ErrMixed if a stop note contradicts the other files.
 func (r *recovery) checkStops(last *segment) error {
 	if r.o.AcceptMixed {
 		return nil
@@ -97,7 +102,7 @@ func (r *recovery) checkStops(last *segment) error {
 			return err
 		case stopped && s != last:
 			return continued(s, last)
-		case stopped && r.o.Progress != 0 && r.o.Progress < progress:
+		case stopped && r.o.Progress != 0 && r.o.Progress < progress: // an old database was put beside a newer log
 			return fmt.Errorf("%w: the database ends at position %d, but it ended at %d when the server stopped writing %s", ErrMixed, r.o.Progress, progress, s.path)
 		}
 	}

@@ -22,7 +22,7 @@ const (
 	Frames
 )
 
-// Verify returns an error unless Open would find all synced frames. It opens no segment, so it is not mistaken for a copy (W12).
+// Verify returns an error unless Open would find all synced frames. It opens no segment, so it is not mistaken for a copy.
 // It delays writers only if it has found a fault.
 func (w *WAL) Verify(ctx context.Context, depth Depth) error {
 	if err := w.verify(ctx, depth); err == nil || ctx.Err() != nil {

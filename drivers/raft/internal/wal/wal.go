@@ -46,7 +46,7 @@ type Options struct {
 	Synced func(took time.Duration)
 	// Written is called after each write to a segment, with the log locked. Optional.
 	Written func(bytes int, took time.Duration)
-	// Held reports whether another program is copying the log (W12). The WAL calls Held before it writes. Optional.
+	// Held reports whether another program is copying the log. The WAL calls Held before it writes. Optional.
 	Held func() bool
 	// Direct reports whether small frames should bypass the page cache. Syncs are then cheaper, but old entries must be read from the disk.
 	// The WAL calls Direct before it writes. Optional; the default is false.
@@ -111,9 +111,9 @@ type WAL struct {
 	pending  []byte
 	synced   int64
 	unproven uint32
-	// fresh is set if the next frame must start a new segment, because the current one may have the remains of a failed write (W5).
+	// fresh is set if the next frame must start a new segment, because the current one may have the remains of a failed write.
 	fresh   bool
-	growing bool // the current segment has no preallocated space, so each frame extends its file (W12)
+	growing bool // the current segment has no preallocated space, so each frame extends its file
 	broken  error
 	garbage []uint64 // segments that could not be deleted yet
 	retired uint64   // the segments up to this one must not be reused: see Retire

@@ -15,18 +15,21 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails (W4).
+// maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails.
 const maxPending = 1 << 20
 
 // write writes one frame, and returns the locations of its entries. The returned slice is valid until the next write. If the frame
 // would make the current segment larger than "room" bytes, a new segment is started. After an error the log is either unchanged or
-// marked as broken (W3).
+// marked as broken.
 func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 	size := b.size()
 	if size > maxRecords {
 		return nil, fmt.Errorf("%d bytes are too many for one write to the Raft log; the limit is %d", size, uint64(maxRecords))
 	}
-	if w.fresh || w.end+frameSize(size) > room || !w.growing && w.o.Held() {
+	isFull := w.end+frameSize(size) > room
+	// While another program copies the log, frames must not go into preallocated space. The program could read a range before it is
+	// filled, and then read later frames. Open would refuse that copy, because it has a hole. So a new segment begins that only grows.
+	if w.fresh || isFull || !w.growing && w.o.Held() {
 		if err := w.syncPending(); err != nil {
 			return nil, err
 		}
@@ -66,7 +69,8 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	if err := w.writeFrame(buf[start:]); err != nil {
 		return nil, w.rollback(fmt.Errorf("write to the Raft log: %w", err))
 	}
-	if sync || len(buf) > maxPending {
+	mustSync := sync || len(buf) > maxPending
+	if mustSync {
 		if err := w.datasync(began); err != nil {
 			return nil, w.rollback(fmt.Errorf("sync the Raft log: %w", err))
 		}
@@ -75,7 +79,7 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 	w.sectors.advance(buf[start:])
 	w.seq++
 	w.unproven++
-	if sync || len(buf) > maxPending {
+	if mustSync {
 		w.markSynced()
 	}
 	return metas, nil
@@ -85,7 +89,7 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 func (w *WAL) writeFrame(frame []byte) error {
 	write, data, offset := w.current.f.WriteAt, frame, w.end
 	// Fill up the last sector with zeros only in a preallocated file. If the file is growing instead, another program may be copying
-	// it. That program could read the zeros before the next frame replaces them, and its copy would then have a hole (W12).
+	// it. That program could read the zeros before the next frame replaces them, and its copy would then have a hole.
 	// A very large frame is not worth that copy.
 	if !w.growing && len(frame) <= maxPending {
 		data, offset = w.sectors.around(frame, w.end, w.allocated())
@@ -165,9 +169,10 @@ func (w *WAL) syncPending() error {
 }
 
 // rollback undoes a failed write or fsync, and returns the error to report. rollback truncates the segment after the last good frame,
-// rewrites the unproven frames (W4), and syncs. If that also fails, the outcome is unknown and the log is broken.
+// rewrites the unproven frames, and syncs. If that also fails, the outcome is unknown and the log is broken. A second fsync alone would
+// prove nothing, because the kernel marks the pages as clean when the first one fails.
 //
-// The next frame starts a new segment (W5): this segment has lost its preallocated space, and the truncated bytes might reappear.
+// The next frame starts a new segment: this segment has lost its preallocated space, and the truncated bytes might reappear.
 func (w *WAL) rollback(cause error) error {
 	w.pending = w.pending[:w.end-w.synced]
 	// Rewrite the unproven frames (w.pending). Also rewrite the bytes of earlier frames that share a sector with the failed write
@@ -247,7 +252,8 @@ func (w *WAL) inPlace() error {
 	return nil
 }
 
-// dropBefore deletes the segments before the given one. A cut point record that marks them as unneeded must already be on disk (W8).
+// dropBefore deletes the segments before the given one. A cut point record that marks them as unneeded must already be on disk.
+// Otherwise Open would miss them after a crash, and refuse the log.
 func (w *WAL) dropBefore(number uint64) {
 	w.mu.Lock()
 	n := 0
@@ -264,7 +270,9 @@ func (w *WAL) dropBefore(number uint64) {
 		if err := s.release(); err != nil {
 			w.o.Logger.Warn("closing a segment of the Raft log", "segment", s.path, "error", err)
 		}
-		if whole && s.refs.Load() == 0 && s.number > w.retired { // a file that still has a reader must not be reused (W11)
+		hasReader := s.refs.Load() > 0 // a reader would find new frames in place of its entries
+		isRetired := s.number <= w.retired
+		if whole && !hasReader && !isRetired {
 			reusable = append(reusable, s.number)
 		}
 	}
