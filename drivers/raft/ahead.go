@@ -52,7 +52,9 @@ func (l *Log) Sync(ctx context.Context) error {
 	for {
 		confirmed, changed := l.tail.confirmed.Next(), n.changed.Next()
 		ahead := l.tail.batchesAhead()
-		if persisted := len(ahead) == 0 || ahead[0].after.Position >= wanted.Position; persisted && l.markSaved.Load() { // R2
+		persisted := len(ahead) == 0 || ahead[0].after.Position >= wanted.Position
+		// Before the first mark is saved, a start could not tell a lost Raft log from a new store (R2).
+		if persisted && l.markSaved.Load() {
 			return nil
 		}
 		if failure := l.raftLog.failure.Load(); failure != nil {

@@ -96,8 +96,8 @@ func (n *node) writeCommitNote() {
 // and a leader appends after all committed entries. The second test is needed because the term may have been lost too.
 func (n *node) displacesCommitted(e *raftpb.Entry) bool {
 	noted := n.commitNote.entry
-	own := n.state == raft.StateLeader && e.GetTerm() == n.term.Load()
-	return e.GetIndex() <= noted.index && (e.GetTerm() > noted.term || own)
+	proposedHere := n.state == raft.StateLeader && e.GetTerm() == n.term.Load()
+	return e.GetIndex() <= noted.index && (e.GetTerm() > noted.term || proposedHere)
 }
 
 // detectLoss is called before entries are applied, so a loss is recorded before a read that waits for them.
@@ -124,16 +124,21 @@ func (n *node) lostFrom(first uint64) {
 	c.entry, c.lost = entryID{}, true
 }
 
-// recordLoss records a proven loss. After a failure the next call tries again.
+// recordLoss records a proven loss. After a failure the next call tries again. The loss is recorded before the note is lowered. Otherwise a
+// crash in between would destroy the only proof.
 func (n *node) recordLoss() {
 	c := &n.commitNote
-	if c.lost && datadir.NoteLoss(n.log.opts.Database.Path) == nil {
-		c.lost = false
-		n.writeCommitNote()
-		_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
-		if tell := n.log.opts.LostCommitted; tell != nil {
-			tell()
-		}
+	if !c.lost {
+		return
+	}
+	if err := datadir.NoteLoss(n.log.opts.Database.Path); err != nil {
+		return
+	}
+	c.lost = false
+	n.writeCommitNote()
+	_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
+	if tell := n.log.opts.LostCommitted; tell != nil {
+		tell()
 	}
 }
 

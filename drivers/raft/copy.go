@@ -18,12 +18,12 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// Part is one message of a database copy. Each message sets one of the three fields. The first message sets Stand, which is the
-// header. The following messages set Rows, and the final message sets Last.
+// Part is one message of a database copy. Each message sets one of the three fields. The first message sets Header, the following
+// messages set Rows, and the final message sets Last.
 type Part struct {
-	Stand *CopyHeader
-	Rows  []sqlite.Row
-	Last  bool
+	Header *CopyHeader
+	Rows   []sqlite.Row
+	Last   bool
 }
 
 // CopyHeader is the header of a copy: the state of the source database.
@@ -115,7 +115,7 @@ func (l *Log) serveCopy(ctx context.Context, fn func(Part) error) error {
 	if err != nil {
 		return err
 	}
-	if err := fn(Part{Stand: &s}); err != nil {
+	if err := fn(Part{Header: &s}); err != nil {
 		return err
 	}
 	for after := int64(0); after < s.End.Position; {
@@ -277,7 +277,9 @@ func (n *node) giveCopy() error {
 		return nil
 	}
 	now := n.rn.BasicStatus()
-	if f.snap.GetMetadata().GetIndex() > now.GetCommit() && n.log.checkNotBehind(f.header) == nil {
+	// The member may have caught up from the Raft log during the fetch. The copy is then obsolete, and would take batches away.
+	stillNeeded := f.snap.GetMetadata().GetIndex() > now.GetCommit() && n.log.checkNotBehind(f.header) == nil
+	if stillNeeded {
 		if now.Lead == raft.None || now.Lead == n.id {
 			return nil
 		}
@@ -343,8 +345,8 @@ func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raf
 		timeout.Stop()
 		defer timeout.Reset(l.opts.CopyTimeout)
 		switch {
-		case p.Stand != nil:
-			if header = p.Stand; !header.covers(snap) {
+		case p.Header != nil:
+			if header = p.Header; !header.covers(snap) {
 				return fmt.Errorf("the copy ends at %d and does not match entry %d of the Raft log", header.End.Position, snap.GetMetadata().GetIndex())
 			}
 			return l.checkNotBehind(header)
@@ -397,7 +399,9 @@ func (n *node) install(snap *raftpb.Snapshot) error {
 	if err := n.wal.Install(hard, snap); err != nil {
 		return fmt.Errorf("install a copy of the database: %w", err)
 	}
-	n.placed, n.hardDirty, n.unackedMarker = 0, hard != n.hard, m.GetIndex()
+	n.placed = 0
+	n.hardDirty = hard != n.hard
+	n.unackedMarker = m.GetIndex()
 	n.setConf(m.GetConfState(), m.GetIndex())
 	n.member = n.member || isMember(n.conf.Load(), n.id)
 	n.applied.Store(m.GetIndex())

@@ -34,6 +34,7 @@ func (l *Log) requestCut(n *node) {
 // cut advances the marker (Raft's snapshot) and removes the Raft entries before the marker. It keeps some of those entries for slow
 // members; see lastRemovable.
 func (n *node) cut() {
+	// A program that copies the data directory may have read an older database. That copy needs the entries that a cut would remove.
 	if size, err := n.wal.Size(); err == nil && size < 2*raftLogBytes && n.log.held() {
 		return
 	}
@@ -97,7 +98,8 @@ func (n *node) lastRemovable(markerIndex, keep uint64) uint64 {
 		keep /= 8
 	}
 	index := markerIndex - min(markerIndex, keep)
-	if n.state == raft.StateLeader && size <= tooLarge*raftLogBytes && (size < slowMemberBytes || !n.log.inReserve.Load()) {
+	roomForSlowMembers := size <= tooLarge*raftLogBytes && (size < slowMemberBytes || !n.log.inReserve.Load())
+	if n.state == raft.StateLeader && roomForSlowMembers {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):

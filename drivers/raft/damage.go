@@ -53,7 +53,10 @@ func (l *Log) noteDoubt() {
 // closeRaftLog closes the Raft log after the loop has ended. It leaves no stop note while a doubt about the end still matters, because
 // the note would hide that doubt from the next start.
 func (l *Log) closeRaftLog() error {
-	if n := l.node.Load(); n == nil && l.wal.Doubt() != nil || n != nil && (n.abstaining > 0 || n.lost != nil) {
+	n := l.node.Load()
+	neverStarted := n == nil && l.wal.Doubt() != nil
+	unconfirmed := n != nil && (n.abstaining > 0 || n.lost != nil) // no leader has confirmed the end yet, or one has disproved it
+	if neverStarted || unconfirmed {
 		return l.wal.Close()
 	}
 	return l.wal.Stop(l.savedAtStop())

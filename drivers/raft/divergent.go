@@ -28,7 +28,8 @@ func (n *node) isDivergent(m *raftpb.Message) bool {
 	if n.divergent[m.GetFrom()] {
 		return true
 	}
-	if n.state != raft.StateLeader || m.GetType() != raftpb.MsgAppResp || m.GetReject() || m.GetTerm() != n.rn.BasicStatus().GetTerm() {
+	acknowledges := n.state == raft.StateLeader && m.GetType() == raftpb.MsgAppResp && !m.GetReject()
+	if !acknowledges || m.GetTerm() != n.rn.BasicStatus().GetTerm() {
 		return false
 	}
 	if last, err := n.wal.LastIndex(); err != nil || m.GetIndex() <= last {
@@ -48,7 +49,8 @@ func (n *node) isDivergent(m *raftpb.Message) bool {
 // The check is only for a message that reaches the commit index. A leader with a shorter log notices by itself (isDivergent).
 func (n *node) checkCommitted(m *raftpb.Message) error {
 	first, commit := m.GetIndex(), n.hard.GetCommit()
-	if first > commit || first+uint64(len(m.Entries)) < commit || m.GetTerm() < n.term.Load() {
+	reachesCommit := first <= commit && commit <= first+uint64(len(m.Entries))
+	if !reachesCommit || m.GetTerm() < n.term.Load() {
 		return nil
 	}
 	for index, theirs := first, m.GetLogTerm(); index <= commit; index++ {

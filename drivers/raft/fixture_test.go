@@ -94,7 +94,7 @@ func (l *link) Copy(ctx context.Context, from uint64, receive func(Part) error) 
 		return errors.New("cut off")
 	}
 	return to.ServeCopy(ctx, l.id, func(p Part) error {
-		if p.Stand != nil && l.fabric.copying != nil {
+		if p.Header != nil && l.fabric.copying != nil {
 			l.fabric.copying(ctx)
 		}
 		return receive(p)

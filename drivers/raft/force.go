@@ -44,7 +44,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	if err := l.saveAll(ctx); err != nil { // save first: the new Raft log will not have these entries (R2)
 		return err
 	}
-	if l.reservedFile.Load() { // nor will it have the note, so the database must
+	if l.reservedFile.Load() { // the new Raft log will lack the note of relaxed writes too, so the database must have it
 		if err := l.Reserve(ctx); err != nil {
 			return err
 		}

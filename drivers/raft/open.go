@@ -235,7 +235,8 @@ func awaitsFirstEntry(w *wal.WAL) (bool, error) {
 		return false, err
 	}
 	m := snap.GetMetadata()
-	return last == 1 && m.GetIndex() == 1 && m.GetTerm() == 1 && !onlyVoter(m.GetConfState(), w.Identity().Member), nil
+	asBootstrapped := last == 1 && m.GetIndex() == 1 && m.GetTerm() == 1
+	return asBootstrapped && !onlyVoter(m.GetConfState(), w.Identity().Member), nil
 }
 
 // begin creates the node from the recovered state.

@@ -62,7 +62,8 @@ func (l *Log) searchRaftLog(ctx context.Context, s *search) {
 			if c.after != end {
 				continue
 			}
-			end.Position, end.Batch, hash = end.Position+int64(len(c.batch.Entries)), c.batch.ID, chain(hash, e.Data)
+			end = c.end()
+			hash = chain(hash, e.Data)
 			if i, _ := slices.BinarySearch(positions, c.after.Position+1); i < len(positions) && positions[i] <= end.Position {
 				m := sqlite.Marked{Batch: c.batch, Mark: encodeMark(entryID{e.GetIndex(), e.GetTerm()}, hash)}
 				s.offer(m.Rows(c.after.Position))

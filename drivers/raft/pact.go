@@ -16,15 +16,18 @@ import (
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 )
 
-// This file has the rules P1, P2 and P4 of PAIR.md. takeover.go has how a member goes alone.
+// This file has the steps by which a member of a pair makes a pact, claims it, and gives it up. PAIR.md explains them, and proves that
+// at most one member can go on alone. takeover.go has that last step.
 
 // pairing is what a member knows as half of a pair. The loop owns all fields but the last two.
 type pairing struct {
 	// pact is held in memory whenever it may be held on disk. Otherwise giveUp could skip its write.
-	pact     Pact
+	pact Pact
+	// entitled is set if this member may make itself the only voter. It then has every committed entry, and its partner is not entitled.
 	entitled bool
-	ticket   string
-	contact  contact
+	// ticket names the round that this member has last answered as a follower. It keeps a late call of an earlier round from taking effect.
+	ticket  string
+	contact contact
 
 	published atomic.Pointer[PairState]
 	changed   wake.Signal
@@ -103,7 +106,8 @@ type Round struct {
 	Term, Partner uint64
 }
 
-// checkRound has the condition that the steps of P1 share.
+// checkRound fails unless this member is still in the round's term, and the two are still the only voters. After an election or a change of
+// members, an entry could be committed without one of the two. A pact would then let that one go on alone without the entry.
 func (n *node) checkRound(r Round) error {
 	if r.Partner == 0 || n.partner() != r.Partner || n.rn.BasicStatus().GetTerm() != r.Term {
 		return errUnsettled
@@ -136,7 +140,8 @@ func (n *node) unappliedChanges() (changes []raftpb.ConfChangeI, _ error) {
 	return changes, nil
 }
 
-// Release is step 2 of P1, on the follower.
+// Release is step 2 of making a pact, on the follower. The follower forgets its old pact before the leader takes the new one.
+// Otherwise each could win a pact of its own, and both would go on alone.
 func (p Pair) Release(ctx context.Context, r Round) (ticket string, _ error) {
 	ticket = rand.Text()
 	return ticket, p.step(ctx, func(n *node) error {
@@ -154,7 +159,8 @@ func (p Pair) Release(ctx context.Context, r Round) (ticket string, _ error) {
 	})
 }
 
-// Bind is the steps 3 and 4 of P1, on the leader. It returns the pact's index.
+// Bind is the steps 3 and 4 of making a pact, on the leader. It commits an empty entry, which proves that both members have all earlier
+// ones. It then holds the new pact, and returns the pact's index.
 func (p Pair) Bind(ctx context.Context, r Round) (uint64, error) {
 	var index, confIndex uint64
 	err := p.step(ctx, func(n *node) error {
@@ -181,7 +187,7 @@ func (p Pair) Bind(ctx context.Context, r Round) (uint64, error) {
 	})
 }
 
-// Accept is step 5 of P1, on the follower.
+// Accept is step 5 of making a pact, on the follower. The ticket must be that of the last Release.
 func (p Pair) Accept(ctx context.Context, r Round, index uint64, ticket string) error {
 	return p.step(ctx, func(n *node) error {
 		if ticket == "" || ticket != n.pair.ticket {
@@ -201,7 +207,8 @@ func (n *node) hold(r Round, index uint64) error {
 	return n.log.writePact(n.id, n.pair.pact)
 }
 
-// Token begins a claim (P2). It writes the file each time, which shows that the disk works.
+// Token begins a claim. The token is durable before the witness sees it, so the member recognizes its own claim after a crash.
+// Token writes the file each time, so that a member with a failed disk cannot win against a healthy partner.
 func (p Pair) Token(ctx context.Context, pact string) (string, error) {
 	var token string
 	err := p.step(ctx, func(n *node) error {
@@ -222,6 +229,7 @@ func (p Pair) Token(ctx context.Context, pact string) (string, error) {
 // Won ends a claim. The member then goes alone as soon as its partner is lost.
 func (p Pair) Won(ctx context.Context, pact string) error {
 	return p.step(ctx, func(n *node) error {
+		// A paused member may learn of its win after it has given the pact up. It may lack committed entries by then.
 		if held := n.pair.pact; !held.Held() || held.ID != pact || held.Partner != n.partner() {
 			return errUnsettled
 		}
@@ -230,7 +238,7 @@ func (p Pair) Won(ctx context.Context, pact string) error {
 	})
 }
 
-// Demote proposes that the partner becomes a learner (P5). Raft drops the proposal while another change is pending.
+// Demote proposes that the partner becomes a learner, for a planned stop. Raft drops the proposal while another change is pending.
 func (p Pair) Demote(ctx context.Context, partner uint64) error {
 	return p.step(ctx, func(n *node) error {
 		if n.state != raft.StateLeader {
@@ -243,7 +251,10 @@ func (p Pair) Demote(ctx context.Context, partner uint64) error {
 	})
 }
 
-// giveUp implements P4. A full disk may still let it remove the file. After other errors the file stays, because P9 needs its ID.
+// giveUp durably gives up the pact, so that this member cannot go on alone, even after a restart.
+//
+// A full disk may still let it remove the file, which has the same effect. After other errors the file stays: the next start needs the
+// pact's ID to ask the witness whether this disk is an old copy.
 func (n *node) giveUp(why string) error {
 	n.pair.entitled = false
 	n.pair.ticket = ""
@@ -252,14 +263,20 @@ func (n *node) giveUp(why string) error {
 		return nil
 	}
 	p.GivenUp = why
-	if err := n.log.writePact(n.id, p); err != nil && (!errors.Is(err, drivers.ErrNoSpace) || n.log.removePact() != nil) {
-		return err
+	if err := n.log.writePact(n.id, p); err != nil {
+		if !errors.Is(err, drivers.ErrNoSpace) {
+			return err
+		}
+		if removeErr := n.log.removePact(); removeErr != nil {
+			return err
+		}
 	}
 	n.pair.pact = p
 	return nil
 }
 
-// giveUpBefore is called before rd is persisted.
+// giveUpBefore gives up the pact if rd lets the cluster commit entries without this member. A change of its own role does that, and so does a
+// third voter. A marker can hide either. The call must precede the write of rd, or a crash in between would leave the pact held.
 func (n *node) giveUpBefore(rd *raft.Ready) error {
 	const stoodDown = "it was down or unreachable, and the two members have not agreed on their witness since"
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
@@ -295,16 +312,18 @@ func (n *node) loadPact() (err error) {
 	last, _ := n.wal.LastIndex()
 	_, mark := l.flushedEnd()
 	inDB, _ := decodeMark(mark)
+	aloneAfterPair := onlyVoter(l.known.conf, n.id) && isMember(l.known.conf, n.pair.pact.Partner)
+	olderThanPact := last < n.pair.pact.Index // an old copy of the Raft log was put back, or the disk has lost synced writes
 	switch {
-	case onlyVoter(l.known.conf, n.id) && isMember(l.known.conf, n.pair.pact.Partner) && last < n.pair.pact.Index:
+	case aloneAfterPair && olderThanPact:
 		return fmt.Errorf("%w: by its Raft log this member is alone, but %s shows that it has had a partner since. %s", drivers.ErrCorrupt, l.pactPath(), joinAgain)
 	case !l.opts.Witnessed:
 		return n.giveUp("it has run without --witness")
-	case n.pair.entitled:
+	case n.pair.entitled: // the only voter
 		return nil
 	case l.endUncertain:
 		return n.giveUp("a crash has left the end of its Raft log uncertain, so it may lack the last writes")
-	case last < max(n.pair.pact.Index, inDB.index):
+	case olderThanPact, last < inDB.index:
 		return n.giveUp("its Raft log is older than its other files")
 	}
 	return nil

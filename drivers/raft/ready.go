@@ -158,7 +158,8 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		start := time.Now()
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
 		n.pace.Work(time.Since(start))
-		if n.retryable(err) && n.single() && len(n.log.tail.batchesAhead()) == 0 { // R10
+		// A single server refuses the batches of a failed write. But it keeps those that are ahead, because readers have seen them (R10).
+		if n.retryable(err) && n.single() && len(n.log.tail.batchesAhead()) == 0 {
 			// Record the failure first. Otherwise the refused caller's next append could pass Log.unwritable, and wait for this loop.
 			n.log.setDiskError(&n.log.raftLog, err)
 			n.refuseBatches(rd.Entries, err)
@@ -200,8 +201,8 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 // retryable reports whether a failed write may be retried. Every member retries on a full disk. A single server also retries after
 // other errors, because no other member can take over. It does so only if the failed write certainly changed nothing.
 func (n *node) retryable(err error) bool {
-	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
-	return errors.Is(err, drivers.ErrNoSpace) || certain && n.single()
+	changedNothing := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
+	return errors.Is(err, drivers.ErrNoSpace) || changedNothing && n.single()
 }
 
 var errStoppedUnwritable = errors.New("the server stops while its disk cannot be written")

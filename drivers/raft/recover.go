@@ -49,7 +49,9 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 		return recovered{}, err
 	}
 	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || onlyVoter(r.conf, self) })
-	if err == nil && r.diverged == nil && onlyVoter(r.conf, self) && l.aheadOf(snap, r.last) {
+	// A member with other voters gets the missing entries from its leader. The only voter has no such source, and would reuse their indexes.
+	replayedAll := err == nil && r.diverged == nil
+	if replayedAll && onlyVoter(r.conf, self) && l.aheadOf(snap, r.last) {
 		r.diverged = fmt.Errorf("%w (%s). %s", errOldRaftLog, l.paths(), joinAgain)
 	}
 	return r, err
@@ -132,7 +134,7 @@ func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inDB uint64) error {
 }
 
 // checkLeadsTo fails if a committed entry takes the place of one that the database already has. Terms never fall along one history.
-// Such a member would skip the entries by R3, and serve writes that the others lack.
+// Such a member would skip the new entries as already applied, and serve writes that the others lack.
 func checkLeadsTo(e *raftpb.Entry, inDB entryID) error {
 	if e.GetIndex() <= inDB.index && e.GetTerm() > inDB.term {
 		return fmt.Errorf("%w: entry %d of Raft's log is from term %d, but the database has entry %d from term %d. %s",
@@ -170,9 +172,9 @@ func (l *Log) checkMarker(snap *raftpb.Snapshot) error {
 	switch end, _ := l.db.LastMark(); {
 	case err != nil:
 		return err
-	case end.Position < markerEnd.Position:
+	case end.Position < markerEnd.Position: // the database is an old copy, or was cut off
 		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d, and %w", wal.ErrMixed, end.Position, markerEnd.Position, errGap)
-	case end.Position == markerEnd.Position && end != markerEnd:
+	case end.Position == markerEnd.Position && end != markerEnd: // the database is another store's, or has another history
 		return errForeign
 	}
 	return nil
@@ -186,7 +188,7 @@ func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	}
 	end, mark := l.db.LastMark()
 	entry, hash := decodeMark(mark)
-	if end == markerEnd && entry.index == 0 {
+	if end == markerEnd && entry.index == 0 { // the last batch is older than the Raft log, so only the marker has the hash
 		hash = chained
 	}
 	l.tail.reset(end, hash)

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file keeps the reserve on the database's disk (FS2 in package mounts). The log cannot tell which batches add data. So it only
+// This file keeps the reserve on the database's disk. The log cannot tell which batches add data. So it only
 // reports the state through Log.Failure, and the server refuses such requests.
 
 var errReserve = fmt.Errorf("%w: %w", drivers.ErrNoSpace, mounts.ErrReserve)
@@ -66,7 +66,7 @@ func (l *Log) measureRoom(ctx context.Context) time.Duration {
 	return space.Pause()
 }
 
-// crowded reports whether a Raft log of this size must give way to free disk (FS1 in package mounts). It needs one file in any case.
+// crowded reports whether a Raft log of this size must give way to free disk. It needs one file in any case.
 func (n *node) crowded(size int64) bool {
 	file := n.wal.SegmentBytes()
 	return size >= 2*file && mounts.SpaceOf(n.log.opts.Dir).Crowds(size-file)

@@ -42,7 +42,7 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	out.Cluster, out.Member, out.Origin = found.Identity.Cluster, found.Identity.Member, found.Identity.Origin
 	out.Stopped = found.Stopped
 	out.Reserved = out.Exists && !out.Shared && hasReservedFile(dir)
-	saved := out.End.End
+	saved := out.End.End // replay moves out.End on
 	s.committed = s.commitIndex(notedCommit(dir))
 	s.replay(db)
 	out.Newest = s.newestCommitted(saved)
@@ -56,16 +56,20 @@ func (s *salvaging) commitIndex(noted entryID) uint64 {
 		return math.MaxUint64
 	}
 	committed, conf := max(s.found.Commit, s.marker.GetIndex()), s.marker.GetConfState()
+	// The commit index on disk lags, because it is only written with the next entry. The note is newer. But it proves only entries of its
+	// own term: one of an earlier term may have been overwritten by frames that are lost.
 	for _, e := range s.found.Entries {
 		if e.GetTerm() == noted.term && e.GetIndex() <= noted.index {
 			committed = max(committed, e.GetIndex())
 		}
 	}
+	// Follow the configuration through the committed entries. While this member is the only voter, the next entry is committed too.
 	for _, e := range s.found.Entries {
 		if e.GetIndex() == committed+1 && onlyVoter(conf, s.found.Identity.Member) {
 			committed++
 		}
-		if cc, _ := confChangeOf(e); cc != nil && e.GetIndex() > s.marker.GetIndex() && e.GetIndex() <= committed {
+		committedAfterMarker := s.marker.GetIndex() < e.GetIndex() && e.GetIndex() <= committed
+		if cc, _ := confChangeOf(e); cc != nil && committedAfterMarker {
 			conf = changed(conf, cc)
 		}
 	}
@@ -89,12 +93,14 @@ func (s *salvaging) newestCommitted(saved drivers.End) drivers.End {
 	return newest
 }
 
+// salvaging is the state of one call of Salvage.
 type salvaging struct {
 	out      *salvage.RaftLog
 	found    *wal.Salvaged
 	commands []command // one for each entry; the batch is nil if the entry is no command
-	vouched  map[drivers.End]bool
-	chains   map[drivers.End]uint64 // the hash of the log at each end where it is known
+	// vouched has the ends that the log is known to have had: a row or a marker names each, or a command follows it.
+	vouched map[drivers.End]bool
+	chains  map[drivers.End]uint64 // the hash of the log at each end where it is known
 	// marker is the newest one, or nil. committed is the result of commitIndex.
 	marker    *raftpb.SnapshotMetadata
 	committed uint64
@@ -104,6 +110,7 @@ type salvaging struct {
 func (s *salvaging) read(db *salvage.Database) error {
 	vouch := func(end drivers.End) {
 		s.vouched[end] = true
+		// The database has another batch at this position, so the two belong to different histories.
 		if stored, ok := db.Ends[end.Position]; ok && stored.End != end {
 			s.out.Foreign = true
 		}
@@ -130,19 +137,23 @@ func (s *salvaging) read(db *salvage.Database) error {
 	s.commands = make([]command, len(s.found.Entries))
 	for i, e := range s.found.Entries {
 		cc, err := confChangeOf(e)
+		afterMarker := conf != nil && e.GetIndex() > newest.GetIndex() // the marker's configuration includes the earlier changes
+		isCommand := cc == nil && err == nil && len(e.Data) > 0
 		switch {
-		case cc != nil && conf != nil && e.GetIndex() > newest.GetIndex():
+		case cc != nil && afterMarker:
 			conf = changed(conf, cc)
-		case cc == nil && err == nil && len(e.Data) > 0:
+		case isCommand:
 			s.commands[i], err = decodeCommand(e.Data)
 			vouch(s.commands[i].after)
 		}
+		// An entry that cannot be decoded is left out. But an entry of a newer version is intact, and a repair must not drop it.
 		if errors.Is(err, drivers.ErrNewer) {
 			return err
 		}
 	}
 	s.marker = newest
-	s.out.Shared = conf != nil && (!onlyVoter(conf, s.found.Identity.Member) || len(conf.GetLearners()) > 0)
+	alone := onlyVoter(conf, s.found.Identity.Member) && len(conf.GetLearners()) == 0
+	s.out.Shared = conf != nil && !alone
 	return nil
 }
 
@@ -150,7 +161,8 @@ func (s *salvaging) read(db *salvage.Database) error {
 func (s *salvaging) replay(db *salvage.Database) {
 	out := s.out
 	last, _ := decodeMark(out.End.Mark)
-	reached, gap := uint64(0), false // reached is the highest index that the Raft log is known to have had
+	gap := false         // an entry is missing since the batch at out.End
+	reached := uint64(0) // the highest index that the Raft log is known to have had
 	if n := len(s.found.Snapshots); n > 0 {
 		reached = s.found.Snapshots[n-1].GetMetadata().GetIndex()
 	}
@@ -158,7 +170,8 @@ func (s *salvaging) replay(db *salvage.Database) {
 		id, c := entryID{e.GetIndex(), e.GetTerm()}, s.commands[i]
 		reached = max(reached, id.index)
 		if id.index > last.index {
-			gap, last = gap || id.index > last.index+1, id
+			gap = gap || id.index > last.index+1
+			last = id
 		}
 		if c.batch == nil {
 			continue
@@ -171,20 +184,37 @@ func (s *salvaging) replay(db *salvage.Database) {
 		if hash, ok := s.chains[end]; ok || c.after == out.End.End {
 			b.Mark = encodeMark(id, hash)
 		}
-		switch n := len(out.Batches); {
-		case c.after == out.End.End && (s.vouched[end] || !gap && id.index <= s.committed):
-			out.Batches, out.End, gap = append(out.Batches, b), salvage.End{End: end, Mark: b.Mark}, false
-		case b.After >= out.End.Position && !out.Shared:
+		continuesLog := c.after == out.End.End
+		// A missing entry may have had another batch for the same position. This command was then skipped, and its client was told so.
+		replayWouldApply := !gap && id.index <= s.committed
+		beyondEnd := b.After >= out.End.Position
+		beforeEnd := end.Position <= out.End.Position
+		ascends := len(out.Batches) == 0 || out.Batches[len(out.Batches)-1].After < b.After
+		switch {
+		case continuesLog && (s.vouched[end] || replayWouldApply):
+			// The server stopped before it saved this batch, or damage has cut off the end of the database.
+			out.Batches = append(out.Batches, b)
+			out.End = salvage.End{End: end, Mark: b.Mark}
+			gap = false
+		case beyondEnd && !out.Shared:
+			// Damage has destroyed the entries before this one. A single server has committed the batch all the same.
 			out.Later = append(out.Later, b)
-		case end.Position <= out.End.Position && s.vouched[end] && (n == 0 || out.Batches[n-1].After < b.After):
+		case beforeEnd && s.vouched[end] && ascends:
+			// The database has had this batch. The repair needs it if those rows are damaged.
 			out.Batches = append(out.Batches, b)
 		}
 	}
 	inDB, _ := decodeMark(db.Last.Mark)
 	stop := int64(s.found.Progress)
-	out.Behind = reached < inDB.index || stop > out.End.Position
-	whole := s.found.Whole && !gap && !out.Behind && reached >= s.found.Commit
-	out.Certain = len(out.Later) == 0 && (whole || stop > 0 && stop == out.End.Position)
+	olderThanDatabase := reached < inDB.index
+	endsBeforeStop := out.End.Position < stop // the database had more at the last clean stop
+	out.Behind = olderThanDatabase || endsBeforeStop
+
+	// No acknowledged write is missing if every entry was found. A clean stop at this very position proves the same.
+	hasAllEntries := s.found.Whole && !gap && !out.Behind && reached >= s.found.Commit
+	stoppedAtEnd := stop > 0 && stop == out.End.Position
+	out.Certain = len(out.Later) == 0 && (hasAllEntries || stoppedAtEnd)
+
 	_, hash := decodeMark(out.End.Mark)
 	out.Next = encodeMark(entryID{max(last.index, inDB.index) + 1, max(last.term, inDB.term, 1)}, hash)
 }

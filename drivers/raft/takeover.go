@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// This file notices that the partner has failed, and makes this member the only voter (P3 in PAIR.md).
+// This file notices that the partner has failed, and makes this member the only voter. See "Going alone" in PAIR.md.
 
 // contact is what the loop has heard from its partner.
 type contact struct {
@@ -107,7 +107,7 @@ func (n *node) pairConfChanged() {
 	}
 }
 
-// checkTakeoverKnown fails if a MsgApp shows that this member was alone later than its Raft log knows (P7). Only this member can have
+// checkTakeoverKnown fails if a MsgApp shows that this member was alone later than its Raft log knows. Only this member can have
 // committed the entry that took its partner's vote. If it applied that entry again, it would go on alone with old data.
 func (n *node) checkTakeoverKnown(m *raftpb.Message) error {
 	for _, e := range m.Entries {
@@ -115,14 +115,16 @@ func (n *node) checkTakeoverKnown(m *raftpb.Message) error {
 		if cc == nil || e.GetIndex() > m.GetCommit() {
 			continue
 		}
-		if term, err := n.wal.Term(e.GetIndex()); errors.Is(err, raft.ErrCompacted) || err == nil && term == e.GetTerm() {
+		term, err := n.wal.Term(e.GetIndex())
+		if hasEntry := errors.Is(err, raft.ErrCompacted) || err == nil && term == e.GetTerm(); hasEntry {
 			continue
 		}
 		conf := n.conf.Load()
 		demotes := func(c *raftpb.ConfChangeSingle) bool {
 			return c.GetType() == raftpb.ConfChangeAddLearnerNode && c.GetNodeId() == m.GetFrom()
 		}
-		if len(members(conf)) == 2 && isMember(conf, n.id) && isVoter(conf, m.GetFrom()) && slices.ContainsFunc(cc.AsV2().GetChanges(), demotes) {
+		fromPartner := len(members(conf)) == 2 && isMember(conf, n.id) && isVoter(conf, m.GetFrom())
+		if fromPartner && slices.ContainsFunc(cc.AsV2().GetChanges(), demotes) {
 			return fmt.Errorf("%w: the Raft log in %s is an old copy: it lacks entry %d, by which this member took over from its partner. %s",
 				drivers.ErrCorrupt, n.log.opts.Dir, e.GetIndex(), joinAgain)
 		}
@@ -130,7 +132,8 @@ func (n *node) checkTakeoverKnown(m *raftpb.Message) error {
 	return nil
 }
 
-// leadsItself reports whether P7 keeps a message from Raft.
+// leadsItself reports whether a message must be kept from Raft, because an only voter follows no leader and gives no vote. Such a message
+// can only come from another history. Raft would let it overwrite the writes that this member has acknowledged alone.
 func (n *node) leadsItself(m *raftpb.Message) bool {
 	switch m.GetType() {
 	case raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgSnap, raftpb.MsgVote, raftpb.MsgPreVote:
@@ -156,7 +159,8 @@ func (n *node) tendPair(ctx context.Context) error {
 	return n.readyAll(ctx)
 }
 
-// takeOver implements P3. Raft has no such step, so it is started anew on the changed Raft log, as after a crash.
+// takeOver makes this member the only voter. One write takes the next term, makes the partner a learner, and commits all entries. So a
+// crash leaves all of that or nothing. Raft has no such step, so it is started anew on the changed Raft log, as after a crash.
 func (n *node) takeOver(ctx context.Context) error {
 	partner := n.partner()
 	entry, err := n.demotion(partner)
@@ -179,7 +183,7 @@ func (n *node) takeOver(ctx context.Context) error {
 	return n.readyAll(ctx)
 }
 
-// demotion returns the entry of P3. It is empty if an earlier entry already takes the partner's vote.
+// demotion returns the entry that makes the partner a learner. It is empty if an earlier entry already takes the partner's vote.
 func (n *node) demotion(partner uint64) (*raftpb.Entry, error) {
 	changes, err := n.unappliedChanges()
 	if err != nil {

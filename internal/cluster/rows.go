@@ -26,9 +26,9 @@ func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (
 	var sent uint64
 	err = s.log.ServeCopy(ctx, peer.From(ctx), func(p raft.Part) error {
 		switch {
-		case p.Stand != nil:
+		case p.Header != nil:
 			return send(&peerpb.CopyChunk{Chunk: &peerpb.CopyChunk_Header{Header: &peerpb.CopyHeader{
-				EndPosition: p.Stand.End.Position, EndBatch: p.Stand.End.Batch[:], Scrubbed: p.Stand.Scrubbed, Mark: p.Stand.Mark[:],
+				EndPosition: p.Header.End.Position, EndBatch: p.Header.End.Batch[:], Scrubbed: p.Header.Scrubbed, Mark: p.Header.Mark[:],
 			}}})
 		case p.Last:
 			return send(&peerpb.CopyChunk{Chunk: &peerpb.CopyChunk_End{End: &peerpb.CopyEnd{Rows: &sent}}})
@@ -92,7 +92,7 @@ func partOf(chunk *peerpb.CopyChunk) (raft.Part, error) {
 		if copy(s.End.Batch[:], c.Header.GetEndBatch()) < len(s.End.Batch) || copy(s.Mark[:], c.Header.GetMark()) < len(s.Mark) {
 			return raft.Part{}, errCopy
 		}
-		return raft.Part{Stand: s}, nil
+		return raft.Part{Header: s}, nil
 	case *peerpb.CopyChunk_Rows:
 		return raft.Part{Rows: decodeRows(c.Rows)}, nil
 	case *peerpb.CopyChunk_End:
