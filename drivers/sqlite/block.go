@@ -3,7 +3,7 @@ package sqlite
 import "slices"
 
 // blockBytes is the unit in which flash is written. A loss of power can destroy the whole block that is being written, also the
-// bytes that were not to change (SQ11).
+// bytes that were not to change.
 const blockBytes = 4096
 
 // pendingByte is the offset of the page that SQLite reserves for locks. That page never has content.

@@ -18,7 +18,7 @@ var errCheckInterrupted = errors.New("the pages of a running log could not be ch
 // integrity check of the pages. That check reads one snapshot, so it blocks saving to disk. An urgent save therefore interrupts it, and Check returns an error, not a finding.
 // A save is urgent if it is caused by a call of Save, by a write to a log that is not Lazy, or by too many unsaved changes.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
-	// Call report only after each read transaction has ended. An open transaction blocks saving (SQ9), so a slow callback would delay it.
+	// Call report only after each read transaction has ended. An open transaction blocks saving, so a slow callback would delay it.
 	var findings []string
 	collect := func(finding string) { findings = append(findings, finding) }
 	flush := func() {

@@ -9,7 +9,7 @@ import (
 )
 
 // A page keeps the bytes of its former rows. PRAGMA secure_delete would write each scrubbed value once more, and still miss the copies
-// that SQLite leaves when it moves rows between pages. So Defragment zeroes the unused bytes in the file itself (SQ14).
+// that SQLite leaves when it moves rows between pages. So Defragment zeroes the unused bytes in the file itself.
 
 // eraseBytes is how much of the file one slice examines, and so about the size of its journal.
 const eraseBytes = 1 << 20

@@ -6,7 +6,9 @@ import (
 )
 
 // SQLite searches its list of free pages for each page that a vacuum releases. So releasing a long list takes quadratic time.
-// Rule SQ13 keeps the list short: each step of a scrub or a defragmentation ends by releasing the free pages above a limit.
+// So each step of a scrub or a defragmentation ends by releasing the free pages above a limit: √(128 MiB × the file's size).
+// The size at their start counts, and Run releases the rest as the file shrinks. The list can only grow longer with a negative
+// Options.FreePages, or while saves are delayed or fail.
 
 // freeScale is the file size at which the limit equals the whole file.
 const freeScale = 128 << 20
@@ -17,7 +19,8 @@ func (l *Log) freeLimit(total int64) int64 {
 	return int64(math.Sqrt(float64(l.opts.Machine.Size(freeScale)) * float64(total)))
 }
 
-// freeing calls a function that frees pages, and then applies rule SQ13. A failure of that second step is left to Run, which reports it.
+// freeing calls a function that frees pages, and then releases those above the limit. A failure of that second step is left to Run, which
+// reports it.
 func (l *Log) freeing(ctx context.Context, free func() error) error {
 	total, inUse, sizeErr := l.Size(ctx)
 	if err := free(); err != nil || sizeErr != nil || l.opts.FreePages < 0 {

@@ -30,7 +30,7 @@ func scrubEverySecond(t *testing.T, l *Log, first, last int64) {
 	}
 }
 
-// Rule SQ13 holds without Run. A scrub of large rows frees pages. Small rows leave sparse pages, which only the packing frees.
+// The free list stays short without Run. A scrub of large rows frees pages. Small rows leave sparse pages, which only the packing frees.
 func TestFreeListStaysShort(t *testing.T) {
 	for _, size := range []int{8000, 200} {
 		l := openLog(t, Options{Lazy: true, Machine: smallScale, CheckpointBytes: 4 << 20})

@@ -17,7 +17,7 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores that content when it opens the database.
 //
-// Each call of journal.add can append a segment. A segment fills whole blocks, so writing it cannot destroy an earlier one (SQ11):
+// Each call of journal.add can append a segment. A segment fills whole blocks, so writing it cannot destroy an earlier one:
 //
 //	| gate | 6 fillers | header | pages … | fillers |
 //	|        one block          |   whole blocks    |
@@ -86,6 +86,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 			return err
 		}
 	}
+	// Without a durable name, a power cut could lose the whole journal and keep the overwritten pages.
 	if !j.named {
 		if err := syncdir.Strict(filepath.Dir(j.path)); err != nil {
 			return err
@@ -95,6 +96,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	if len(j.gates) == 0 {
 		return nil
 	}
+	// Open the gates only now that their segments are durable. Otherwise a roll-back could write half-written pages into the database.
 	for _, at := range j.gates {
 		if err := writeAt(j.file, j.appendHeader(nil, 0), at); err != nil {
 			return err
@@ -135,7 +137,8 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 			if err := writeAt(j.file, buf, at); err != nil {
 				return err
 			}
-			at, buf = at+int64(len(buf)), buf[:0]
+			at += int64(len(buf))
+			buf = buf[:0]
 		}
 	}
 	buf = append(buf, make([]byte, fillFrom-pagesEnd)...)
@@ -152,7 +155,8 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	// gate can reach the disk, and make the segment valid.
 	j.gates = append(j.gates, j.end)
 	j.stamp += uint32((blockBytes + end - fillFrom) / journalSector)
-	j.end, j.stampUsed = end, false
+	j.end = end
+	j.stampUsed = false
 	for _, p := range pages {
 		j.pages[p] = true
 	}

@@ -152,7 +152,8 @@ func (l *Log) open() error {
 	if l.opts.ReadOnly {
 		return l.openReadOnly()
 	}
-	// The file's directory entry must be durable before a journal is created (SQ8).
+	// The file's directory entry must be durable before a journal is created. Otherwise a power cut after a Swap could bring the old file
+	// back, and SQLite would roll the new file's journal back into it.
 	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ type Options struct {
 	// FreePages is the percentage of the file that may be free. Run keeps free pages up to this limit for appends to reuse, so that the
 	// file does not shrink and grow repeatedly. It releases the excess to the file system. With -1, Run releases no pages. Defragment
 	// always releases all free pages. Default: 25. If FreePages is left unset, Run also lets 16 MiB stay free for ten minutes after a
-	// scrub, even if that is more than 25%. Files above 2 GiB keep less than 25% free (rule SQ13).
+	// scrub, even if that is more than 25%. Files above 2 GiB keep less than 25% free, because a long free list is slow to release.
 	FreePages int
 
 	// Logger receives warnings from the background work. Default: slog.Default().

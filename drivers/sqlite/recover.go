@@ -27,8 +27,12 @@ func checkFiles(db *os.File) error {
 	if err != nil {
 		return err
 	}
-	if !isSQLite(header) && !isBolt(header) && u.header != nil && u.fits(info.Size()) {
-		header = u.header // a loss of power has destroyed the first block, and the roll-back will restore it
+	// A loss of power can destroy the first block during a save. The roll-back will restore it, so judge the header in the journal.
+	// But a file that an operator has put in the log's place must not be rolled back.
+	headerDestroyed := !isSQLite(header) && !isBolt(header)
+	journalRestoresIt := u.header != nil && u.fits(info.Size())
+	if headerDestroyed && journalRestoresIt {
+		header = u.header
 	}
 	if err := checkHeader(header, db.Name()); err != nil {
 		return err
@@ -100,7 +104,7 @@ func (l *Log) replay() error {
 }
 
 // removeEmptyJournal removes a journal that has no pages to restore. If its first header were valid, SQLite would still truncate the
-// database, and nothing would protect the last block (SQ11).
+// database. A power cut could then destroy the last block, and no journal would have its pages.
 func removeEmptyJournal(path string) error {
 	if u, err := readUndo(path); err != nil || u.saves > 0 {
 		return err

@@ -83,7 +83,7 @@ const (
 )
 
 // rowOf decodes the columns of selectMeta or selectRow, and checks them. ok is false if anything but the value is damaged. Rows above
-// the position "unchecked" must have checksums (SQ12).
+// the position "unchecked" must have checksums, so that damage cannot pass for a row of an older version.
 func rowOf(columns []driver.Value, unchecked int64) (r Row, ok bool) {
 	position, ok1 := columns[0].(int64)
 	kind, ok2 := columns[1].(int64)

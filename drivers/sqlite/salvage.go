@@ -56,6 +56,7 @@ type salvagedRow struct {
 	page uint32
 }
 
+// salvaging is the state of one call of Salvage.
 type salvaging struct {
 	pageFile
 	db   *salvage.Database
@@ -72,6 +73,9 @@ type salvaging struct {
 	last     int64           // the table's highest sound position
 }
 
+// tableDamaged reports whether readTable has met a page or a cell that it could not read.
+func (s *salvaging) tableDamaged() bool { return s.broken+len(s.badCells) > 0 }
+
 func (s *salvaging) run(ctx context.Context) error {
 	if err := s.open(); err != nil {
 		return err
@@ -80,14 +84,15 @@ func (s *salvaging) run(ctx context.Context) error {
 	// A flipped bit in the version must not prevent a repair. It shows in an unlikely version, above a head that this Keelson can check.
 	h := s.read(1)[:headerBytes]
 	v := binary.BigEndian.Uint32(h[60:])
-	if isSQLite(h) && v > reservedVersion && (slices.Contains(nextVersions, v) || !s.hasDigest) {
+	likelyNewer := slices.Contains(nextVersions, v) || !s.hasDigest
+	if isSQLite(h) && v > reservedVersion && likelyNewer {
 		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it", drivers.ErrNewer, v, reservedVersion)
 	}
 	s.db.Reserved = v == reservedVersion
 	s.db.VersionLost = v == 0 || v > reservedVersion
 	s.readTable(ctx, logRoot)
 	list := s.readList(ledgerRoot)
-	if s.broken+len(s.badCells) > 0 || !s.db.EndKnown || s.lacks(list) {
+	if s.tableDamaged() || !s.db.EndKnown || s.lacks(list) {
 		s.search(ctx, list)
 	}
 	if err := ctx.Err(); err != nil {
@@ -106,11 +111,13 @@ func (s *salvaging) open() error {
 	if err := refuseUnreadable(s.file, info.Size()); err != nil {
 		return err
 	}
-	if _, _ = s.file.ReadAt(header, 0); isBolt(header) {
+	_, _ = s.file.ReadAt(header, 0) // a short file leaves zeros
+	if isBolt(header) {
 		return fmt.Errorf("%w: it is a snapshot, or a database of etcd: see keelson snapshot restore", drivers.ErrForeign)
 	}
 	size := pageSizeOf(header)
-	if size < 512 || size&(size-1) != 0 || !isSQLite(header) {
+	validSize := size >= 512 && size&(size-1) == 0
+	if !validSize || !isSQLite(header) {
 		size = s.guessPageSize(info.Size())
 	}
 	s.setSize(size, info.Size())
@@ -118,6 +125,7 @@ func (s *salvaging) open() error {
 	if err != nil {
 		return err
 	}
+	// A journal of another save would put older or foreign pages in place of good ones, so it is left out.
 	if err := checkStamps(s.file, u); err != nil {
 		s.db.Faults = append(s.db.Faults, "its header, its end and its journal are not of the same save")
 		return nil
@@ -168,12 +176,14 @@ func (s *salvaging) readHead(root uint32) {
 		case 3:
 			// This head has no checksum. An absurd mark would make the positions overflow.
 			if mark := asInt(c[1]); mark >= 0 && mark <= math.MaxInt64/2 {
-				s.hasHead, s.db.Scrubbed = true, mark
+				s.hasHead = true
+				s.db.Scrubbed = mark
 			}
 		case 7:
 			h := head{scrubbed: asInt(c[1]), unchecked: asInt(c[3]), reached: asInt(c[4])}
 			if h.sum(asInt(c[5])) == asInt(c[6]) {
-				s.hasHead, s.hasDigest, s.digest = true, true, asInt(c[5])
+				s.hasHead, s.hasDigest = true, true
+				s.digest = asInt(c[5])
 				s.db.Scrubbed, s.unchecked, s.db.Reach = h.scrubbed, h.unchecked, h.reached
 			}
 		}
@@ -183,13 +193,16 @@ func (s *salvaging) readHead(root uint32) {
 	}
 }
 
-// readTable reads the rows that the table "log" leads to.
+// readTable reads the rows that the table "log" leads to. The end is known only if the last thing that it meets is an intact row that
+// closes a batch. Otherwise the damage may hide later rows.
 func (s *salvaging) readTable(ctx context.Context, root uint32) {
-	s.seen, s.db.EndKnown = map[uint32]bool{}, true
+	s.seen = map[uint32]bool{}
+	s.db.EndKnown = true
 	w := treeWalk{pageFile: &s.pageFile, seen: s.seen}
 	w.broken = func(page uint32) {
 		s.broken++
-		s.suspects, s.db.EndKnown = append(s.suspects, page), false
+		s.suspects = append(s.suspects, page)
+		s.db.EndKnown = false
 	}
 	read := s.read
 	w.cell = func(page uint32, cell []byte) {
@@ -197,25 +210,30 @@ func (s *salvaging) readTable(ctx context.Context, root uint32) {
 			return
 		}
 		r, _, ok := s.row(cell)
-		ok = ok && r.metaSound() && (r.Checked || r.Position > s.last && r.Position <= s.unchecked)
+		// Only its place vouches for a row without checksums: it must ascend, and be from before the store had checksums.
+		inPlace := r.Position > s.last && r.Position <= s.unchecked
+		ok = ok && r.metaSound() && (r.Checked || inPlace)
 		if !ok || !r.valueSound() {
 			if mended, is := s.mendCell(cell); is {
 				row := salvaged(&mended, func() ([]byte, error) { return mended.Value, nil })
 				row.Mended = true
 				s.add(row, page)
-				s.last, s.db.EndKnown = max(s.last, row.Position), row.Closing != nil
+				s.last = max(s.last, row.Position)
+				s.db.EndKnown = row.Closing != nil
 				return
 			}
 		}
-		if s.db.EndKnown = ok && r.Closing != nil; !ok {
-			s.suspects, s.badCells = append(s.suspects, page), append(s.badCells, r.Position)
+		s.db.EndKnown = ok && r.Closing != nil
+		if !ok {
+			s.suspects = append(s.suspects, page)
+			s.badCells = append(s.badCells, r.Position)
 			return
 		}
 		s.add(salvaged(&r, s.valueAt(read, page, len(cell))), page)
 		s.last = max(s.last, r.Position)
 	}
 	w.walk(root, 0)
-	s.db.EndKnown = s.db.EndKnown && s.last >= s.db.Reach
+	s.db.EndKnown = s.db.EndKnown && s.last >= s.db.Reach // the head may show that the log was longer
 	if s.broken > 0 {
 		s.db.Faults = append(s.db.Faults, fmt.Sprintf("%d of the pages of its rows cannot be read, beginning with page %d", s.broken, s.suspects[0]))
 	}
@@ -248,13 +266,15 @@ func (l rowList) knows(position int64) bool {
 func (s *salvaging) readList(root uint32) rowList {
 	var present ledger.Builder
 	positions := slices.Sorted(maps.Keys(s.rows))
-	tableWhole := s.broken+len(s.badCells) == 0
+	tableWhole := !s.tableDamaged()
 	for _, p := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(positions, s.badCells)))) {
 		if p > 0 {
 			present.Add(p)
 		}
 	}
-	if s.hasHead && !s.hasDigest && (tableWhole || s.db.Scrubbed == 0) {
+	// An older schema has no ledger. The table then lists its own rows, unless both damage and a scrub may have left holes.
+	hasNoLedger := s.hasHead && !s.hasDigest
+	if hasNoLedger && (tableWhole || s.db.Scrubbed == 0) {
 		return rowList{Ledger: present.Ledger(s.db.Scrubbed)}
 	}
 	records, whole := s.records(root)
@@ -266,11 +286,13 @@ func (s *salvaging) readList(root uint32) rowList {
 		}
 		page := ledger.Page{Number: r.rowid, Data: data}
 		l, err := ledger.Decode(math.MaxInt64/2, []ledger.Page{page})
-		if whole = whole && err == nil; err == nil {
-			pages[r.rowid], sound[r.rowid] = page, true
-			for p := l.Next(0); p <= l.Mark(); p = l.Next(p) {
-				listed = max(listed, p)
-			}
+		if err != nil {
+			whole = false
+			continue
+		}
+		pages[r.rowid], sound[r.rowid] = page, true
+		for p := l.Next(0); p <= l.Mark(); p = l.Next(p) {
+			listed = max(listed, p)
 		}
 	}
 	decode := func(mark int64) (*ledger.Ledger, error) {
@@ -284,11 +306,13 @@ func (s *salvaging) readList(root uint32) rowList {
 			s.db.Scrubbed = positions[i] - 1
 		}
 	}
+	confirmed := func(l *ledger.Ledger) bool { return s.hasDigest && int64(l.Digest()) == s.digest }
+	onlyHeadLost := !s.hasHead && whole && tableWhole
 	stored, err := decode(s.db.Scrubbed)
 	switch {
 	case err != nil:
 		stored, sound = new(ledger.Builder).Ledger(s.db.Scrubbed), map[int64]bool{}
-	case s.hasDigest && int64(stored.Digest()) == s.digest, !s.hasHead && whole && tableWhole:
+	case confirmed(stored), onlyHeadLost:
 		return rowList{Ledger: stored}
 	}
 	s.db.Faults = append(s.db.Faults, "the list of its rows is damaged or missing")
@@ -297,7 +321,7 @@ func (s *salvaging) readList(root uint32) rowList {
 			pages[page.Number] = page
 		}
 	}
-	if rebuilt, err := decode(s.db.Scrubbed); err == nil && s.hasDigest && int64(rebuilt.Digest()) == s.digest {
+	if rebuilt, err := decode(s.db.Scrubbed); err == nil && confirmed(rebuilt) {
 		return rowList{Ledger: rebuilt}
 	}
 	return rowList{Ledger: stored, pages: sound, open: !s.hasHead}
@@ -320,19 +344,24 @@ func (s *salvaging) search(ctx context.Context, list rowList) {
 		if !ok || !r.Checked || !r.metaSound() {
 			return 1
 		}
+		// A free page may still have a row that was scrubbed. It must not come back, because a deleted key could reappear. Where the
+		// ledger is lost, a stray row is taken only to replace a row of the table, or if the table may have lost rows.
 		_, inTable := s.rows[r.Position]
 		wanted := list.Has(r.Position)
 		if !list.knows(r.Position) {
-			wanted = inTable || s.broken+len(s.badCells) > 0
+			wanted = inTable || s.tableDamaged()
 		}
-		if wanted && (r.Position <= s.last || !s.db.EndKnown) {
+		afterKnownEnd := s.db.EndKnown && r.Position > s.last // the row may be left from a save that was rolled back
+		if wanted && !afterKnownEnd {
 			s.add(salvaged(&r, s.valueAt(read, page, len(cell))), page)
 		}
 		return size
 	}
 	for n := uint32(2); n <= s.count && ctx.Err() == nil; n++ {
 		for i, read := range []func(uint32) []byte{s.read, s.readStored} {
-			if i == 0 && s.seen[n] || i == 1 && s.restored[n] == 0 {
+			alreadyRead := i == 0 && s.seen[n]
+			sameAsFirst := i == 1 && s.restored[n] == 0 // the journal does not have the page
+			if alreadyRead || sameAsFirst {
 				continue
 			}
 			page := read(n)
@@ -358,23 +387,30 @@ func (s *salvaging) search(ctx context.Context, list rowList) {
 // maxMissing limits the memory for a file whose numbers are absurd.
 const maxMissing = 1 << 26
 
+// finish fills in the result: the rows that belong to the log, and the positions that are missing.
 func (s *salvaging) finish(list rowList) error {
 	db := s.db
 	for _, p := range slices.Sorted(maps.Keys(s.rows)) {
 		r := s.rows[p].Row
-		if list.pages == nil && !list.Has(p) {
+		if scrubbed := list.pages == nil && !list.Has(p); scrubbed {
 			continue
 		}
-		db.Rows, db.Reach = append(db.Rows, r), max(db.Reach, p)
+		db.Rows = append(db.Rows, r)
+		db.Reach = max(db.Reach, p)
 		if c, err := decodeClosing(r.Closing); err == nil {
 			db.Last = salvage.End{End: drivers.End{Position: p, Batch: c.id}, Mark: c.mark}
 			db.Ends[p] = db.Last
 		}
 	}
+	// The last position is never scrubbed. So the log went on beyond the scrub mark, and its end is lost.
 	if db.Scrubbed > 0 && db.Scrubbed >= db.Reach {
-		db.Reach, db.EndKnown = db.Scrubbed+1, false
+		db.Reach = db.Scrubbed + 1
+		db.EndKnown = false
 	}
-	for p := list.Next(0); p <= db.Reach && !(list.open && p > list.Mark()); p = list.Next(p) {
+	for p := list.Next(0); p <= db.Reach; p = list.Next(p) {
+		if list.open && p > list.Mark() {
+			break // a hole here may be from a scrub
+		}
 		if _, ok := s.rows[p]; !ok {
 			db.Missing = append(db.Missing, p)
 		}

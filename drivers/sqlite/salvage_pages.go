@@ -110,7 +110,9 @@ const maxDepth = 20
 func (w *treeWalk) walk(number uint32, depth int) {
 	page := w.read(number)
 	kind, offsets, right := cellsOf(number, page)
-	if kind == 0 || w.seen[number] || depth > maxDepth || depth > 0 && len(offsets) == 0 {
+	loops := w.seen[number] || depth > maxDepth
+	emptyChild := depth > 0 && len(offsets) == 0 // only the root may be empty
+	if kind == 0 || loops || emptyChild {
 		w.broken(number)
 		return
 	}
@@ -136,7 +138,8 @@ func (p *pageFile) records(root uint32) (all []record, whole bool) {
 	w := treeWalk{pageFile: p, seen: map[uint32]bool{}, broken: func(uint32) { whole = false }}
 	w.cell = func(_ uint32, cell []byte) {
 		r, ok := p.record(cell)
-		if whole = whole && ok; ok {
+		whole = whole && ok
+		if ok {
 			all = append(all, r)
 		}
 	}
@@ -169,7 +172,8 @@ func (p *pageFile) record(cell []byte) (r record, ok bool) {
 		}
 		r.size += 4
 	}
-	if r.size += int(local); a == 0 || b == 0 || length < 0 || length > math.MaxInt32 || r.size > len(cell) {
+	r.size += int(local)
+	if a == 0 || b == 0 || length < 0 || length > math.MaxInt32 || r.size > len(cell) {
 		return r, false
 	}
 	payload := cell[a+b : a+b+int(local) : a+b+int(local)]
@@ -197,7 +201,8 @@ func (p *pageFile) record(cell []byte) (r record, ok bool) {
 func (p *pageFile) withOverflow(local []byte, next uint32, length int64) []byte {
 	length = min(length, int64(len(local))+(int64(p.count)+int64(len(p.restored)))*(p.size-4))
 	payload := append(make([]byte, 0, length), local...)
-	for int64(len(payload)) < length && next != 0 && (next <= p.count || p.restored[next] != 0) {
+	exists := func(number uint32) bool { return number != 0 && (number <= p.count || p.restored[number] != 0) }
+	for int64(len(payload)) < length && exists(next) {
 		page := p.read(next)
 		next = binary.BigEndian.Uint32(page)
 		payload = append(payload, page[4:min(p.size, 4+length-int64(len(payload)))]...)

@@ -38,8 +38,11 @@ func (p *pageFile) mendCell(cell []byte) (Row, bool) {
 		r, _, ok = p.row(cell)
 		return ok && r.Checked && r.metaSound() && r.valueSound()
 	}
+	if flipUntil(cell[:min(cellHead, len(cell))], sound) {
+		return r, true
+	}
 	// The last four bytes may be the number of the first overflow page.
-	mended := flipUntil(cell[:min(cellHead, len(cell))], sound) || size > 4 && size <= len(cell) && flipUntil(cell[size-4:size], sound)
+	mended := size > 4 && size <= len(cell) && flipUntil(cell[size-4:size], sound)
 	return r, mended
 }
 

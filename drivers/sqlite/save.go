@@ -156,6 +156,7 @@ func (s *saver) saveUnless(held func() bool) error {
 			return nil
 		}
 		if err == nil {
+			// The commits are durable from here on. A failure of the cleanup below is reported, but does not fail the save.
 			s.saved.Store(s.log.state.Load())
 			if onSave := s.log.saving.Load(); onSave != nil {
 				(*onSave)(time.Since(start))
@@ -199,7 +200,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 }
 
 // shrink truncates the file to the given number of pages, after a successful save. The new trailer and the truncation touch a block
-// with pages in use, so they need a journal too (SQ11). The save's own journal would have to keep all pages that are cut off.
+// with pages in use, so they need a journal too. The save's own journal would have to keep all pages that are cut off.
 func (s *saver) shrink(size uint32, held func() bool) error {
 	if size >= s.length {
 		return nil
@@ -216,6 +217,9 @@ type change struct {
 }
 
 // overwrite changes the file under the protection of the journal. No other function may start a write to the file.
+//
+// The order is: the journal, the trailer, the pages, the header, a sync, and the removal of the journal. A crash before the last step
+// leaves the journal, and the next Open rolls the whole change back.
 func (s *saver) overwrite(c change, held func() bool) (err error) {
 	s.dropImprint()
 	defer func() {
@@ -258,7 +262,8 @@ func (s *saver) overwrite(c change, held func() bool) (err error) {
 	return nil
 }
 
-// protect journals each block that the change, or its roll-back, will touch (SQ11). numbers lists the pages that will be written.
+// protect journals each block that the change, or its roll-back, will touch. A power cut can destroy the whole block that is being
+// written, and so the neighbours of a changed page too. numbers lists the pages that will be written.
 func (s *saver) protect(c change, numbers []uint32) error {
 	if s.journal.file == nil {
 		if err := s.beginJournal(c.frames, c.size); err != nil {
@@ -284,7 +289,7 @@ func (s *saver) endCheck() {
 	}
 }
 
-// resetWAL lets SQLite reuse the WAL, after a successful save.
+// resetWAL lets SQLite reuse the WAL, after a successful save. After a failed one, the WAL may have the only intact copy of a page.
 func (s *saver) resetWAL() error {
 	l := s.log
 	// Block readers, so that the checkpoint can cover all frames and the next commit can restart the WAL.
@@ -341,7 +346,8 @@ func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[u
 	touched := blockPages(s.pageSize, slices.Collect(maps.Keys(frames)))
 	spare := len(frames) / 16
 	for range frames {
-		if _, written := frames[trunk]; !written && trunk <= packed {
+		_, written := frames[trunk]
+		if unused := !written && trunk <= packed; unused {
 			spare--
 		}
 		if spare < 0 || trunk == 0 || trunk > s.length {
@@ -393,7 +399,8 @@ func (s *saver) copyPages(numbers []uint32, c change) error {
 		} else if _, err := s.log.wal.ReadAt(buf[n:], s.frameOffset(c.frames[number])+frameHeader); err != nil {
 			return err
 		}
-		if i+1 < len(numbers) && numbers[i+1] == number+1 && len(buf) < ioBytes {
+		nextIsAdjacent := i+1 < len(numbers) && numbers[i+1] == number+1
+		if nextIsAdjacent && len(buf) < ioBytes {
 			continue
 		}
 		if err := writeAt(s.file, buf, int64(number)*s.pageSize-int64(len(buf))); err != nil {

@@ -48,7 +48,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64) error {
 	if err != nil {
 		return fmt.Errorf("scrub: %w", l.explain(errors.Join(err, l.abandon())))
 	}
-	// Publish the ledger before COMMIT. Otherwise a reader could take the new holes for damage (SQ7).
+	// Publish the ledger before COMMIT. Otherwise a reader could take the new holes for damage.
 	l.state.Store(&now)
 	if err := l.commit(); err != nil {
 		l.state.Store(before)

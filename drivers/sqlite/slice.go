@@ -19,7 +19,7 @@ const (
 )
 
 // slice reads a range of rows, part by part. It trusts nothing that SQLite returns, because a damaged page can make SQLite skip, repeat
-// or change rows without an error. Each row must be the next one in the ledger, and must match its checksums (SQ7, SQ12).
+// or change rows without an error. Each row must be the next one in the ledger, and must match its checksums.
 type slice struct {
 	log    *Log
 	values bool
@@ -106,7 +106,7 @@ func (s *slice) fill(q *stmt) error {
 	// Load this bound before the snapshot begins. It falls only after the checksums are committed.
 	unchecked, bytes := s.log.state.Load().unchecked, 0
 	return q.query(func(columns []driver.Value) error {
-		// Load the ledger after the snapshot has begun. It then lacks every row that the snapshot lacks (SQ7).
+		// Load the ledger after the snapshot has begun. It then lacks every row that the snapshot lacks.
 		now := s.log.state.Load()
 		row, ok := rowOf(columns, unchecked)
 		switch {

@@ -62,7 +62,7 @@ func (l *Log) vacuumer(ctx context.Context) {
 	}
 }
 
-// releaseFreePages vacuums until the free space is within the limits of Options.FreePages and rule SQ13. It also stops
+// releaseFreePages vacuums until the free space is within the limits of Options.FreePages and of the free list. It also stops
 // when only "reserve" bytes are still free. On a disk that is short of space it releases all free pages.
 func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	if l.opts.FreePages < 0 {

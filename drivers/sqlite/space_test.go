@@ -152,7 +152,7 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	}
 }
 
-// findings returns the problems that Check reports. The test fails if Check blocks saves while it calls its callback (SQ9 in doc.go).
+// findings returns the problems that Check reports. The test fails if Check blocks saves while it calls its callback.
 func findings(t *testing.T, l *Log) (found []string) {
 	t.Helper()
 	err := l.Check(t.Context(), func(f string) {

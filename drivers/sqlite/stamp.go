@@ -81,7 +81,7 @@ func checkStamps(db *os.File, u undo) error {
 		return err
 	}
 	rest := info.Size() % journalSector
-	if rest == 0 || rest > trailerBytes || info.Size() < journalSector {
+	if hasNoTrailer := rest == 0 || rest > trailerBytes || info.Size() < journalSector; hasNoTrailer {
 		return nil // nothing to check: a file without a trailer was last written by SQLite, not by a save
 	}
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
@@ -174,6 +174,7 @@ func readUndo(path string) (u undo, _ error) {
 		if empty && pages > 0 && number(journalSector) == 1 {
 			u.header = b[page:]
 		}
-		at, empty = roundUp(at+journalSector+pages*(pageSize+8), journalSector), empty && pages == 0
+		at = roundUp(at+journalSector+pages*(pageSize+8), journalSector)
+		empty = empty && pages == 0
 	}
 }

@@ -58,7 +58,8 @@ func swap(path, copyPath string) (err error) {
 		return err
 	}
 	dir := filepath.Dir(path)
-	// The removal of the old file's journal must be durable before the rename.
+	// The removal of the old file's journal must be durable before the rename. Otherwise a power cut could bring that journal back, and
+	// SQLite would roll it back into the copy.
 	if err := syncdir.Strict(dir); err != nil {
 		return err
 	}

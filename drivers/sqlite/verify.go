@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file notices what other programs do to the open database. Only a save writes the file (SQ2), so between two saves the file
+// This file notices what other programs do to the open database. Only a save writes the file, so between two saves the file
 // keeps its imprint. A new modification time alone proves nothing, and makes Verify read the rows.
 
 // imprint is what can be learned of the file at a fixed cost.

@@ -4,13 +4,7 @@
 // A ledger is stored in pages, each for Span positions. A page without entries is not stored. So a ledger grows with the entries that
 // a log keeps, and not with the log's age.
 //
-// # Invariants
-//
-// LE1. A position is in the ledger exactly if it is above the mark, or in a run of its page.
-//
-// LE2. The runs of a page ascend, do not touch each other, and end at or below the mark.
-//
-// LE3. The digest is the sum of a hash of each page. The driver stores it with the mark, so that a lost or outdated page is noticed.
+// A position is in the ledger exactly if it is above the mark, or in a run of its page.
 package ledger
 
 import (
@@ -30,7 +24,7 @@ type Ledger struct {
 
 type page struct {
 	number int64
-	runs   []run
+	runs   []run // they ascend, do not touch each other, and end at or below the mark
 }
 
 // run is a range of offsets on a page, with both ends.
@@ -39,8 +33,9 @@ type run struct{ first, last uint16 }
 // Mark returns the scrub mark.
 func (l *Ledger) Mark() int64 { return l.mark }
 
-// Digest returns the digest (LE3). If l was decoded from some pages only, the digest covers those. A change of l then changes the digest
-// by as much as it changes that of the whole ledger.
+// Digest returns the sum of a hash of each page. The driver stores it with the mark, so that a lost or outdated page is noticed.
+// If l was decoded from some pages only, the digest covers those. A change of l then changes the digest by as much as it changes that
+// of the whole ledger.
 func (l *Ledger) Digest() uint64 { return l.digest }
 
 // Has reports whether a position must have an entry, provided that the log reaches that far.
