@@ -15,7 +15,7 @@ import (
 
 const (
 	// beginSQL forces READ COMMITTED, even if the role has another default. An append checks the log's end after it gets the head row's
-	// lock. That check must see all commits made while the append waited for the lock (rule PG1).
+	// lock. That check must see all commits made while the append waited for the lock.
 	beginSQL = "BEGIN ISOLATION LEVEL READ COMMITTED"
 	// beginUpkeepSQL overrides default_transaction_read_only. It is only for the list of servers and the fence. They hold no data and do
 	// not grow, and a server cannot go on serving reads without them.
@@ -24,11 +24,12 @@ const (
 	// insertSQL appends one part of a batch. Only large batches have several parts. The statement inserts rows only if the log's last
 	// row matches $1 and $2, and the fence matches $10. These checks run before the first row is inserted. They use primary keys,
 	// regardless of the planner's statistics.
-	//   - $1, $2: the expected position and batch ID of the log's last row. $2 is NULL for all parts but the first (rule PG2).
+	//   - $1, $2: the expected position and batch ID of the log's last row. $2 is NULL for all parts but the first, because only a
+	//     batch's last row has an ID.
 	//   - $3: the index (from 1) of the entry that ends the batch, or 0 if this is not the last part.
 	//   - $4, $5, $6: the batch's ID, time and server, which are stored only with that entry.
 	//   - $7, $8, $9: the entries.
-	//   - $10: the expected fence, a counter in the head row that rejects delayed writes (rule PG3).
+	//   - $10: the expected fence, a counter in the head row that rejects delayed writes.
 	//   - $11: the entries' checksums.
 	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value, sums)
 SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value, e.sums
@@ -85,7 +86,8 @@ func parts(entries []drivers.Entry) (parts [][]drivers.Entry) {
 	for i := range entries {
 		n := len(entries[i].Meta) + len(entries[i].Value)
 		if i > from && (i-from == insertRows || size+n > insertBytes) {
-			parts, from, size = append(parts, entries[from:i]), i, 0
+			parts = append(parts, entries[from:i])
+			from, size = i, 0
 		}
 		size += n
 	}
@@ -141,17 +143,23 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		})
 		switch {
 		case errors.Is(err, drivers.ErrConflict) && found != fence:
-			// The cached fence (rule PG3) was stale, and that alone may have caused the conflict. Retry with the current fence.
+			// The cached fence was stale, and that alone may have caused the conflict. Retry with the current fence.
 			l.fence.Store(found)
 			continue
-		case err == nil, errors.Is(err, drivers.ErrConflict), errors.Is(err, drivers.ErrUncertain), !retry.again(ctx, err):
+		case err == nil, errors.Is(err, drivers.ErrConflict):
+			return err
+		case errors.Is(err, drivers.ErrUncertain):
+			// The batch may be in the log. A retry would then meet a conflict, and tell the caller that nothing was written.
+			return err
+		}
+		if !retry.again(ctx, err) {
 			return err
 		}
 	}
 }
 
 // withoutTurn appends when there was no earlier Hold, so it must lock the head row itself. It returns the value of the fence in that
-// row. The fence is a counter that rejects delayed writes (rule PG3).
+// row. The fence is a counter that rejects delayed writes.
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx, c)()
 	takeWarning(c)
@@ -235,9 +243,10 @@ func (a *appender) finish(ctx context.Context, c *pgconn.PgConn, inserted, fence
 	}
 	if last := a.parts[len(a.parts)-1]; inserted != int64(len(last)) {
 		// Treat a wrong row count as an unknown outcome. A real PostgreSQL never returns a wrong count, because the transaction holds the
-		// head row's lock and inserts all parts itself (rules PG1 and PG2).
+		// head row's lock and inserts all parts itself.
 		return a.log.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(last)))
 	}
+	// Postgres reports success, and only warns, if its wait for a synchronous standby is interrupted. A failover could lose that commit.
 	if w := takeWarning(c); w != "" {
 		return a.log.markUncertain(fmt.Errorf("warning from the database: %s", w))
 	}
@@ -250,7 +259,7 @@ func (a *appender) failed(err error, i int) error {
 	switch {
 	case code(err) == codeUniqueViolation:
 		return fmt.Errorf("%w: %w", drivers.ErrConflict, err)
-	case !committing || aborted(err):
+	case !committing || aborted(err): // COMMIT was never sent, or the database says that it has rolled back
 		return err
 	}
 	return a.log.markUncertain(err)

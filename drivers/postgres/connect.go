@@ -49,7 +49,7 @@ type connector struct {
 	pool        *pgxpool.Pool
 	epochs      epochs
 	// privateSessions means that no pooler shares the sessions with other clients. It is set while notifications are received.
-	// Their arrival proves that the sessions are private (rule PG6).
+	// Their arrival proves that the sessions are private.
 	privateSessions atomic.Bool
 	// direct is prepared.direct of the session that was tuned last.
 	direct atomic.Bool

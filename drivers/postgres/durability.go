@@ -8,7 +8,7 @@ import (
 )
 
 // UnsafeSettings returns the parameters of the database that are off, and so let a power failure take acknowledged writes.
-// synchronous_commit is never among them, because each write sets it (PG4).
+// synchronous_commit is never among them, because each write sets it.
 func (l *Log) UnsafeSettings(ctx context.Context) (off []string, _ error) {
 	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		row, err := queryRow(ctx, c, "SELECT current_setting('fsync'), current_setting('full_page_writes'), current_setting('neon.timeline_id', true)")

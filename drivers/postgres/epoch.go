@@ -74,7 +74,7 @@ func (l *Log) Epoch() uint64 {
 }
 
 // validate returns the check for each new connection, because a host name may point to another server after a failover. The check
-// refuses a standby, records the timeline, and pins the connection (rule PG16).
+// refuses a standby, records the timeline, and pins the connection, so that each later read proves that it runs on the primary.
 //
 // A read-only primary still serves reads. But if the client chooses among servers, it may be an old primary that an operator has fenced
 // off, and whose data is stale. Then onlyWritable must be set.

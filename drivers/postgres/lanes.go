@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A lane is a kind of work. A Database divides its connections among the lanes (rule PG10). A log with its own connections ignores them.
+// A lane is a kind of work. A Database divides its connections among the lanes, so that slow work cannot take them all. A log with its
+// own connections ignores the lanes.
 type lane int
 
 const (
@@ -42,7 +43,7 @@ func (k lane) limits(n int) (all, each int) {
 	return max(n/12, 1), 1
 }
 
-// brief reports whether a write in this lane gives up soon if it has to wait for a lock (rule PG11).
+// brief reports whether a write in this lane gives up soon if it has to wait for a lock. It would keep a connection from the other logs.
 func (k lane) brief() bool { return k < laneWaits }
 
 // afterLockTimeout returns the lane in which a call goes on that has given up waiting for a lock.

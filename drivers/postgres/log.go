@@ -59,7 +59,7 @@ type Log struct {
 	// The field "unresolved" holds the number given to the latest such write, or 0 once that write's outcome is known.
 	unresolved, uncertainCount atomic.Int64
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
-	// fence is the last known value of the fence, a counter in the head row that rejects delayed writes (rule PG3).
+	// fence is the last known value of the fence, a counter in the head row that rejects delayed writes.
 	fence atomic.Int64
 
 	// head is the head row as ReadIndex or Hold last read it. It is never nil.

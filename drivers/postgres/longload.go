@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// errExpired means that a Load in a Database has had to end its snapshot (rule PG14).
+// errExpired means that a Load in a Database has had to end its snapshot, which it may keep only for a bounded time.
 var errExpired = errors.New("the snapshot has ended")
 
 // readAsOf is like slice.read, for a Load whose snapshot has ended. The parameter "then" is the view of that snapshot.

@@ -56,13 +56,14 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	statements := before
 	check, slice := -1, -1
 	if q.entries && !q.unreadable {
-		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark (rule PG5).
+		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark.
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
 	head := len(statements)
 	statements = append(statements, statement{sql: l.sql.head})
-	q.follows, q.rows, q.view = q.known.Position == 0 && !q.unreadable, collector{last: q.known.Position}, view{}
+	q.follows = q.known.Position == 0 && !q.unreadable
+	q.rows, q.view = collector{last: q.known.Position}, view{}
 	var rows []row
 	_, err := pipeline(ctx, c, statements, func(i int, values [][]byte) error {
 		switch i {
@@ -163,7 +164,8 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 			return nil // read no entries, because an unreadable one would end the snapshot
 		}
 		news := l.cache.lacks(q.bounds.End)
-		if l.busy.Store(news || len(q.rows.batches) > 0); !news || q.entries || l.mayBeOwn(bounds.End) {
+		l.busy.Store(news || len(q.rows.batches) > 0)
+		if !news || q.entries || l.mayBeOwn(bounds.End) {
 			return nil
 		}
 		more := l.newHeadQuery(true)
@@ -187,11 +189,14 @@ func (l *Log) mayBeOwn(end drivers.End) bool {
 // distant database. While appends are in flight, the new entries are this log's own.
 func (l *Log) expectsNews() bool {
 	recent := time.Since(l.opened)-time.Duration(l.newsAt.Load()) < time.Second
-	return l.currentStream() == nil && (l.busy.Load() || recent && l.pace.Reads().Depth > 1 || l.cache.lacks(l.cache.knownEnd()))
+	if l.currentStream() != nil {
+		return false
+	}
+	return l.busy.Load() || recent && l.pace.Reads().Depth > 1 || l.cache.lacks(l.cache.knownEnd())
 }
 
 // resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can
-// take effect later (rule PG3). If an uncertain write did commit, the increment also makes it durable: a synchronous standby that
+// take effect later. If an uncertain write did commit, the increment also makes it durable: a synchronous standby that
 // confirms the increment has received all earlier commits too.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx, c)()

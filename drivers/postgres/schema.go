@@ -23,7 +23,7 @@ import (
 // compressed, because that would take longer than the rest of an append. The column "meta" must hold up to 64 kB. Rows are hardly
 // updated but often deleted, so autovacuum is tuned to start early and run fast.
 //
-// The table "head" has one row, with the scrub mark and the fence (rule PG3). Appends lock that row but do not update it,
+// The table "head" has one row, with the scrub mark and the fence. Appends lock that row but do not update it,
 // so they leave no dead row versions.
 //
 // The table "servers" lists the servers that have the log open. This table needs neither durability nor replication.

@@ -18,7 +18,7 @@ import (
 // The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
 //   - The log still contains this server's last cached batch (last position $4, ID $5), or the scrub mark has reached $4.
-//   - The fence is $3 (rule PG3), and the timeline is $6.
+//   - The fence is $3, so the scrub is not a delayed one. The timeline is $6, so no failover has lost entries.
 //   - The log ends after $2, and has the position that the new head row says it has reached.
 //   - The head row is still $7, from which $8 and the pages were computed.
 //
@@ -91,7 +91,10 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 		switch {
 		case errors.Is(err, errStale):
 			continue
-		case err == nil, errors.Is(err, drivers.ErrUncertain), errors.Is(err, errRefused), !retry.again(ctx, err):
+		case err == nil, errors.Is(err, drivers.ErrUncertain), errors.Is(err, errRefused):
+			return err
+		}
+		if !retry.again(ctx, err) {
 			return err
 		}
 	}
@@ -148,6 +151,7 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 		}
 		return cols.err("head")
 	})
+	sameHead := found == fence && locked == v.head
 	switch {
 	case err != nil && aborted(err):
 		l.doubtTimeline(err)
@@ -166,7 +170,8 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 		return fmt.Errorf("%w: the database's timeline is %s, and was %s", drivers.ErrEpoch, on, timeline)
 	case highest >= end:
 		return fmt.Errorf("%w: position %d is not below the log's last, %d", errRefused, highest, end)
-	case found == fence && locked == v.head && limit == highest:
+	case sameHead && limit == highest:
+		// Every other condition of scrubSQL holds. So the log has lost the last batch that this server knows.
 		return fmt.Errorf("%w: nothing was scrubbed", drivers.ErrDiverged)
 	}
 	l.fence.Store(found)

@@ -3,7 +3,7 @@ package postgres
 import "strings"
 
 // settings lists the Postgres settings that the driver relies on. A role, a database, postgresql.conf or another client of a pooler
-// may have changed them. So every transaction sets them for itself (rule PG6). There is one exception: in a session that no pooler
+// may have changed them. So every transaction sets them for itself. There is one exception: in a session that no pooler
 // shares, reads use the session's settings. That is safe, because a read cannot lose data.
 //
 // These settings are omitted on purpose:
@@ -14,7 +14,7 @@ import "strings"
 //   - The isolation level: see beginSQL.
 //   - default_transaction_read_only: operators and providers set it to stop writes. See beginUpkeepSQL and Log.validate.
 var settings = [...]struct{ name, value string }{
-	// Acknowledged commits must be durable. If a standby does not confirm a commit, Postgres' warning must reach the driver (rule PG4).
+	// Acknowledged commits must be durable. If a standby does not confirm a commit, Postgres' warning must reach the driver.
 	{"synchronous_commit", "CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"},
 	{"client_min_messages", "'warning'"},
 	// A timeout would interrupt a commit that waits for a standby, and leave the commit unconfirmed. So these timeouts are off.
@@ -67,7 +67,7 @@ var (
 	// tuneSQL applies the settings to one transaction. tuneWriteSQL does the same for a write, and adds a lock timeout.
 	tuneSQL      = setSQL("true")
 	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '" + writeWait + "', true)"
-	// tuneBriefSQL replaces tuneWriteSQL in the lanes that must not wait for a lock (rule PG11).
+	// tuneBriefSQL replaces tuneWriteSQL in the lanes that must not wait for a lock.
 	tuneBriefSQL = tuneSQL + briefWait
 	// tuneSessionSQL applies the settings to a whole session. Use it only if no pooler shares the session.
 	tuneSessionSQL = setSQL("false")

@@ -17,7 +17,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
-// This file implements drivers.Pipeliner (rule PG15). See DESIGN.md, "Several appends in flight".
+// This file implements drivers.Pipeliner. See DESIGN.md, "Several appends in flight".
+//
+// The appends that are in flight use one session. Each is a transaction of its own, with the same lock, checks and fence as a single
+// append. Their responses are read in order. After a response that was not read to its end, the connection is closed, and all later
+// outcomes are unknown. Behind a pooler an append is sent only after the previous one has its outcome.
 
 var _ drivers.Pipeliner = (*Log)(nil)
 
@@ -64,7 +68,9 @@ func (l *Log) Window() drivers.Window {
 		return drivers.Window{Depth: 1} // see Log.submit
 	}
 	l.heldBack.Store(0)
-	if s := l.currentStream(); s != nil && (s.pooled || s.expired()) || l.db != nil && l.db.lanes.crowded(laneWrites) {
+	s := l.currentStream()
+	mustDrain := s != nil && (s.pooled || s.expired())
+	if mustDrain || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
 	return l.pace.SerialAppends(l.oldestInFlight())
@@ -216,7 +222,8 @@ func (s *stream) setUp(ctx context.Context) (err error) {
 	return nil
 }
 
-// body returns an append's statements between BEGIN and COMMIT. If its first INSERT adds no row, neither do the others (rule PG2).
+// body returns an append's statements between BEGIN and COMMIT. If its first INSERT adds no row, neither do the others: each of them
+// expects the log to end inside a batch, and no other transaction's rows can look like that.
 func (s *stream) body(a *appender) []statement {
 	statements := []statement{{sql: s.session.tuneWrite()}, {sql: s.log.sql.lock}}
 	fence := s.log.fence.Load()

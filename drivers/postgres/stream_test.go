@@ -373,7 +373,7 @@ func streamCuts(t *testing.T, r *streamRig) {
 	}
 }
 
-// Some appends commit without a response. The others arrive after ReadIndex, and must have no effect (rule PG3).
+// Some appends commit without a response. The others arrive after ReadIndex, and must have no effect, because the fence has moved.
 func streamLate(t *testing.T, r *streamRig) {
 	for _, n := range []int{0, 2} {
 		s, conn, writes := r.submitCorked(r.batches(4))

@@ -19,7 +19,7 @@ type tenancy struct {
 	polledAt   atomic.Int64 // like Log.answeredAt, for the shared poll
 	missed     atomic.Bool  // a notification may have been missed, so the next round must poll the log
 	suspect    atomic.Bool  // the log's table may be locked, so the log is polled before the others
-	// pollsAlone and announcesAlone keep the log out of the shared transactions until a call of its own succeeds (rule PG12).
+	// pollsAlone and announcesAlone keep the log out of the shared transactions until a call of its own succeeds.
 	pollsAlone, announcesAlone atomic.Bool
 	check                      chan struct{} // asks Log.follow for a ReadIndex
 	announced                  atomic.Pointer[presence]
@@ -33,7 +33,7 @@ type tenancy struct {
 }
 
 const (
-	// mostPrepared limits the prepared statements of one session (rule PG14). A busy log needs about five.
+	// mostPrepared limits the prepared statements of one session. A busy log needs about five.
 	mostPrepared = 64
 	// clearEvery is how often a full session drops its prepared statements, to make room for the logs that are busy now.
 	clearEvery = 10 * time.Second

@@ -21,14 +21,16 @@ type share struct {
 }
 
 // together runs the shares in one transaction and one round trip, and commits without waiting for the disk. If a share fails, together
-// runs the transaction again without it (rule PG12). The returned error concerns all shares.
+// runs the transaction again without it, so that one log cannot fail the others. The returned error concerns all shares.
 func (db *Database) together(ctx context.Context, shares []*share) error {
 	return db.own.exchangeIn(ctx, laneRounds, func(ctx context.Context, c *pgconn.PgConn) error {
 		for {
 			statements, owners := []statement{{sql: beginUpkeepSQL}, {sql: asyncCommitSQL}}, []*share{nil, nil}
 			for _, s := range shares {
-				if s.rows = nil; s.err == nil {
-					statements, owners = append(statements, s.statements...), append(owners, slices.Repeat([]*share{s}, len(s.statements))...)
+				s.rows = nil
+				if s.err == nil {
+					statements = append(statements, s.statements...)
+					owners = append(owners, slices.Repeat([]*share{s}, len(s.statements))...)
 				}
 			}
 			done, err := pipeline(ctx, c, append(statements, statement{sql: "END"}), func(i int, row [][]byte) error {
@@ -42,7 +44,10 @@ func (db *Database) together(ctx context.Context, shares []*share) error {
 				return nil
 			})
 			failed := len(done)
-			if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.SeverityUnlocalized != "ERROR" || failed >= len(owners) || owners[failed] == nil {
+			e, ok := errors.AsType[*pgconn.PgError](err)
+			statementFailed := ok && e.SeverityUnlocalized == "ERROR" // the session has survived
+			belongsToShare := failed < len(owners) && owners[failed] != nil
+			if !statementFailed || !belongsToShare {
 				return err
 			}
 			owners[failed].err = err

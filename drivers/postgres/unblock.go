@@ -39,7 +39,7 @@ AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.tran
 
 // watchLockHolder frees the head row's lock if the server that holds it has frozen. Postgres cannot do this, because none of its
 // timeouts applies in the middle of a pipeline. So after a long wait, watchLockHolder terminates the frozen server's connection.
-// That server's append is rolled back, and the server learns this when it resumes (rule PG3).
+// That server's append is rolled back, and the server learns this when it resumes.
 //
 // Call watchLockHolder before any database call that waits for the lock. When that database call returns, call stop(), and cancel ctx
 // soon afterwards. stop() only keeps the probes from starting. If they have already started, they continue until ctx ends.

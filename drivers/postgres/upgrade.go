@@ -13,8 +13,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
-// An open log has schema 2 (rule PG8). So Open migrates a log of schema 1, in one transaction, or fails and changes nothing.
+// An open log has schema 2. So Open migrates a log of schema 1, in one transaction, or fails and changes nothing.
 // Log.backfill then adds the checksums of the old rows, while the log is served. DESIGN.md has the reasons.
+//
+// Releases 0.1 and 0.2 write no checksums and keep no ledger, so their writes would look like damage. In schema 2 they cannot append or
+// scrub, because the database refuses their statements. This does not depend on the list of servers.
 
 const (
 	// extendSQL adds the columns and the table of schema 2. It changes only the catalogue. Releases 0.3 to 0.6 have added these in
@@ -40,7 +43,7 @@ ALTER TABLE {schema}.head ADD COLUMN digest bigint NOT NULL DEFAULT 0, ADD COLUM
 		WHERE oid IN ('{schema}.log'::regclass, '{schema}.head'::regclass))::text,
 	current_user FROM pg_attribute WHERE attrelid = '{schema}.head'::regclass`
 
-	// shutOutSQL makes every append, scrub and ReadIndex of 0.1 and 0.2 fail, because they all name the column "id" (rule PG8).
+	// shutOutSQL makes every append, scrub and ReadIndex of 0.1 and 0.2 fail, because they all name the column "id".
 	shutOutSQL = "ALTER TABLE {schema}.head RENAME COLUMN id TO id_in_schema_2"
 
 	// upgradeLock is the class of the advisory locks under which one server at a time migrates a log, or adds checksums to it.

@@ -96,7 +96,7 @@ func (l *Log) verify(v *view) error {
 	return nil
 }
 
-// viewQuery reads rows and a view from one snapshot, in one round trip (rule PG5).
+// viewQuery reads rows and a view from one snapshot, in one round trip. A scrub between two snapshots would look like damage.
 type viewQuery struct {
 	// The view's ledger is valid for the positions above this one. If it is everywhere, the ledger is whole.
 	above int64
