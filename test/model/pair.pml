@@ -1,12 +1,12 @@
 /*
- * A model of a pair and its witness, for spin. P1 to P7 are the rules in drivers/raft/PAIR.md.
+ * A model of a pair and its witness, for spin. drivers/raft/PAIR.md has the rules. "Step 1" to "step 5" are those of making a pact.
  * "make test-pair-model" runs the searches that the file "searches" lists. "test/model/check NAME" runs one, and prints its trace.
  *
  * Invariants
  *
  *   oneEntitled   At most one member is entitled or the only voter.
  *   nothingLost   Such a member has every committed entry, and so has the newest leader. No index is committed with two entries.
- *   noFalseStop   P7 stops nobody. The model has no old copies, so every stop would be false.
+ *   noFalseStop   The check for old copies stops nobody. The model has no old copies, so every stop would be false.
  *
  * Bounds
  *
@@ -17,11 +17,11 @@
  *
  *   - A step is atomic, and any step may wait for ever. That covers pauses, partitions, timeouts, and members that stay down.
  *   - Raft has no queue of messages. A member reads an entry or a request for its vote from the sender's present state, which may be
- *     stale. The leader acts on an acknowledgement at any later time. The calls of P1 do outlive their sender, and may arrive twice.
- *   - An entry is a term and a set of voters. A write, a new leader's first entry and the entry of P1 step 3 look alike.
+ *     stale. The leader acts on an acknowledgement at any later time. The calls that make a pact do outlive their sender, and may arrive twice.
+ *   - An entry is a term and a set of voters. A write, a new leader's first entry and the entry of step 3 look alike.
  *   - A token is its member's number. Record 2 may land at any time after the member first held the pact. Its answer is never used.
- *   - Record 3 takes the worst case: P7 sees it at once, and a claim never sees it.
- *   - A leader may promote or demote any other member at any time. That includes P5 and P6. A learner need not have caught up.
+ *   - Record 3 takes the worst case: the check for old copies sees it at once, and a claim never sees it.
+ *   - A leader may promote or demote any other member at any time. That includes a planned stop and a return. A learner need not have caught up.
  *   - An uncertain end loses any number of entries, but no term and no vote. It spares the committed entries that only this member
  *     has. It also spares those that KEEP_PROMOTION and KEEP_HANDOVER name, because no rule in the model survives their loss.
  *
@@ -41,7 +41,7 @@
 #define TERMS 3     /* the highest term */
 #endif
 #ifndef PACTS
-#define PACTS 2     /* 1 to 3: the first pact, and one for each round of P1 that begins */
+#define PACTS 2     /* 1 to 3: the first pact, and one for each round of making a pact that begins */
 #endif
 #ifndef UNCERTAIN
 #define UNCERTAIN 0 /* 1: one start has an uncertain end */
@@ -51,30 +51,30 @@
 #endif
 
 /* -DWITHOUT=TICKET removes a rule. -DWITHOUT=TICKET+SAME_TERM removes two. */
-#define CREATE_ONCE       (1 << 0)  /* P1.1: the creation of record 1 is never sent twice */
-#define SAME_TERM         (1 << 1)  /* P1.2, P1.5: the partner is in the leader's term */
-#define LEADER_TERM       (1 << 2)  /* P1.4: so is the leader */
-#define NO_LATER_CHANGE   (1 << 3)  /* P1: the Raft log has no later change of members */
-#define FORGET            (1 << 4)  /* P1.2: the partner forgets its old pact */
-#define PARTNER_YIELDS    (1 << 5)  /* P1.2: the partner is no longer entitled */
-#define EMPTY_ENTRY       (1 << 6)  /* P1.3 */
-#define LEADER_YIELDS     (1 << 7)  /* P1.4: the leader is no longer entitled */
-#define SAME_MEMBERS      (1 << 8)  /* P1.4: the members have not changed since step 3 began */
-#define TICKET            (1 << 9)  /* P1.5: the leader shows the newest ticket */
-#define RESTART_TICKET    (1 << 10) /* P1.5: a restart ends the ticket */
-#define GIVE_UP_TICKET    (1 << 11) /* P1.5: P4 ends the ticket */
-#define READ_RECORD_1     (1 << 12) /* P2: record 1 exists */
-#define READ_ORDER        (1 << 13) /* P2: record 1 is read after record 2 */
-#define STILL_HOLDS       (1 << 14) /* P2: the winner still holds the pact */
-#define NEXT_TERM         (1 << 15) /* P3: the write takes the next term */
-#define QUIET_REPLAY      (1 << 16) /* P3: the replay of an earlier time alone entitles nobody */
-#define GIVE_UP_ROLE      (1 << 17) /* P4: an entry changes the member's role */
-#define GIVE_UP_THIRD     (1 << 18) /* P4: an entry adds a third voter */
-#define GIVE_UP_MARKER    (1 << 19) /* P4: a marker */
-#define GIVE_UP_UNCERTAIN (1 << 20) /* P4: an uncertain end */
-#define GIVE_UP_LEARNER   (1 << 21) /* P4: also if that end makes the member a learner again */
-#define FOLLOW_NOBODY     (1 << 22) /* P7: an only voter follows no leader */
-#define FRESH_ANSWER      (1 << 23) /* P7: an answer counts only if the members have not changed since the question */
+#define CREATE_ONCE       (1 << 0)  /* step 1: the creation of record 1 is never sent twice */
+#define SAME_TERM         (1 << 1)  /* steps 2 and 5: the partner is in the leader's term */
+#define LEADER_TERM       (1 << 2)  /* step 4: so is the leader */
+#define NO_LATER_CHANGE   (1 << 3)  /* steps 2, 4 and 5: the Raft log has no later change of members */
+#define FORGET            (1 << 4)  /* step 2: the partner forgets its old pact */
+#define PARTNER_YIELDS    (1 << 5)  /* step 2: the partner is no longer entitled */
+#define EMPTY_ENTRY       (1 << 6)  /* step 3: the leader commits an empty entry */
+#define LEADER_YIELDS     (1 << 7)  /* step 4: the leader is no longer entitled */
+#define SAME_MEMBERS      (1 << 8)  /* step 4: the members have not changed since step 3 began */
+#define TICKET            (1 << 9)  /* step 5: the leader shows the newest ticket */
+#define RESTART_TICKET    (1 << 10) /* step 5: a restart ends the ticket */
+#define GIVE_UP_TICKET    (1 << 11) /* step 5: giving up ends the ticket */
+#define READ_RECORD_1     (1 << 12) /* claiming: record 1 exists */
+#define READ_ORDER        (1 << 13) /* claiming: record 1 is read after record 2 */
+#define STILL_HOLDS       (1 << 14) /* claiming: the winner still holds the pact */
+#define NEXT_TERM         (1 << 15) /* going alone: the write takes the next term */
+#define QUIET_REPLAY      (1 << 16) /* going alone: the replay of an earlier time alone entitles nobody */
+#define GIVE_UP_ROLE      (1 << 17) /* giving up: an entry changes the member's role */
+#define GIVE_UP_THIRD     (1 << 18) /* giving up: an entry adds a third voter */
+#define GIVE_UP_MARKER    (1 << 19) /* giving up: a marker */
+#define GIVE_UP_UNCERTAIN (1 << 20) /* giving up: an uncertain end */
+#define GIVE_UP_LEARNER   (1 << 21) /* giving up: also if that end makes the member a learner again */
+#define FOLLOW_NOBODY     (1 << 22) /* old copies: an only voter follows no leader */
+#define FRESH_ANSWER      (1 << 23) /* old copies: an answer counts only if the members have not changed since the question */
 #define KEEP_PROMOTION    (1 << 24) /* an assumption: no uncertain end makes a member the only voter again */
 #define KEEP_HANDOVER     (1 << 25) /* an assumption: no uncertain end loses a committed entry after the partner's demotion */
 #ifndef WITHOUT
@@ -102,16 +102,16 @@ typedef Member {
 	byte match[MEMBERS]; /* what each member has acknowledged to this leader */
 	bool entitled;
 	byte ticket;         /* the pact whose leader knows the newest ticket */
-	mtype round;         /* P1 on the leader: called, answered or committing */
+	mtype round;         /* making a pact, on the leader: called, answered or committing */
 	byte newPact, partnersPact, emptyEntry;
-	mtype claim;         /* P2: halfRead or won */
+	mtype claim;         /* claiming: halfRead or won */
 	byte claimed;
-	mtype question;      /* P7: asked or superseded */
+	mtype question;      /* old copies: asked or superseded */
 	byte askedAbout
 };
 
 typedef Pact {
-	byte maker, members, term; /* the arguments of the calls of P1 */
+	byte maker, members, term; /* the arguments of the calls that make a pact */
 	byte holders;              /* the members that have ever held it */
 	bool record1, record3;
 	byte record2               /* the token */
@@ -124,7 +124,7 @@ byte emptiedAt;              /* newestPact when the witness was emptied */
 bool wasUncertain;
 byte committed[ENTRIES + 1]; /* the entries that any member could have reported as committed */
 byte lastCommitted;
-byte failedOver;             /* the members that have taken P3. Only kept with a GOAL. */
+byte failedOver;             /* the members that have gone alone. Only kept with a GOAL. */
 bool oneEntitled = true, nothingLost = true, noFalseStop = true, goalUnreached = true;
 byte i, j, k;                /* scratch: 0 between steps */
 
@@ -150,7 +150,7 @@ byte i, j, k;                /* scratch: 0 between steps */
 byte lastChange[MEMBERS];  /* the index of the last change of members in the Raft log */
 byte quorumIndex[MEMBERS]; /* the index that a leader may commit */
 
-/* ---- Raft, with P4 ---- */
+/* ---- Raft, and giving up a pact ---- */
 
 inline giveUp() {
 	m[me].pact = 0;
@@ -350,7 +350,7 @@ inline restartUncertain() {
 	printf("%d has an uncertain end\n", me)
 }
 
-/* ---- P1: making a pact ---- */
+/* ---- Making a pact ---- */
 
 #define settledPair (voters(me) == US && (m[me].applied == lastChange[me] || !rule(NO_LATER_CHANGE)))
 #define inTermOf(p) (m[me].term == pacts[p].term || !rule(SAME_TERM))
@@ -372,7 +372,7 @@ inline step1() {
 	pacts[newestPact].record1 = true;
 	m[me].round = called;
 	m[me].newPact = newestPact;
-	printf("%d P1.1: creates record 1 of pact %d\n", me, newestPact)
+	printf("%d step 1: creates record 1 of pact %d\n", me, newestPact)
 }
 
 #define awaited(p)  (m[peer].round == called && m[peer].newPact == p)
@@ -387,12 +387,12 @@ inline step2(p) {
 	fi;
 	m[me].pact = (rule(FORGET) -> 0 : m[me].pact);
 	m[me].entitled = m[me].entitled && !rule(PARTNER_YIELDS);
-	printf("%d P1.2: answers for pact %d\n", me, p)
+	printf("%d step 2: answers for pact %d\n", me, p)
 }
 
 #define canStep3 (m[me].round == answered && canWrite)
 inline step3() {
-	printf("%d P1.3: begins\n", me);
+	printf("%d step 3: begins\n", me);
 #if rule(EMPTY_ENTRY)
 	write();
 	m[me].emptyEntry = m[me].last;
@@ -408,22 +408,22 @@ inline step4() {
 	hold(m[me].newPact);
 	m[me].entitled = m[me].entitled && !rule(LEADER_YIELDS);
 	endRound();
-	printf("%d P1.4: holds pact %d\n", me, m[me].pact)
+	printf("%d step 4: holds pact %d\n", me, m[me].pact)
 }
 
 #define canStep5(p) (accepts(p) && m[me].pact != p && has(pacts[p].holders, peer) && (m[me].ticket == p || !rule(TICKET)))
 inline step5(p) {
 	hold(p);
-	printf("%d P1.5: holds pact %d\n", me, p)
+	printf("%d step 5: holds pact %d\n", me, p)
 }
 
-/* ---- P2 and P3: claiming and going alone ---- */
+/* ---- Claiming and going alone ---- */
 
 /* Nobody reads the record once the pact is out of use, so forgetUnused drops it. */
 #define canLand(p) (p <= newestPact && has(pacts[p].holders, me) && !pacts[p].record2)
 inline land(p) {
 	pacts[p].record2 = only(me);
-	printf("%d P2: its record 2 of pact %d lands\n", me, p)
+	printf("%d claiming: its record 2 of pact %d lands\n", me, p)
 }
 
 #define mayClaim       (m[me].pact && !m[me].claim && !m[me].entitled && voters(me) == pacts[m[me].pact].members)
@@ -433,20 +433,20 @@ inline land(p) {
 inline readFirst() {
 	m[me].claim = (EMPTYING || !rule(READ_ORDER) -> halfRead : won); /* only emptying can take record 1 away */
 	m[me].claimed = m[me].pact;
-	printf("%d P2: reads record %d of pact %d\n", me, (rule(READ_ORDER) -> 2 : 1), m[me].claimed)
+	printf("%d claiming: reads record %d of pact %d\n", me, (rule(READ_ORDER) -> 2 : 1), m[me].claimed)
 }
 
 #define canReadSecond (m[me].claim == halfRead && (rule(READ_ORDER) -> seesRecord1(m[me].claimed) : seesToken(m[me].claimed)))
 inline readSecond() {
 	m[me].claim = won;
-	printf("%d P2: reads the other record, and has won pact %d\n", me, m[me].claimed)
+	printf("%d claiming: reads the other record, and has won pact %d\n", me, m[me].claimed)
 }
 
 inline endClaim() {
 	m[me].entitled = m[me].entitled || m[me].pact == m[me].claimed || !rule(STILL_HOLDS);
 	m[me].claim = 0;
 	m[me].claimed = 0;
-	printf("%d P2: learns of its win: entitled=%d\n", me, m[me].entitled)
+	printf("%d claiming: learns of its win: entitled=%d\n", me, m[me].entitled)
 }
 
 /* The member leads in the term of its write, which saves a term. With a restart it takes another one, as Raft's library does. */
@@ -461,7 +461,7 @@ inline goAlone() {
 #ifdef GOAL
 	failedOver = failedOver | only(me);
 #endif
-	printf("%d P3: goes alone with entry %d in term %d\n", me, m[me].last, m[me].term)
+	printf("%d goes alone with entry %d in term %d\n", me, m[me].last, m[me].term)
 }
 
 inline emptyWitness() {
@@ -473,7 +473,7 @@ inline emptyWitness() {
 	printf("the witness is emptied\n")
 }
 
-/* ---- P7 and the invariants ---- */
+/* ---- Old copies, and the invariants ---- */
 
 /* Pacts are ordered by their step 1, and no pact is the earliest. */
 #define supersedes(a, p) (pacts[p].record3 || m[a].pact > p || alone(a) && m[a].pact >= p)
@@ -607,9 +607,9 @@ proctype steps(byte me, peer) {
 		:: d_step { !pacts[newestPact].record1 -> pacts[newestPact].record1 = true; printf("a second try of record 1 lands\n") }
 #endif
 #if !rule(FRESH_ANSWER)
-		:: d_step { alone(me) && !m[me].question -> m[me].question = asked; m[me].askedAbout = m[me].pact; printf("%d P7: asks\n", me) }
+		:: d_step { alone(me) && !m[me].question -> m[me].question = asked; m[me].askedAbout = m[me].pact; printf("%d old copies: asks\n", me) }
 		:: d_step { m[me].question == asked && supersedes(peer, m[me].askedAbout) ->
-			m[me].question = superseded; printf("%d P7: answers\n", peer) }
+			m[me].question = superseded; printf("%d old copies: answers\n", peer) }
 #endif
 		fi;
 		d_step { check() }

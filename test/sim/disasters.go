@@ -12,7 +12,7 @@ import (
 
 const clocksAhead = "all clocks run ahead"
 
-// disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules B1 to B5 of
+// disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules in
 // internal/lineage/README.md. Each disaster ends where pasted remedies can make the store well.
 var disasters = append([]event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
@@ -264,7 +264,7 @@ func (w *world) runCopy() {
 	w.checkKept(promiseDurable, last)
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
 	if lead := reached.revision - last.revision; lead > 0 && lead < headroom.Unattended/2 {
-		w.tell("the copy has ended just ahead of the store, so the next start must raise the revision") // RA6 in package raise
+		w.tell("the copy has ended just ahead of the store, so the next start must raise the revision")
 		w.nodes[0].shutDown()()
 		w.mark(w.nodes[0])
 		w.checkRaised(w.nodes[0], reached)

@@ -159,7 +159,7 @@ func (w *world) majorityReturns() {
 	w.checkKept(promiseDurable, l.kept, recovered)
 }
 
-// markApart demands that the old majority writes, unless the witness tells it of the recovery (P10 in drivers/raft/PAIR.md).
+// markApart demands that the old majority writes, unless the witness tells it of the recovery (see drivers/raft/PAIR.md).
 // Only a record can do that which is not among those known before the recovery.
 func (w *world) markApart(l *loss, known []string) {
 	if !w.plan.witness {

@@ -102,7 +102,7 @@ func TestTwoOwners(t *testing.T) {
 	both := []store{one, start(t, copied)}
 	records := []*record{common.fork(parted), common.fork(parted)}
 	for i, s := range both {
-		s.revision(t) // a read waits for the start's listing, at which the other's first write would raise the revision (RA4)
+		s.revision(t) // a read waits for the start's listing, at which the other's first write would raise the revision
 		records[i].follow(t, s)
 	}
 	eventually(t, "both servers to notice the other", func(ctx context.Context) (unaware error) {

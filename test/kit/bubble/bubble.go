@@ -3,12 +3,12 @@
 // Fixtures listen and dial through this package. Outside a bubble they get the real network, so one fixture serves both kinds of test.
 // Files are always real. A test in a bubble follows these rules of testing/synctest:
 //
-//   - BB1. Time passes only while all goroutines wait. A busy loop, a real socket or a wait for a sync.Mutex stops it.
+//   - Time passes only while all goroutines wait. A busy loop, a real socket or a wait for a sync.Mutex stops it.
 //     So does a watch of etcd's client, which waits for a global channel.
-//   - BB2. All goroutines end with the test. Otherwise the process panics, and prints their stacks.
-//   - BB3. No channel or timer leaves its bubble, also not through a global variable or a sync.Pool.
-//   - BB4. The clock begins in the year 2000. Make certificates inside the bubble.
-//   - BB5. Call t.Run and t.Parallel outside the bubble.
+//   - All goroutines end with the test. Otherwise the process panics, and prints their stacks.
+//   - No channel or timer leaves its bubble, also not through a global variable or a sync.Pool.
+//   - The clock begins in the year 2000. Make certificates inside the bubble.
+//   - Call t.Run and t.Parallel outside the bubble.
 package bubble
 
 import (

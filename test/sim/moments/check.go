@@ -51,7 +51,7 @@ type Options struct {
 // Paths lists what Options.Reached may get.
 var Paths = []string{"several bases", "several spans", "a timeline of another era", "expired moments", "a gap", "a moment by its time"}
 
-// The violations of MO1 to MO5.
+// The violations of the rules in the package comment.
 var (
 	errFaulty    = errors.New("the backup does not verify")
 	errNewest    = errors.New("the newest moment is not the model's last")
@@ -60,7 +60,8 @@ var (
 	errWrongTime = errors.New("a time stands for the wrong revision")
 )
 
-// Check returns nil if a store in the place meets MO1 to MO5. Call it when the faults have ended, and the backup has had time to catch up.
+// Check returns nil if a store in the place meets the rules in the package comment. Call it when the faults have ended, and the backup
+// has had time to catch up.
 func Check(ctx context.Context, o Options) error {
 	if o.Reached == nil {
 		o.Reached = func(string) {}

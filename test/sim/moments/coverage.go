@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 )
 
-// checkCoverage checks MO3.
+// checkCoverage checks that the backup has every revision that was committed within the retention.
 func (c *checker) checkCoverage(ctx context.Context) error {
 	ever, err := c.spansEver(ctx)
 	if err != nil {

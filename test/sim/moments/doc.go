@@ -2,12 +2,12 @@
 //
 // # What must hold
 //
-//	MO1  Verify finds no fault in any timeline of the store.
-//	MO2  The newest moment is the model's last revision.
-//	MO3  From the first base on, the backup has every revision that was committed within the retention, by the true time.
-//	     If the leader changes during that base, both may upload one. The base of the timeline that goes on counts then.
-//	MO4  A sample of revisions equals the model in keys, values, revisions, versions and leases. It includes the ends of each span.
-//	MO5  If all clocks were right, a time stands for a revision that the store may have had then.
+//   - Verify finds no fault in any timeline of the store.
+//   - The newest moment is the model's last revision.
+//   - From the first base on, the backup has every revision that was committed within the retention, by the true time.
+//     If the leader changes during that base, both may upload one. The base of the timeline that goes on counts then.
+//   - A sample of revisions equals the model in keys, values, revisions, versions and leases. It includes the ends of each span.
+//   - If all clocks were right, a time stands for a revision that the store may have had then.
 //
 // The model covers one era. The place may also hold other stores, and timelines from before a restore, with the same revisions.
 // The newest timeline belongs to the era. An older one belongs to it if its last moment equals the model. So wrong data at the end

@@ -18,7 +18,7 @@ import (
 // samples is how many revisions are chosen at random. The spans share them.
 const samples = 24
 
-// checkSample checks MO4 and MO5.
+// checkSample compares a sample of revisions and times with the model.
 func (c *checker) checkSample(ctx context.Context) error {
 	random := rand.New(rand.NewPCG(c.Seed, 0))
 	for _, span := range c.spans {

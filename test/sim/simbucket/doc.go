@@ -12,10 +12,10 @@
 //
 // # Invariants
 //
-//	SB1  A request takes effect at one instant, or never. An upload whose body is cut has no effect.
-//	SB2  Each page of a listing shows the objects of one instant. Pages are short, so that small backups need several.
-//	SB3  The bucket checks no signature, checksum or date. Its own clock is right.
-//	SB4  A PUT with "If-None-Match: *" is refused if the name is taken at the instant of SB1, even if that instant is late.
+//   - A request takes effect at one instant, or never. An upload whose body is cut has no effect.
+//   - Each page of a listing shows the objects of one instant. Pages are short, so that small backups need several.
+//   - The bucket checks no signature, checksum or date. Its own clock is right.
+//   - A PUT with "If-None-Match: *" is refused if the name is taken when the request takes effect, even if that instant is late.
 //
 // A Bucket is safe for concurrent use. It holds no lock while it waits.
 package simbucket

@@ -5,11 +5,11 @@
 // drivertest holds this package and drivers/postgres to the same contract. They also share these rules, which drivers/postgres/DESIGN.md
 // and FAILURES.md explain:
 //
-//   - SD1. Appends, scrubs and turns take one lock. A session that holds it and stays idle is ended after two seconds.
-//   - SD2. A write whose response is lost is unknown to its Log. The next ReadIndex fences it off, so it cannot land afterwards.
-//   - SD3. A notification only tells a Log when to read. Without notifications the Log polls.
-//   - SD4. A failover begins a new timeline, and empties the list of servers. A Log learns of it from a new connection, Load or ScrubIn.
-//   - SD5. Scrubbed rows keep their room until a vacuum. Only a rewrite makes the table smaller, and all reads and writes wait for it.
+//   - Appends, scrubs and turns take one lock. A session that holds it and stays idle is ended after two seconds.
+//   - A write whose response is lost is unknown to its Log. The next ReadIndex fences it off, so it cannot land afterwards.
+//   - A notification only tells a Log when to read. Without notifications the Log polls.
+//   - A failover begins a new timeline, and empties the list of servers. A Log learns of it from a new connection, Load or ScrubIn.
+//   - Scrubbed rows keep their room until a vacuum. Only a rewrite makes the table smaller, and all reads and writes wait for it.
 //
 // A Log has no cache, no batches in flight, no checksums and no schema. All methods are safe for concurrent use.
 package simdb

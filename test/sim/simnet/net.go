@@ -2,9 +2,9 @@
 //
 // A Net has Hosts, and a Host runs Processes. A Process is a machine.Network. The network keeps TCP's promises:
 //
-//   - SN1. The bytes of a connection arrive in order and once, until the connection breaks.
-//   - SN2. A cut loses nothing. The bytes arrive soon after it ends, as if they were sent again.
-//   - SN3. A killed process closes its connections. A host without power says nothing, and resets them when it is back.
+//   - The bytes of a connection arrive in order and once, until the connection breaks.
+//   - A cut loses nothing. The bytes arrive soon after it ends, as if they were sent again.
+//   - A killed process closes its connections. A host without power says nothing, and resets them when it is back.
 //
 // A write never waits: gRPC's own windows slow a sender down. One lock guards all state, and nobody waits while holding it.
 package simnet
