@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is the part of sqllog.Store that the compactor uses.
-type Store interface {
+// Target is the part of sqllog.Store that the compactor uses.
+type Target interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
 	// Prune deletes unreachable entries and returns their number. It works in small steps, and calls pause() between them.
@@ -32,7 +32,7 @@ const (
 
 // Options configures a Compactor.
 type Options struct {
-	Store  Store
+	Store  Target
 	Logger *slog.Logger
 	// Mode is etcd's --auto-compaction-mode. Period and Revisions say how much history to keep (--auto-compaction-retention).
 	// The periodic mode uses Period, and the revision mode uses Revisions.

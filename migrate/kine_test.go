@@ -174,7 +174,7 @@ func TestFromKine(t *testing.T) {
 		if m := f.Meta(); m.Revision != current || max(m.Compact, 0) != compact {
 			t.Errorf("seed %d: revision %d, compacted at %d, want %d, %d", seed, m.Revision, m.Compact, current, compact)
 		}
-		log := memory.NewStore().Open()
+		log := memory.NewDatabase().Open()
 		if _, err := restore.Write(t.Context(), log, f, restore.Options{}); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// defaultBufferBytes and bufferRevisions limit what may be ahead of the disk (X4, X5).
+	// defaultBufferBytes and bufferRevisions limit what may be ahead of the disk. The first bounds the memory. The second keeps every
+	// revision that a client has seen below the raise after a crash, so that no revision is given out twice.
 	defaultBufferBytes = 64 << 20
 	bufferRevisions    = ReservedRevisions / 2
 	// Strict writes may fill 1/strictPart of the buffer. A sync begins early when 1/earlyPart of it is full.
@@ -101,7 +102,10 @@ func (b *buffer) append(ctx context.Context, after drivers.End, batch *drivers.B
 	for i := range batch.Entries {
 		a.bytes += len(batch.Entries[i].Meta) + len(batch.Entries[i].Value) + aheadOverhead
 	}
-	if d := b.durability(); !b.open.Load() || d.Bytes+a.bytes > b.store.opts.bufferBytes || rev > d.Index.Rev+bufferRevisions {
+	d := b.durability()
+	hasRoom := d.Bytes+a.bytes <= b.store.opts.bufferBytes
+	isReserved := rev <= d.Index.Rev+bufferRevisions // otherwise a start after a crash could give out this revision again
+	if !b.open.Load() || !hasRoom || !isReserved {
 		return b.store.log.Append(ctx, after, batch)
 	}
 	if err := b.log.AppendAhead(ctx, after, batch); err != nil {
@@ -121,7 +125,7 @@ func (b *buffer) published(ix *mvcc.Index) {
 	switch n := len(b.ahead); {
 	case n == 0 || b.ahead[n-1].end < ix.End.Position: // the batch was appended as in strict mode
 		b.reached(ix)
-	case n == 1 || b.crowded():
+	case n == 1 || b.crowded(): // the syncer must start its timer, or sync early
 		b.signal()
 	}
 }
@@ -188,7 +192,7 @@ func (b *buffer) run(ctx context.Context) {
 		case left > 0:
 			timer = time.After(left)
 		default:
-			if b.sync(ctx) != nil { // the log reports its failure
+			if err := b.sync(ctx); err != nil { // the log reports its failure
 				wait.Sleep(ctx, syncAgain)
 			}
 			continue
@@ -205,8 +209,9 @@ func (b *buffer) run(ctx context.Context) {
 func (b *buffer) nextSync() (time.Duration, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	hasPublished := len(b.ahead) > 0 && b.ahead[0].end <= b.store.Index().End.Position
 	switch {
-	case len(b.ahead) == 0 || b.ahead[0].end > b.store.Index().End.Position:
+	case !hasPublished:
 		return 0, false
 	case len(b.waiters) > 0 || b.failed || b.crowded():
 		return 0, true
@@ -219,6 +224,7 @@ func (b *buffer) sync(ctx context.Context) error {
 	b.mu.Lock()
 	b.syncing = time.Now()
 	b.mu.Unlock()
+	// Take the index before the sync. A later one could have batches that the sync does not cover.
 	ix := b.store.Index()
 	err := b.log.Sync(ctx)
 	b.mu.Lock()

@@ -20,11 +20,9 @@ type Cache struct {
 
 // cacheShare is one store's part of a Cache. It finds that store's values by log position.
 //
-//	VC1  A store finds only its own values: each store has its own maps and lists. Only the limit is common.
-//	VC2  A value is in its owner's list exactly if it is in its owner's map. The shard's lock guards both.
-//	VC3  A closed share holds no values, and takes no new ones.
-//	VC4  A store may use the room that the others leave. But in a full shard, the store that has the most gives way. So no store loses a
-//	     value while it has less than an equal share.
+//   - A store finds only its own values: each store has its own maps and lists. Only the limit is common.
+//   - A value is in its owner's list exactly if it is in its owner's map. The shard's lock guards both.
+//   - A closed share holds no values, and takes no new ones.
 type cacheShare struct {
 	cache *Cache
 	parts [cacheShards]cachePart
@@ -208,7 +206,8 @@ func (c *cacheShare) close() {
 	}
 }
 
-// evict removes a value of the store that has the most in the shard (VC4).
+// evict removes a value of the store that has the most in the shard. So a store may use the room that the others leave, but no store
+// loses a value while it has less than an equal share.
 func (s *shard) evict() {
 	p := s.parts[0]
 	e := p.hand

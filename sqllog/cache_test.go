@@ -32,14 +32,14 @@ func (c *Cache) held(t *testing.T) (used, replaced int) {
 	return used, replaced
 }
 
-// TestStoresShareCache: stores that use the same positions get their own values, and stay under one limit together (VC1).
+// TestStoresShareCache: stores that use the same positions get their own values, and stay under one limit together.
 func TestStoresShareCache(t *testing.T) {
 	const size, keys = 128 << 10, 200
 	cache := NewCache(size)
 	var stores []*server
 	var wg sync.WaitGroup
 	for _, name := range []string{"a", "b", "c"} {
-		s := start(t, memory.NewStore(), func(o *Options) { o.Cache = cache })
+		s := start(t, memory.NewDatabase(), func(o *Options) { o.Cache = cache })
 		stores = append(stores, s)
 		wg.Go(func() {
 			for i := range 2 * keys {
@@ -69,11 +69,11 @@ func TestStoresShareCache(t *testing.T) {
 	}
 }
 
-// TestCloseGivesShareBack: Close removes the values of one store only, and that store caches nothing afterwards (VC3).
+// TestCloseGivesShareBack: Close removes the values of one store only, and that store caches nothing afterwards.
 func TestCloseGivesShareBack(t *testing.T) {
 	cache := NewCache(1 << 20)
 	shared := func(o *Options) { o.Cache = cache }
-	stays, ends := start(t, memory.NewStore(), shared), start(t, memory.NewStore(), shared)
+	stays, ends := start(t, memory.NewDatabase(), shared), start(t, memory.NewDatabase(), shared)
 	stays.must(put("k", "old"))
 	stays.must(put("k", "stays"))
 	wantUsed, wantReplaced := cache.held(t)
@@ -91,7 +91,7 @@ func TestCloseGivesShareBack(t *testing.T) {
 
 func TestCacheBytes(t *testing.T) {
 	const size = 32 << 10
-	s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = size })
+	s := start(t, memory.NewDatabase(), func(o *Options) { o.CacheBytes = size })
 	for i := range 400 {
 		s.must(put(fmt.Sprint(i), strings.Repeat("v", 100)))
 	}
@@ -126,7 +126,7 @@ func TestCacheKeepsFewReplacedValues(t *testing.T) {
 	}
 }
 
-// A store that floods the cache takes nothing from one that has little, and gives way to one that comes later (VC4).
+// A store that floods the cache takes nothing from one that has little, and gives way to one that comes later.
 func TestCacheIsFair(t *testing.T) {
 	const size = 1 << 20
 	cache, value := NewCache(size), make([]byte, 1000)

@@ -13,7 +13,7 @@ import (
 
 // TestChangesOfAnEarlierVersion checks that a lease's end is found in a log whose deletes do not record their cause.
 func TestChangesOfAnEarlierVersion(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	foreign(t, mem, &pb.LeaseGrantRequest{ID: 7}, &pb.LeaseGrantRequest{ID: 8}, &pb.PutRequest{Key: []byte("a"), Lease: 7}, put("b", ""))
 	log := mem.Open()
 	bounds, err := log.ReadIndex(t.Context())
@@ -43,7 +43,7 @@ func TestChangesOfAnEarlierVersion(t *testing.T) {
 }
 
 func TestChangesFolded(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for _, key := range []string{"a", "b", "c", "d", "e"} {
 		s.must(put(key, ""))
 	}

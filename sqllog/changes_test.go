@@ -165,7 +165,7 @@ func TestChanges(t *testing.T) {
 		for seed := range uint64(4) {
 			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 7))
-				mem := memory.NewStore()
+				mem := memory.NewDatabase()
 				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = keeps })}
 				succeeded := 0
 				for i := range 200 {
@@ -205,7 +205,7 @@ func (k *retainingServer) written(rev int64) time.Time {
 // TestRevisionAt: a time maps to the revision that was current then, even if some batches change no key.
 func TestRevisionAt(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		begin := time.Now()
 		if rev, _, err := k.RevisionAt(t.Context(), k.extent(), begin.UnixMilli()); rev != 0 || err != nil {
 			t.Errorf("empty log: got %d, %v, want 0, nil", rev, err)
@@ -237,7 +237,7 @@ func TestRevisionAt(t *testing.T) {
 func TestChangesOfManyKeys(t *testing.T) {
 	slow.Test(t)
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		big := strings.Repeat("x", 300<<10)
 		for i := range 60 {
 			txn := new(pb.TxnRequest)
@@ -270,13 +270,13 @@ func TestChangesOfManyKeys(t *testing.T) {
 // TestChangesOfARestoredLog: the history of a restored log starts at the snapshot's compact revision.
 func TestChangesOfARestoredLog(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for i := range 30 {
 			k.must(put(fmt.Sprint("k", 1+i%3), fmt.Sprint(i)))
 		}
 		k.must(&pb.CompactionRequest{Revision: 20})
 		k.prune()
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		log := mem.Open()
 		batch := &drivers.Batch{ID: drivers.BatchID{1}}
 		r := mvcc.NewRestorer(20, func(e drivers.Entry) error {
@@ -321,7 +321,7 @@ func TestChangesOfARestoredLog(t *testing.T) {
 // TestWindowsAreBounded: a scan window with too many changes is shortened. No change is lost, in a forward or a backward scan.
 func TestWindowsAreBounded(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		const groups, each = 40, 500
 		long := strings.Repeat("x", 200)
 		for g := range groups {
@@ -402,7 +402,7 @@ func TestWindowsAdaptToScrubbedGaps(t *testing.T) {
 func TestSlicesAreSmall(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		const small = 128 << 10
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for i := range 30 {
 			size := 10 << 10
 			if i%7 == 0 {
@@ -465,7 +465,7 @@ func TestSlicesAreSmall(t *testing.T) {
 
 func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for id := int64(1); id <= 50; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})
 			k.must(&pb.LeaseRevokeRequest{ID: id})
@@ -481,7 +481,7 @@ func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 // TestRewoundLeases: LeaseEnded is set for a revoked lease, even if its ID was reused. The flag is not set for a renewed lease.
 func TestRewoundLeases(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for id := int64(1); id <= 2; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})
 			k.must(&pb.PutRequest{Key: fmt.Append(nil, "/a/ns/", id), Value: []byte("x"), Lease: id})

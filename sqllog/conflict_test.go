@@ -14,7 +14,7 @@ import (
 func TestFalseConflict(t *testing.T) { bothWays(t, testFalseConflict) }
 
 func testFalseConflict(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrConflict})
 	if _, err := s.do(&pb.PutRequest{Key: []byte("k")}); !errors.Is(err, ErrStorage) {
 		t.Errorf("put with a false conflict: got %v, want ErrStorage", err)

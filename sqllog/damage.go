@@ -19,11 +19,11 @@ import (
 //
 // The driver notices damage (rule DR7 in package drivers). The store keeps its effect small:
 //
-//	G1  A request fails over a damaged value only if it needs that value. Its error is a *damage.Error that names the key.
-//	G2  Damage that a read meets never changes Store.Failure. A restart mends nothing, and a server with a damaged meta cannot
-//	    load its log again. So the running server must go on with what it can still read.
-//	G3  A damaged value never stops a write, a compaction, a scrub, or the following of other servers.
-//	G4  A damaged entry is logged when it enters the list. It leaves the list only after a read has found it sound or scrubbed.
+//   - A request fails over a damaged value only if it needs that value. Its error is a *damage.Error that names the key.
+//   - Damage that a read meets never changes Store.Failure. A restart repairs nothing, and a server with a damaged meta cannot
+//     load its log again. So the running server must go on with what it can still read.
+//   - A damaged value never stops a write, a compaction, a scrub, or the following of other servers.
+//   - A damaged entry is logged when it enters the list. It leaves the list only after a read has found it intact or scrubbed.
 
 // damages is what a store knows of damage in its log.
 type damages struct {

@@ -41,7 +41,7 @@ func withoutCache(o *Options) { o.CacheBytes = 1 }
 
 // startDamaged returns a store with the keys a, b and c at the revisions 2, 3 and 4. The value of b, at position 2, is damaged.
 func startDamaged(t *testing.T, start starter, change ...func(*Options)) *server {
-	s := start(t, memory.NewStore(), append(change, withoutCache)...)
+	s := start(t, memory.NewDatabase(), append(change, withoutCache)...)
 	for _, k := range []string{"a", "b", "c"} {
 		s.must(put(k, "old"))
 	}
@@ -63,7 +63,7 @@ func valueIs(key, value string) *pb.Compare {
 	return &pb.Compare{Key: []byte(key), Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte(value)}}
 }
 
-// Rules G1, G2 and G4: each reader fails if, and only if, it needs the damaged value.
+// Each reader fails if, and only if, it needs the damaged value.
 func TestDamagedValue(t *testing.T) { bothWays(t, testDamagedValue) }
 
 func testDamagedValue(t *testing.T, start starter) {
@@ -118,7 +118,7 @@ func testDamagedValue(t *testing.T, start starter) {
 	}
 }
 
-// Rule G3: the key can be overwritten, and a compaction removes the damaged value.
+// The key of a damaged value can be overwritten, and a compaction removes the damaged value.
 func TestDamagedValueGoes(t *testing.T) { bothWays(t, testDamagedValueGoes) }
 
 func testDamagedValueGoes(t *testing.T, start starter) {
@@ -140,7 +140,7 @@ func testDamagedValueGoes(t *testing.T, start starter) {
 }
 
 func TestSeveralDamagedValues(t *testing.T) {
-	s := start(t, memory.NewStore(), withoutCache)
+	s := start(t, memory.NewDatabase(), withoutCache)
 	for i := range int64(5) {
 		s.must(put(fmt.Sprint("k\n", i), "v"))
 		s.mem.Damage(i+1, memory.BadValue)
@@ -156,7 +156,7 @@ func TestSeveralDamagedValues(t *testing.T) {
 
 // A rewind can replace a damaged value, but cannot bring one back.
 func TestRewindPastDamage(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for _, v := range []string{"1", "2", "3"} {
 		s.must(put("b", v))
 	}
@@ -178,9 +178,9 @@ func TestRewindPastDamage(t *testing.T) {
 	}
 }
 
-// Rule G3: a server gets past a damaged value that another server has appended.
+// A server gets past a damaged value that another server has appended.
 func TestFollowPastDamage(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	foreign(t, s.mem, put("a", "1"), put("b", "2"), put("c", "3"))
 	s.mem.Damage(2, memory.BadValue)
 	if got := s.get("c"); got != "3" || s.Failure() != nil || s.DamageStats().Damaged != 1 {
@@ -188,7 +188,7 @@ func TestFollowPastDamage(t *testing.T) {
 	}
 }
 
-// Rule G2 holds for a damaged meta too. The gauge shows such damage, although its position is unknown.
+// A damaged meta does not fail the store either. The gauge shows such damage, although its position is unknown.
 func TestDamagedMeta(t *testing.T) {
 	var logged journal
 	s := startDamaged(t, start, logged.option)

@@ -86,7 +86,7 @@ func TestDiverged(t *testing.T) {
 	} {
 		for _, others := range []int{0, 1, 2, 3, 9} { // the number of entries that replace the lost ones
 			t.Run(fmt.Sprintf("%s, %d others", name, others), func(t *testing.T) {
-				mem := memory.NewStore()
+				mem := memory.NewDatabase()
 				var divergedCalls atomic.Int64
 				s := start(t, mem, on(Diverged, func(Update) { divergedCalls.Add(1) }))
 				for i := range 4 {
@@ -115,7 +115,7 @@ func TestDiverged(t *testing.T) {
 
 // TestReloadDetectsDivergence: the log has diverged if a reload finds a lower revision than the server has served.
 func TestReloadDetectsDivergence(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	var divergedCalls atomic.Int64
 	s := start(t, mem, on(Diverged, func(Update) { divergedCalls.Add(1) }))
 	for range 5 {
@@ -143,7 +143,7 @@ func TestReloadDetectsDivergence(t *testing.T) {
 
 // TestDivergenceIsPermanent: a diverged server refuses new and queued requests, even if the log looks correct again.
 func TestDivergenceIsPermanent(t *testing.T) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	s := start(t, mem, hook(r))
 	s.must(put("k", "0"))
 	old := mem.Bounds()
@@ -174,7 +174,7 @@ func TestDivergenceIsPermanent(t *testing.T) {
 // TestDivergedLogIsNotScrubbed: a server must not scrub a diverged log. Live entries may now be at the positions that the
 // server was going to delete.
 func TestDivergedLogIsNotScrubbed(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	p := &peers{keeper: true}
 	s := start(t, mem, func(o *Options) { o.Peers = p })
 	s.must(put("k", "first"))
@@ -221,7 +221,7 @@ func (p *peers) Reached(ctx context.Context, position int64) error {
 }
 
 // checkLog fails the test if verify.Walk finds a problem in the log.
-func checkLog(t *testing.T, mem *memory.Store) {
+func checkLog(t *testing.T, mem *memory.Database) {
 	t.Helper()
 	_, err := verify.Walk(context.Background(), mem.Open(), verify.Options{Report: func(f verify.Finding) { t.Errorf("the log: %v", f) }})
 	if err != nil {

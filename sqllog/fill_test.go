@@ -36,7 +36,7 @@ func (f *filler) Fill(ctx context.Context, positions []int64, slots [][]byte) bo
 // A large range goes from the log straight into the slots, and leaves the cache alone. A small one goes through the cache.
 func TestRangeInto(t *testing.T) {
 	log := new(filler)
-	s := start(t, memory.NewStore(), func(o *Options) { log.Log, o.Log, o.CacheBytes = o.Log, log, 64<<10 })
+	s := start(t, memory.NewDatabase(), func(o *Options) { log.Log, o.Log, o.CacheBytes = o.Log, log, 64<<10 })
 	value := func(i int) string { return strings.Repeat(fmt.Sprint(i%10), i%4*100) }
 	for i := range 50 {
 		s.must(put(fmt.Sprintf("k%02d", i), value(i)))

@@ -289,7 +289,7 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", err)
 		return s.reload(ctx)
 	case damaged:
-		// A load needs no values (rule G3 in damage.go).
+		// A load needs no values. So the damage does not keep this server from following the others.
 		s.opts.Logger.Warn("a new entry has a damaged value; reloading the log", "error", err)
 		if err := s.reload(ctx); err != nil {
 			return err
@@ -321,7 +321,8 @@ func (s *Store) reload(ctx context.Context) error {
 		return err
 	}
 	if dropped {
-		s.scrubber.dropped.Add(1) // must happen before Prune can see the new index (rule SU3 in survey.go)
+		// This must happen before Prune can see the new index. Otherwise Prune could scrub a tombstone, and leave the dropped versions of its key.
+		s.scrubber.dropped.Add(1)
 	}
 	for _, d := range s.doubts {
 		d.unknowable = true

@@ -32,7 +32,7 @@ func (s *server) follow() (stop func()) {
 // TestFollow: the entries of other servers are published as soon as the log signals them, without any request.
 func TestFollow(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		var leases atomic.Int64
 		s := start(t, mem, on(Committed, func(u Update) { leases.Add(int64(len(u.Leases))) }))
 		defer s.follow()()
@@ -58,7 +58,7 @@ func TestFollow(t *testing.T) {
 // TestFollowFails: Follow retries after an error, with a pause.
 func TestFollowFails(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem, r := memory.NewStore(), new(hookedLog)
+		mem, r := memory.NewDatabase(), new(hookedLog)
 		s := start(t, mem, hook(r))
 		defer s.follow()()
 		for range 60 {
@@ -96,7 +96,7 @@ func TestFollowFails(t *testing.T) {
 // again, without waiting for another request.
 func TestFollowPublishesUncertainAppend(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		s := start(t, mem)
 		defer s.follow()()
 		s.must(put("k", "old"))
@@ -120,7 +120,7 @@ func TestFollowPublishesUncertainAppend(t *testing.T) {
 // while ReadIndex is running. The linearizable read that called ReadIndex must see those appends.
 func TestReadIndexOvertaken(t *testing.T) {
 	for _, n := range []int{1, 5} {
-		mem, r := memory.NewStore(), new(hookedLog)
+		mem, r := memory.NewDatabase(), new(hookedLog)
 		s := start(t, mem, hook(r))
 		s.must(put("k", "0"))
 		r.readIndex = func(ctx context.Context) (drivers.Bounds, error) {
@@ -143,7 +143,7 @@ func TestReadIndexOvertaken(t *testing.T) {
 
 // TestStaleReadIndexIsRechecked: if ReadIndex returns an old end, the store asks again before it concludes that the log lost entries.
 func TestStaleReadIndexIsRechecked(t *testing.T) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	s := start(t, mem, hook(r))
 	s.must(put("k", "0"))
 	old := mem.Bounds()
@@ -159,7 +159,7 @@ func TestStaleReadIndexIsRechecked(t *testing.T) {
 
 // TestForeignWriteIsRead: every kind of linearizable read sees the writes that another server has acknowledged.
 func TestForeignWriteIsRead(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	a, b := start(t, mem), start(t, mem)
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("k")}}}}}
 	for i := range 50 {

@@ -11,7 +11,8 @@ type tenure struct {
 	term, epoch uint64
 }
 
-// keepLineage sets the part of env that implements rule LI1 of package lineage. It returns the tenure of the evaluation.
+// keepLineage sets env so that the first client write of each tenure begins a generation (package lineage). Otherwise two histories could
+// share a generation after the log has gone back. keepLineage returns the tenure of the evaluation.
 func (s *Store) keepLineage(env *mvcc.Env, begunIn tenure) (now tenure) {
 	if s.opts.Lineage {
 		now = tenure{true, env.Term, s.epoch()}

@@ -30,7 +30,7 @@ func compact(rev int64) *pb.CompactionRequest { return &pb.CompactionRequest{Rev
 // TestHashOfCompaction: after a compaction at a revision, HashKV of that revision returns the same hash as before. This also holds for
 // several compactions before one Prune, and for a compaction during a Prune.
 func TestHashOfCompaction(t *testing.T) {
-	s := start(t, memory.NewStore(), unshared)
+	s := start(t, memory.NewDatabase(), unshared)
 	write := func() {
 		for i := range 4 {
 			s.must(put(fmt.Sprint("k", i%3), fmt.Sprint(i)))
@@ -77,7 +77,7 @@ func TestHashOfCompaction(t *testing.T) {
 
 // TestHashAfterCancelledPrune: after a cancelled Prune, the next Prune computes the hash. Only the newest hashes are kept.
 func TestHashAfterCancelledPrune(t *testing.T) {
-	s := start(t, memory.NewStore(), unshared)
+	s := start(t, memory.NewDatabase(), unshared)
 	s.must(put("k", "1"))
 	s.must(put("k", "2"))
 	want := s.hashKV(3)
@@ -102,7 +102,7 @@ func TestHashAfterCancelledPrune(t *testing.T) {
 
 // A compaction and a raise land within one Prune. The compaction must not get a hash that lacks the marker of an earlier raise.
 func TestHashOfCompactionBeforeARaise(t *testing.T) {
-	s := start(t, memory.NewStore(), unshared)
+	s := start(t, memory.NewDatabase(), unshared)
 	s.must(&mvcc.Bump{By: 10})
 	s.must(put("k", "1"))
 	s.must(put("k", "2"))
@@ -126,7 +126,7 @@ func TestHashOfCompactionBeforeARaise(t *testing.T) {
 
 // TestHashOfCompactionShared: servers on one log return the same hash, no matter which of them has pruned.
 func TestHashOfCompactionShared(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	a, b := start(t, mem), start(t, mem)
 	for i := range 4 {
 		a.must(put("k", fmt.Sprint(i)))
@@ -152,7 +152,7 @@ func TestHashOfCompactionOfLargeLog(t *testing.T) {
 		value  string
 		want   int
 	}{{0, "v", 2}, {0, strings.Repeat("v", 2000), 0}, {time.Hour, "v", 2}, {time.Hour, strings.Repeat("v", 100), 1}} {
-		s := start(t, memory.NewStore(), unshared, func(o *Options) { o.Retain, o.maxHashedBytes = c.retain, 1500 })
+		s := start(t, memory.NewDatabase(), unshared, func(o *Options) { o.Retain, o.maxHashedBytes = c.retain, 1500 })
 		for range 2 {
 			for range 10 {
 				s.must(put("k", c.value))

@@ -13,19 +13,21 @@ import (
 // A hold stands for somebody who may still need superseded entries. The scrubber knows of such needs only through its holds. A hold
 // works in one of two ways. It sets a limit in the log, for as long as it likes. Or it makes each scrub wait, for a short time.
 //
-//	HL1  The bound is the lowest limit of all holds. An entry is due if it was superseded at or below the bound (mvcc.Freed.By). Only due
-//	     entries are scrubbed. No entry is superseded before it is written, so the log is complete above the bound.
-//	HL2  An entry that is due stays due. A hold that lowers its limit does not get such entries back.
-//	HL3  Writes have priority over limits. While Options.Pressed returns true, the bound may pass any limit (RT5 in retain.go). The
-//	     scrubber then logs the warning of each hold that it has overruled. The exception is a firm limit. A hold may be firm only
-//	     while it keeps little.
-//	HL4  The scrubber waits for the holds after it has pruned the due entries from the index, and before it deletes them. It waits in the
-//	     order of the list, and for maxHoldWait in total. Then it scrubs anyway, so a reader must cope with drivers.ErrScrubbed.
-//	HL5  A hold delays only the scrub. Compactions take effect, and the index is pruned, whatever the limits are.
+// The bound is the lowest limit of all holds. An entry is due if it was superseded at or below the bound (mvcc.Freed.By). Only due
+// entries are scrubbed. No entry is superseded before it is written, so the log is complete above the bound. An entry that is due stays
+// due: a hold that lowers its limit does not get such entries back.
+//
+// Writes have priority over limits. While Options.Pressed returns true, the bound may pass any limit (scrubber.bound). The scrubber then
+// logs the warning of each hold that it has overruled. The exception is a firm limit. A hold may be firm only while it keeps little.
+//
+// The scrubber waits for the holds after it has pruned the due entries from the index, and before it deletes them. It waits in the
+// order of the list, and for maxHoldWait in total. Then it scrubs anyway, so a reader must cope with drivers.ErrScrubbed.
+//
+// A hold delays only the scrub. Compactions take effect, and the index is pruned, whatever the limits are.
 //
 // To add a hold, write a function that returns it, and call that function in scrubber.newHolds.
 
-// maxHoldWait is how long one scrub waits for all holds together (HL4).
+// maxHoldWait is how long one scrub waits for all holds together. Without a limit, one stuck reader or server would fill the disk.
 const maxHoldWait = 30 * time.Second
 
 // hold holds the scrubber back. Each function is optional. The scrubber calls one of them at a time, outside the commit loop.
@@ -34,14 +36,14 @@ type hold struct {
 	name string
 	// open is called once, when the store has loaded its index.
 	open func(context.Context) error
-	// limit returns a log position. Entries that were superseded above it must stay (HL1). limit must not block. Each Prune calls it, even
+	// limit returns a log position. Entries that were superseded above it must stay. limit must not block. Each Prune calls it, even
 	// on a server that does not scrub.
 	limit func() int64
-	// firm reports whether the limit that was last returned stands even in a full store (HL3).
+	// firm reports whether the limit that was last returned stands even in a full store.
 	firm func() bool
-	// warning is logged if entries were scrubbed in spite of the limit (HL3).
+	// warning is logged if entries were scrubbed in spite of the limit.
 	warning string
-	// wait returns when the entries that the index no longer has are out of use (HL4). It returns an error if it gives up, or ctx ends.
+	// wait returns when the entries that the index no longer has are out of use. It returns an error if it gives up, or ctx ends.
 	wait func(context.Context) error
 }
 
@@ -103,17 +105,19 @@ func (hs holds) limited() bool {
 	return slices.ContainsFunc(hs, func(h hold) bool { return h.limit != nil })
 }
 
-// limits asks the holds for their limits. It returns the lowest one (HL1). It also says how close to the given position the bound may
-// get in a full store, and which holds that would overrule (HL3).
+// limits asks the holds for their limits. It returns the lowest one. It also says how close to the given position the bound may
+// get in a full store, and which holds that would overrule.
 func (hs holds) limits(position int64) (lowest, pressed int64, overruled holds) {
 	lowest, pressed = math.MaxInt64, position
 	limits := make([]int64, len(hs))
 	for i, h := range hs {
-		if limits[i] = math.MaxInt64; h.limit == nil {
+		limits[i] = math.MaxInt64
+		if h.limit == nil {
 			continue
 		}
 		limits[i] = h.limit()
-		if lowest = min(lowest, limits[i]); h.firm != nil && h.firm() {
+		lowest = min(lowest, limits[i])
+		if h.firm != nil && h.firm() {
 			pressed = min(pressed, limits[i])
 		}
 	}
@@ -125,7 +129,7 @@ func (hs holds) limits(position int64) (lowest, pressed int64, overruled holds) 
 	return lowest, pressed, overruled
 }
 
-// wait waits for the holds (HL4). It returns an error only if ctx ends.
+// wait waits for the holds. It returns an error only if ctx ends.
 func (hs holds) wait(ctx context.Context, logger *slog.Logger) error {
 	waitCtx, cancel := context.WithTimeout(ctx, maxHoldWait)
 	defer cancel()

@@ -31,9 +31,9 @@ func (s *server) overwrite(n int) {
 	s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
 }
 
-// TestLowestLimitHolds: a hold with a limit is all it takes to keep entries, and to have them scrubbed later (HL1, HL5).
+// TestLowestLimitHolds: a hold with a limit is all it takes to keep entries, and to have them scrubbed later.
 func TestLowestLimitHolds(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	var a, b int64
 	s.limitAt("a", &a)
 	s.limitAt("b", &b)
@@ -62,11 +62,11 @@ func TestLowestLimitHolds(t *testing.T) {
 	}
 }
 
-// TestPressureOverrulesLimits: near the quota the bound passes the limits, and the log names only the holds that lost entries (HL3).
+// TestPressureOverrulesLimits: near the quota the bound passes the limits, and the log names only the holds that lost entries.
 func TestPressureOverrulesLimits(t *testing.T) {
 	var logged strings.Builder
 	pressed := false
-	s := start(t, memory.NewStore(), func(o *Options) {
+	s := start(t, memory.NewDatabase(), func(o *Options) {
 		o.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 		o.Pressed = func(context.Context, func() (int64, int64)) bool { return pressed }
 	})
@@ -86,10 +86,10 @@ func TestPressureOverrulesLimits(t *testing.T) {
 	}
 }
 
-// TestWaitingForHolds: the scrub waits in order, goes on to the next hold if one gives up, and waits maxHoldWait in total (HL4).
+// TestWaitingForHolds: the scrub waits in order, goes on to the next hold if one gives up, and waits maxHoldWait in total.
 func TestWaitingForHolds(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		var asked []string
 		add := func(name string, wait func(context.Context) error) {
 			s.scrubber.holds = append(s.scrubber.holds, hold{name: name, wait: func(ctx context.Context) error {
@@ -123,7 +123,7 @@ func TestWaitingForHolds(t *testing.T) {
 // TestReaderHoldsScrub: a value stays in the log until a read that began before the compaction has fetched it.
 func TestReaderHoldsScrub(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })
+		s := start(t, memory.NewDatabase(), func(o *Options) { o.CacheBytes = 1 })
 		s.must(put("k", "old"))
 		release := make(chan struct{})
 		s.log.Inject(memory.OpValues, memory.Fault{Hold: release})

@@ -112,7 +112,7 @@ func (l *divergingOnce) Follow(ctx context.Context, after drivers.End, fn func(*
 func TestFailoverDuringCatchUp(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		log := new(divergingOnce)
-		s := start(t, memory.NewStore(), func(o *Options) {
+		s := start(t, memory.NewDatabase(), func(o *Options) {
 			log.Shared = o.Log.(drivers.Shared)
 			o.Log = log
 		})
@@ -153,7 +153,7 @@ func (l *slowReads) Load(ctx context.Context, values bool, fn func([]drivers.Ent
 func TestSlowCatchUpIsNotRepeated(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		log := new(slowReads)
-		s := start(t, memory.NewStore(), func(o *Options) {
+		s := start(t, memory.NewDatabase(), func(o *Options) {
 			log.Shared = o.Log.(drivers.Shared)
 			o.Log = log
 		})

@@ -69,7 +69,7 @@ func (s *Store) Damage() (entries []damage.Entry, unplaced bool) {
 	return entries, d.unplaced.Load() > d.placed.Load()
 }
 
-// Examine reads one entry past the cache. It lists the entry if it is damaged, and otherwise takes it off the list (rule G4). It
+// Examine reads one entry past the cache. It lists the entry if it is damaged, and otherwise takes it off the list. It
 // returns the size of a sound value. An error means that the log cannot be read now.
 func (s *Store) Examine(ctx context.Context, position int64) (size int, _ error) {
 	d := &s.damages

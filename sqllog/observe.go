@@ -8,12 +8,12 @@ import (
 
 // An Observer is told what happens in a store (see Options.Observers).
 //
-//	O1  Each update goes to every observer, in the order of Options.Observers. An observer returns before the next one is called.
-//	O2  Each move of the index to a later end of the log is reported once and in order, as Committed or as Reloaded. Readers already
-//	    see the new index, but this server has not answered the commit's requests yet. Open reports nothing.
-//	O3  The commit loop makes the calls, so an observer must not block or wait for the store. The exception is Diverged: Prune may
-//	    report it too, at the same time as another update.
-//	O4  Later versions may add kinds and fields. An observer must ignore the kinds that it does not know.
+//   - Each update goes to every observer, in the order of Options.Observers. An observer returns before the next one is called.
+//   - Each move of the index to a later end of the log is reported once and in order, as Committed or as Reloaded. Readers already
+//     see the new index, but this server has not answered the commit's requests yet. Open reports nothing.
+//   - The commit loop makes the calls, so an observer must not block or wait for the store. The exception is Diverged: Prune may
+//     report it too, at the same time as another update.
+//   - Later versions may add kinds and fields. An observer must ignore the kinds that it does not know.
 //
 // A batch of this server is reported as Appended, Committed and Applied, in that order. A batch without entries is only Applied.
 // Appended is left out if the store had to search the log to learn that the append succeeded.

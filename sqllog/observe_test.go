@@ -9,11 +9,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TestObserversInOrder: each update reaches all observers in order, before the next update and before the answer (O1, O2).
+// TestObserversInOrder: each update reaches all observers in order, before the next update and before the answer.
 func TestObserversInOrder(t *testing.T) {
 	var got, want []string
 	named := func(name string) Observer { return func(u Update) { got = append(got, fmt.Sprint(name, u.Kind)) } }
-	s := start(t, memory.NewStore(), func(o *Options) { o.Observers = []Observer{named("a"), named("b")} })
+	s := start(t, memory.NewDatabase(), func(o *Options) { o.Observers = []Observer{named("a"), named("b")} })
 	s.must(put("k", "v"))
 	for _, kind := range []UpdateKind{Appended, Committed, Applied} {
 		want = append(want, fmt.Sprint("a", kind), fmt.Sprint("b", kind))
@@ -23,9 +23,9 @@ func TestObserversInOrder(t *testing.T) {
 	}
 }
 
-// TestObserverSeesEveryEnd: a commit is reported even if it changes nothing but the end of the log (O2).
+// TestObserverSeesEveryEnd: a commit is reported even if it changes nothing but the end of the log.
 func TestObserverSeesEveryEnd(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	var ends []int64
 	s := start(t, mem, on(Committed, func(u Update) {
 		if ends = append(ends, u.Index.End.Position); u.Watchable {

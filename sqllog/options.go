@@ -79,7 +79,7 @@ type Options struct {
 	bufferBytes int
 	// loadAtOnce is the minimum number of entries that Store.load reads before it drops superseded entries from the index.
 	loadAtOnce int
-	// maxQueueBytes limits the memory of the scrub queue (rule RT4 in retain.go).
+	// maxQueueBytes limits the memory of the scrub queue.
 	maxQueueBytes int
 	// A compaction skips hashing if the log's keys and values exceed maxHashedBytes. This keeps compactions fast on a slow disk.
 	maxHashedBytes int64

@@ -18,9 +18,10 @@ import (
 // The patrol reads the whole log with its values, so that damage is found while backups still have the data. It bypasses the value
 // cache, and is no hold of the scrubber. A driver that can heal an entry does so when the patrol reads it.
 //
-//	PA1  A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
-//	PA2  A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
-//	     still reads each entry sooner or later, and needs no record on the disk for that.
+// A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
+//
+// A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
+// still reads each entry sooner or later, and needs no record on the disk for that.
 
 const (
 	// patrolDelay is the time before the first round. It is also how often a server on a shared log looks whether it is the keeper.
@@ -221,7 +222,8 @@ func (s *Store) listUnreadable(position int64, err error) {
 	}
 }
 
-// recheck reads the listed entries again and again, until ctx ends (rule G4 in damage.go). It sleeps while the list is empty.
+// recheck reads the listed entries again and again, until ctx ends. Only a read takes an entry off the list. recheck sleeps while the
+// list is empty.
 func (s *Store) recheck(ctx context.Context) {
 	list := s.damages.list
 	for {

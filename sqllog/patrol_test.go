@@ -81,12 +81,12 @@ func (s *server) wantListed(positions ...int64) {
 
 func elapse(d time.Duration) { time.Sleep(d); synctest.Wait() }
 
-// Rules PA1 and G4. The cache has all values, so the patrol must bypass it.
+// A round finds every damaged entry. The cache has all values, so the patrol must bypass it.
 func TestPatrolFindsDamage(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		var log patrolled
 		var logged journal
-		s := start(t, memory.NewStore(), log.option, logged.option)
+		s := start(t, memory.NewDatabase(), log.option, logged.option)
 		s.putMany(100, 10)
 		s.must(put("k0", "new"))
 		for position, d := range map[int64]memory.Damage{1: memory.BadValue, 30: memory.BadMeta, 31: memory.BadMeta, 32: memory.BadValue, 101: memory.BadValue} {
@@ -131,7 +131,7 @@ func TestPatrolPace(t *testing.T) {
 	for _, c := range []struct{ interval, least, most time.Duration }{{week, 19 * time.Second, 21 * time.Second}, {10 * time.Second, 7 * time.Second, 10 * time.Second}} {
 		simtime.Test(t, func(t *testing.T) {
 			var log patrolled
-			s := start(t, memory.NewStore(), log.option)
+			s := start(t, memory.NewDatabase(), log.option)
 			s.putMany(80, 256<<10)
 			began := time.Now()
 			if err := s.round(t.Context(), c.interval); err != nil {
@@ -147,10 +147,11 @@ func TestPatrolPace(t *testing.T) {
 	}
 }
 
-// Rule PA2. Each run reads at least an eighth of the store, so it misses an entry 400 times with a chance below 1e-23.
+// Short runs together read every entry. Each run reads at least an eighth of the store, so it misses an entry 400 times
+// with a chance below 1e-23.
 func TestPatrolWithRestarts(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore(), new(patrolled).option)
+		s := start(t, memory.NewDatabase(), new(patrolled).option)
 		s.putMany(8, 1<<20)
 		for position := range int64(8) {
 			s.mem.Damage(position+1, memory.BadValue)
@@ -216,7 +217,7 @@ func TestAbsentDatabaseIsNoDamage(t *testing.T) {
 	for _, absent := range []error{drivers.ErrClosed, &damage.ReadError{Cause: errors.New("input/output error"), Whole: true}} {
 		simtime.Test(t, func(t *testing.T) {
 			var log patrolled
-			s := start(t, memory.NewStore(), log.option)
+			s := start(t, memory.NewDatabase(), log.option)
 			s.putMany(5, 10)
 			log.belowTail = absent
 			s.patrol(week)

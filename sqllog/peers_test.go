@@ -22,13 +22,13 @@ import (
 // fleet is a group of servers on one log, with at most one keeper (the server that scrubs the log).
 type fleet struct {
 	t       *testing.T
-	mem     *memory.Store
+	mem     *memory.Database
 	servers []*server
 	peers   []*peers
 }
 
 func newFleet(t *testing.T, n int) *fleet {
-	f := &fleet{t: t, mem: memory.NewStore()}
+	f := &fleet{t: t, mem: memory.NewDatabase()}
 	for range n {
 		f.join()
 	}
@@ -526,7 +526,7 @@ func (f *fleet) step(r *rand.Rand) {
 func TestPruneCancelled(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for range 20 {
-			s := start(t, memory.NewStore())
+			s := start(t, memory.NewDatabase())
 			for i := range 5 {
 				s.must(put("k", fmt.Sprint(i)))
 			}

@@ -24,13 +24,16 @@ import (
 // Store.launch does the steps 1 to 3, and Store.land does the steps 4 and 5 for the oldest flight. The pipeline handles only success.
 // After any failure the pipeline drains. Store.whenEmpty then retries the unfinished requests, one batch at a time.
 //
-//	FL1  Only the commit loop sees the index and the values of a flight. While there are flights, only a landing changes the published index.
-//	FL2  A flight lands only if it is durable, and if the published index ends where the flight began. So no result depends on a batch
-//	     that is not durable. That includes errors and failed compares.
-//	FL3  A flight without entries lands only if no other server had appended when its requests arrived. A ReadIndex shows that. The
-//	     success of an earlier flight does not, because its acknowledgement may have been slow.
-//	FL4  A request is evaluated again only if its batch is not in the log, and never will be. If the log cannot tell, the outcome stays unknown.
-//	FL5  A batch is launched only while less than Options.MaxBatchBytes is in flight.
+// These rules keep a batch that fails from having any effect:
+//
+//   - Only the commit loop sees the index and the values of a flight. While there are flights, only a landing changes the published index.
+//   - A flight lands only if it is durable, and if the published index ends where the flight began. So no result depends on a batch
+//     that is not durable. That includes errors and failed compares.
+//   - A flight without entries lands only if no other server had appended when its requests arrived. A ReadIndex shows that. The
+//     success of an earlier flight does not, because its acknowledgement may have been slow.
+//   - A request is evaluated again only if its batch is not in the log, and never will be. If the log cannot tell, the outcome stays unknown.
+//
+// A batch is launched only while less than Options.MaxBatchBytes is in flight.
 
 // flight is a batch that was sent, and has not landed.
 type flight struct {
@@ -102,7 +105,8 @@ func (s *Store) intake() (<-chan *call, <-chan time.Time) {
 	}
 	newest, window := p.newest(), p.log.Window()
 	needsEmpty := func(e edit) bool { return e.fn != nil || e.upTo > newest.tip.End.Position }
-	if len(p.failed) > 0 || len(p.flights) >= window.Depth || p.bytes >= s.opts.MaxBatchBytes || slices.ContainsFunc(p.parked, needsEmpty) {
+	isFull := len(p.flights) >= window.Depth || p.bytes >= s.opts.MaxBatchBytes
+	if isFull || len(p.failed) > 0 || slices.ContainsFunc(p.parked, needsEmpty) {
 		return nil, nil
 	}
 	if left := time.Until(p.paced) - savedGaps*window.Gap; left > 0 {
@@ -176,7 +180,8 @@ func (s *Store) land() {
 	if f.err == nil && f.batch == nil && !p.explains(f) {
 		f.err = drivers.ErrConflict
 	}
-	if f.err != nil || f.base.End != s.index.Load().End { // FL2
+	// If an earlier flight has not landed, this one was evaluated on changes that may not be in the log.
+	if f.err != nil || f.base.End != s.index.Load().End {
 		s.setAside(f)
 		return
 	}
@@ -196,7 +201,7 @@ func (s *Store) land() {
 // isLate reports whether the callers of a flight have timed out.
 func (s *Store) isLate(f *flight) bool { return time.Since(f.sent) >= s.opts.Timeout }
 
-// explains reports whether the end that a flight without entries has seen is this server's own (FL3). An earlier end is its own if the
+// explains reports whether the end that a flight without entries has seen is this server's own. An earlier end is its own if the
 // earlier flights land. A later flight was sent after the requests had arrived.
 func (p *pipeline) explains(f *flight) bool {
 	if f.seen.Position < f.base.End.Position {
@@ -266,7 +271,7 @@ func (s *Store) runParked(ctx context.Context, due func(edit) bool) {
 	})
 }
 
-// resolveFailed answers the failed batches that are in the log, or may be. It returns the calls of the others (FL4).
+// resolveFailed answers the failed batches that are in the log, or may be. It returns the calls of the others, which are safe to repeat.
 func (s *Store) resolveFailed(ctx context.Context) (again []*call) {
 	failed := s.pipeline.failed
 	s.pipeline.failed = nil
@@ -291,7 +296,8 @@ func (s *Store) resolveFailed(ctx context.Context) (again []*call) {
 	return again
 }
 
-// valuesAtTip reads the values for an evaluation. Those of flights are not in the log yet, and must stay out of the cache (FL1).
+// valuesAtTip reads the values for an evaluation. Those of flights are not in the log yet. They must stay out of the cache, because
+// another server's entries may take their positions.
 func (s *Store) valuesAtTip(ctx context.Context, positions []int64) ([][]byte, error) {
 	end := s.index.Load().End.Position
 	inFlight := func(position int64) bool { return position > end }

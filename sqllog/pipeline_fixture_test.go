@@ -80,7 +80,7 @@ type farServer struct {
 	far *farLog
 }
 
-func startFar(t *testing.T, mem *memory.Store, change ...func(*Options)) farServer {
+func startFar(t *testing.T, mem *memory.Database, change ...func(*Options)) farServer {
 	far := &farLog{t: t, window: drivers.Window{Depth: 8}, sent: make(chan *sentBatch, 64)}
 	wrap := func(o *Options) {
 		far.Shared = o.Log.(drivers.Shared)
@@ -92,7 +92,7 @@ func startFar(t *testing.T, mem *memory.Store, change ...func(*Options)) farServ
 // onFar runs a test on simulated time. It then compares the server with one that loads the log.
 func onFar(t *testing.T, test func(*testing.T, farServer), change ...func(*Options)) {
 	simtime.Test(t, func(t *testing.T) {
-		s := startFar(t, memory.NewStore(), change...)
+		s := startFar(t, memory.NewDatabase(), change...)
 		test(t, s)
 		s.checkSame(start(t, s.mem))
 		s.checkPublished()

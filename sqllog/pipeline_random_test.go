@@ -105,7 +105,7 @@ func (w *swap) check(history []string) error {
 	return nil
 }
 
-// FL1 to FL4: clients of two servers change one key. The log must explain each result. The seed fixes the faults and the delays, but not
+// Clients of two servers change one key. The log must explain each result. The seed fixes the faults and the delays, but not
 // the order of goroutines.
 func TestFlightsWithRandomFaults(t *testing.T) {
 	seed := testseed.For(t)
@@ -113,7 +113,7 @@ func TestFlightsWithRandomFaults(t *testing.T) {
 		const clients, calls = 6, 500
 		var overlapped atomic.Int64
 		count := on(Appended, func(u Update) { overlapped.Add(int64(u.InFlight)) })
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		servers := []farServer{startFar(t, mem, count), startFar(t, mem, withoutCache)}
 		servers[0].fly(put("k", "first")).complete()
 		servers[1].beginGet("k").wantFound("first")

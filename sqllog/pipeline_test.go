@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-// FL1, FL2: flights are invisible, and land in their order even if the acknowledgements come in another.
+// Flights are invisible, and land in their order even if the acknowledgements come in another.
 func TestFlightsLandInOrder(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		a, b := s.fly(put("k", "a")), s.fly(put("k", "b"))
@@ -36,7 +36,7 @@ func TestFlightsLandInOrder(t *testing.T) {
 	})
 }
 
-// FL2: a failed compare or an error that has seen a flight holds only if that flight lands.
+// A failed compare or an error that has seen a flight holds only if that flight lands.
 func TestFlightSeenByRefusals(t *testing.T) {
 	t.Run("the flight lands", func(t *testing.T) {
 		onFar(t, func(t *testing.T, s farServer) {
@@ -60,7 +60,7 @@ func TestFlightSeenByRefusals(t *testing.T) {
 	})
 }
 
-// FL3: another server deletes a key while the acknowledgement of its put is on the way. A later create must succeed.
+// Another server deletes a key while the acknowledgement of its put is on the way. A later create must succeed.
 func TestFlightWithSlowAcknowledgement(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		a := s.fly(put("k", "a"))
@@ -76,7 +76,7 @@ func TestFlightWithSlowAcknowledgement(t *testing.T) {
 	})
 }
 
-// FL3: a slow ReadIndex may see a later flight. That is no conflict.
+// A slow ReadIndex may see a later flight. That is no conflict.
 func TestFlightOvertakesReadIndex(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		s.fly(put("k", "a")).complete()
@@ -89,10 +89,10 @@ func TestFlightOvertakesReadIndex(t *testing.T) {
 	})
 }
 
-// FL3: an end before the published one means that the log has lost entries.
+// An end before the published one means that the log has lost entries.
 func TestFlightOnRewoundLog(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := startFar(t, memory.NewStore())
+		s := startFar(t, memory.NewDatabase())
 		s.fly(put("j", "a")).complete()
 		kept := s.Index().End.Position
 		s.fly(put("k", "b")).complete()
@@ -103,7 +103,7 @@ func TestFlightOnRewoundLog(t *testing.T) {
 	})
 }
 
-// FL1: compares see the values in flight. Those values are forgotten if another server takes their positions.
+// Compares see the values in flight. Those values are forgotten if another server takes their positions.
 func TestFlightValues(t *testing.T) {
 	for _, lands := range []bool{true, false} {
 		t.Run(fmt.Sprint("lands=", lands), func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestFlightValues(t *testing.T) {
 	}
 }
 
-// FL4: of three flights, a prefix is in the log. Each request is done once, or its outcome stays unknown.
+// Of three flights, a prefix is in the log. Each request is done once, or its outcome stays unknown.
 func TestFlightsFail(t *testing.T) {
 	unknown, conflict := drivers.ErrUncertain, drivers.ErrConflict
 	for name, c := range map[string]struct {
@@ -178,10 +178,10 @@ func TestFlightsFail(t *testing.T) {
 	}
 }
 
-// FL4: the outcomes stay unknown if the log is scrubbed before the server can look for the batches.
+// The outcomes stay unknown if the log is scrubbed before the server can look for the batches.
 func TestFlightsScrubbed(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := startFar(t, memory.NewStore())
+		s := startFar(t, memory.NewDatabase())
 		a, b := s.fly(put("k", "a")), s.fly(put("k", "b"))
 		if err := errors.Join(a.arrive(), b.arrive()); err != nil {
 			t.Fatal(err)
@@ -197,7 +197,7 @@ func TestFlightsScrubbed(t *testing.T) {
 	})
 }
 
-// FL5: the bytes of entries count, and so do those of requests that append nothing.
+// The bytes of entries count, and so do those of requests that append nothing.
 func TestFlightsAreBoundedInBytes(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		for range 3 {
@@ -300,7 +300,7 @@ func TestFlightsBeginOneGeneration(t *testing.T) {
 	}, func(o *Options) { o.Lineage, o.Term = true, term.Load })
 }
 
-// FL1: Prune waits for an empty pipeline, and new writes cannot starve it.
+// Prune waits for an empty pipeline, and new writes cannot starve it.
 func TestFlightsAndPrune(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {
 		s.fly(put("k", "a")).complete()

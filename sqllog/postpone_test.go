@@ -45,7 +45,7 @@ func (l *leaderless) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 func TestPostponedReadSurvivesTheLeader(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		log := new(leaderless)
-		s := start(t, memory.NewStore(), func(o *Options) { log.Log, o.Log = o.Log, log })
+		s := start(t, memory.NewDatabase(), func(o *Options) { log.Log, o.Log = o.Log, log })
 		if err := s.readAfter(t.Context(), func() { log.lost = true }); err != nil {
 			t.Error(err)
 		}
@@ -57,7 +57,7 @@ func TestPostponedReadSurvivesTheLeader(t *testing.T) {
 
 func TestPostponedReadSurvivesItsLogin(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		s.must(&pb.AuthUserAddRequest{Name: mvcc.RootName})
 		s.must(&pb.AuthUserGrantRoleRequest{User: mvcc.RootName, Role: mvcc.RootName})
 		s.must(&mvcc.EnableAuth{TokenKey: make([]byte, 32)})

@@ -48,7 +48,8 @@ func (sc *scrubber) prune(ctx context.Context, pause func(context.Context) error
 		return 0, err
 	}
 	ix := sc.store.Index()
-	if ix.Compact > sc.store.Durability().Index.Compact { // X7 in RELAXED.md
+	// With relaxed writes, a crash can undo a compaction. It must be durable before the entries that it frees are deleted.
+	if ix.Compact > sc.store.Durability().Index.Compact {
 		if err := sc.store.awaitDurable(ctx, ix); err != nil {
 			return 0, err
 		}
@@ -58,8 +59,8 @@ func (sc *scrubber) prune(ctx context.Context, pause func(context.Context) error
 	}
 	sc.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if sc.store.opts.Peers != nil && !sc.store.opts.Peers.Keeper() {
-		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete before pruning (rule
-		// SU1 in survey.go). Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
+		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete before pruning.
+		// Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
 		sc.backlog.complete = false
 		err := sc.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
@@ -82,7 +83,7 @@ func (sc *scrubber) pruneDue(ctx context.Context, pause func(context.Context) er
 		if err == nil && removed > 0 && !sc.backlog.complete {
 			continue
 		}
-		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune (rule RT5 in retain.go).
+		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune.
 		if err == nil && sc.store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
 			if next, passed := sc.bound(ctx); len(passed) > 0 && next > bound {
 				bound, overruled = next, passed
@@ -108,7 +109,7 @@ func (sc *scrubber) pruneOnce(ctx context.Context, pause func(context.Context) e
 		sc.backlog.complete = false
 	}
 	// Build the backlog, and build it again if the log was reloaded meanwhile. After a reload the backlog may lack older entries that
-	// must be scrubbed first (rule SU3 in survey.go).
+	// must be scrubbed first. If a tombstone were scrubbed without them, the next load would bring its key back.
 	for once := true; once || sc.backlog.dropped != sc.dropped.Load(); once = false {
 		if err := sc.survey(ctx, pause); err != nil {
 			return 0, err
@@ -175,7 +176,8 @@ func (sc *scrubber) pruneIndex(ctx context.Context, pause func(context.Context) 
 func prunedTogether(ix *mvcc.Index, keys []string) []string {
 	versions := 0
 	for i, key := range keys {
-		if versions += ix.VersionsOf(key); i == prunedKeys || i > 0 && versions > prunedAtOnce {
+		versions += ix.VersionsOf(key)
+		if i == prunedKeys || i > 0 && versions > prunedAtOnce {
 			return keys[:i]
 		}
 	}
@@ -209,7 +211,7 @@ func (sc *scrubber) scrub(ctx context.Context, pause func(context.Context) error
 }
 
 // remove deletes entries from the log. If other servers write the log too, a failover can bring back entries that were deleted earlier.
-// So remove fails and deletes nothing if the log's epoch has changed since the backlog was built (rule SU2 in survey.go).
+// So remove fails and deletes nothing if the log's epoch has changed since the backlog was built.
 func (sc *scrubber) remove(ctx context.Context, positions []int64) error {
 	if sc.store.followed == nil {
 		return sc.store.log.Scrub(ctx, positions)

@@ -11,7 +11,7 @@ import (
 
 // TestPruningInSlices: each step of Prune removes a limited number of versions, so commits do not wait long.
 func TestPruningInSlices(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for range 300 {
 		batch := &pb.TxnRequest{}
 		for i := range 100 {

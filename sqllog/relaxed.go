@@ -22,7 +22,8 @@ type Relaxed struct {
 	Prefixes []string
 }
 
-// ReservedRevisions is how far Begin raises the revision after a crash (X4). Stores rely on it, so it must never become smaller.
+// ReservedRevisions is how far Begin raises the revision after a crash, so that it passes every revision that the crash may have lost.
+// Stores rely on it, so it must never become smaller.
 const ReservedRevisions = 1_000_000
 
 // Begin prepares a running store for its clients. After a crash with Options.Relaxed it raises the revision, even without that option.
@@ -49,6 +50,7 @@ func (s *Store) Relax(ctx context.Context) error {
 	if s.buffer == nil || s.crashed {
 		return errors.New("sqllog: Relax needs Options.Relaxed, and a call of Begin")
 	}
+	// The mark must be durable before the first batch is ahead. Otherwise the next start would not know that it has to raise the revision.
 	if err := s.buffer.log.Reserve(ctx); err != nil {
 		return fmt.Errorf("reserve revisions: %w", err)
 	}
@@ -59,6 +61,8 @@ func (s *Store) Relax(ctx context.Context) error {
 // leasesAtOnce limits the entries of one batch of skipReserved.
 const leasesAtOnce = 1000
 
+// skipReserved repairs what a crash may have lost. It raises the revision above all that clients may have seen. It also gives each lease
+// its whole TTL, because a renewal may be among the lost writes.
 func (s *Store) skipReserved(ctx context.Context) error {
 	ix := s.Index()
 	if err := s.raiseOnce(ctx); err != nil {
@@ -101,7 +105,7 @@ func (s *Store) End(ctx context.Context) error {
 	if err == nil {
 		err = s.buffer.sync(ctx)
 	}
-	if err != nil && s.Durability().Bytes > 0 {
+	if err != nil && s.Durability().Bytes > 0 { // acknowledged writes are still only in memory
 		return fmt.Errorf("%w: %w", drivers.ErrUnsynced, err)
 	}
 	if err == nil {
@@ -151,7 +155,8 @@ func (s *Store) awaitDurable(ctx context.Context, ix *mvcc.Index) error {
 	}
 }
 
-// diskHold keeps the entries whose successors a crash could lose (X7).
+// diskHold keeps the entries whose successors a crash could lose. Otherwise a key could lose its old version to a scrub, and its new
+// version to the crash.
 func diskHold(s *Store) hold {
 	return hold{name: "disk", limit: func() int64 { return s.Durability().Index.End.Position }, firm: func() bool { return true }}
 }
@@ -171,7 +176,7 @@ func (s *Store) doRelaxed(ctx context.Context, request any, size int) (any, erro
 	return resp, err
 }
 
-// answerRelaxed answers the calls of a committed batch, each as soon as the disk has what it must have (X1).
+// answerRelaxed answers the calls of a committed batch, each as soon as the disk has what it must have.
 func (s *Store) answerRelaxed(batch []*call, b *mvcc.Builder) {
 	buffer := s.buffer
 	entries, events := b.Entries(), b.Events()

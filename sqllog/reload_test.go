@@ -34,7 +34,7 @@ func TestReload(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simtime.Test(t, func(t *testing.T) {
-				mem := memory.NewStore()
+				mem := memory.NewDatabase()
 				var s *server
 				var reloads []*mvcc.Index
 				var compacted atomic.Int64
@@ -77,7 +77,7 @@ func TestReload(t *testing.T) {
 
 // TestReloadFails: as long as the server cannot reload the log, writes and linearizable reads fail. They never return stale data.
 func TestReloadFails(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s, other := start(t, mem), start(t, mem)
 	s.must(put("k", "old"))
 	other.must(put("k", "new"))
@@ -103,7 +103,7 @@ func TestReloadFails(t *testing.T) {
 // copied is a fake Raft replica. Its log may be replaced by another member's copy at any time.
 type copied struct {
 	drivers.Followed
-	mem *memory.Store
+	mem *memory.Database
 }
 
 var _ drivers.Replica = copied{}
@@ -113,7 +113,7 @@ func (c copied) Known() drivers.Bounds { return c.mem.Bounds() }
 func (c copied) Halted() <-chan struct{} { return nil }
 
 // hookCopied returns an option that wraps the server's log in r, and makes the log a fake Raft replica.
-func hookCopied(r *hookedLog, mem *memory.Store) func(*Options) {
+func hookCopied(r *hookedLog, mem *memory.Database) func(*Options) {
 	return func(o *Options) {
 		hook(r)(o)
 		o.Log = copied{r, mem}
@@ -134,7 +134,7 @@ func (r *replaceable) ScrubIn(ctx context.Context, _ uint64, positions []int64) 
 
 // A copy arrives while a compaction is hashed. It is scrubbed, but not so far that the server must reload.
 func TestCopyLeavesNoWrongHash(t *testing.T) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	log := &replaceable{copied: copied{r, mem}}
 	s, other := start(t, mem, hook(r), func(o *Options) { o.Log = log }), start(t, mem)
 	for i := range 700 {
@@ -165,7 +165,7 @@ func TestHistoryDuringCompaction(t *testing.T) {
 }
 
 func historyDuringCompaction(t *testing.T, replica bool, when string) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	change := hook(r)
 	if replica {
 		change = hookCopied(r, mem)
@@ -214,7 +214,7 @@ func historyDuringCompaction(t *testing.T, replica bool, when string) {
 func TestHistoryOfEmptyIndex(t *testing.T) {
 	for _, how := range []string{"shared", "replica"} {
 		t.Run(how, func(t *testing.T) {
-			mem, r := memory.NewStore(), new(hookedLog)
+			mem, r := memory.NewDatabase(), new(hookedLog)
 			change := hook(r)
 			if how == "replica" {
 				change = hookCopied(r, mem)
@@ -238,7 +238,7 @@ func TestHistoryOfEmptyIndex(t *testing.T) {
 func TestHashDuringCompaction(t *testing.T) {
 	for _, rev := range []int64{0, 650} {
 		for slice := range 8 {
-			mem, r := memory.NewStore(), new(hookedLog)
+			mem, r := memory.NewDatabase(), new(hookedLog)
 			change := hook(r)
 			if slice >= 4 {
 				slice -= 4
@@ -271,7 +271,7 @@ func TestHashDuringCompaction(t *testing.T) {
 
 // TestValuesDuringCompaction: when Values returns ErrScrubbed, the compaction that freed the value is already applied to the index.
 func TestValuesDuringCompaction(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)
 	s.must(put("k", "old"))
 	pos := s.Index().Get("k", 2).Position
@@ -287,7 +287,7 @@ func TestValuesDuringCompaction(t *testing.T) {
 // TestReadsDuringForeignPrune checks that reads miss no key while another server scrubs without waiting for them. A read of the
 // current revision must succeed. A read of a fixed revision may fail with ErrCompacted.
 func TestReadsDuringForeignPrune(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s, other := start(t, mem, func(o *Options) { o.CacheBytes = 1 }), start(t, mem)
 	const keys = 10
 	for i := range keys {

@@ -21,26 +21,21 @@ import (
 // If no other hold has a lower limit, that position is the bound. Prune then scrubs the entries that were superseded at or below the
 // bound (mvcc.Freed.By). These entries are called "due".
 //
-//	RT1  An entry's age counts from when it was superseded, not from when it was written. So a value that is overwritten by mistake is
-//	     retained, even if it was written years ago.
-//	     A scrub removes the entries that a compaction at the bound would free. Above the bound the log is complete.
-//	RT2  An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
-//	     So a version never outlives the tombstone after it.
-//	RT3  The bound is where the log ended one retention period ago, by this process's monotonic clock. Entries written before the process
-//	     started are dated by the times in their batches. Two rules protect against clocks that jump or differ between servers. First, a
-//	     stretch of time counts once, however often a clock passes it. Second, the gap between two batch times counts as at most
-//	     1/24 of the period. So a long pause in the writes counts as shorter than it was, and entries are then retained for longer.
-//	     A clock that begins each boot in 1970 shows the uptime. On a single server, those uptimes add up.
-//	RT4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
-//	     only their totals. It never evicts the oldest. When the evicted entries are due, Prune reads the log to find them again
-//	     (survey.go). A server also reads the log to fill its queue when it restarts or takes over the scrubbing.
-//	RT5  Writes have priority over retention. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted
-//	     entries count as part of the queue. During a NOSPACE alarm one Prune scrubs quarter after quarter until Options.Pressed
-//	     returns false, so "compact, defragment, disarm" frees enough space. The alarm alone makes nothing due.
-//	RT6  Leases, renewals, compactions and barriers are retained too, although Store.Changes never shows them. Store.Extent uses the
-//	     highest scrubbed position to tell where the complete history starts. Scrubbing these entries early would raise that position,
-//	     and so shorten the reported history. Also, Store.load uses the compactions to drop superseded entries as it reads.
-//	     Store.Rewound uses the lease revocations to find ended leases.
+// An entry's age counts from when it was superseded, not from when it was written. So a value that is overwritten by mistake is
+// retained, even if it was written years ago. A scrub removes the entries that a compaction at the bound would free. Above the bound
+// the log is complete.
+//
+// An older version of a key is due no later than a newer version or a tombstone. Due entries are removed in ascending order.
+// So a version never outlives the tombstone after it, and a deleted key never comes back.
+//
+// Writes have priority over retention. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted
+// entries count as part of the queue. During a NOSPACE alarm one Prune scrubs quarter after quarter until Options.Pressed
+// returns false, so "compact, defragment, disarm" frees enough space. The alarm alone makes nothing due.
+//
+// Leases, renewals, compactions and barriers are retained too, although Store.Changes never shows them. Store.Extent uses the
+// highest scrubbed position to tell where the complete history starts. Scrubbing these entries early would raise that position,
+// and so shorten the reported history. Also, Store.load uses the compactions to drop superseded entries as it reads.
+// Store.Rewound uses the lease revocations to find ended leases.
 //
 // On a shared log only one server (the keeper) scrubs, so that server's setting applies. With Raft, each member scrubs its own log by
 // its own setting. So give all servers the same Options.Retain.
@@ -48,7 +43,7 @@ import (
 const (
 	initialStamps = 64  // how many batch times loadTimes reads first, at evenly spaced positions
 	maxStamps     = 512 // how many batch times loadTimes reads at most
-	clockSteps    = 24  // the gap between two batch times counts as at most period/clockSteps (RT3)
+	clockSteps    = 24  // the gap between two batch times counts as at most period/clockSteps
 	samplesKept   = 64  // approximate number of samples per retention period
 )
 
@@ -73,6 +68,12 @@ func retentionHold(s *Store) hold {
 }
 
 // retention maps times to log positions. It needs no lock, because the scrubber makes one call at a time.
+//
+// The bound is where the log ended one retention period ago, by this process's monotonic clock. Entries written before the process
+// started are dated by the times in their batches. A clock that jumps, or differs between servers, must not end the retention early.
+// So a stretch of time counts once, however often a clock passes it. And the gap between two batch times counts as at most
+// 1/24 of the period. A long pause in the writes thus counts as shorter than it was, and entries are then retained for longer.
+// A clock that begins each boot in 1970 shows the uptime. On a single server, those uptimes add up.
 type retention struct {
 	period  time.Duration
 	samples []sample // ascending
@@ -112,7 +113,7 @@ func (r *retention) bound() int64 {
 type stamp struct{ position, at int64 }
 
 // begin builds the first samples from stamps, which must be sorted by position. It treats the last stamp as written just now, and
-// derives the age of the others from the gaps between their times (rule RT3 above).
+// derives the age of the others from the gaps between their times.
 func (r *retention) begin(stamps []stamp) {
 	now, step := time.Now(), int64(r.period/clockSteps/time.Millisecond)
 	samples := make([]sample, 0, len(stamps))
@@ -210,7 +211,8 @@ func (r *timeSampler) ask(position int64) error {
 
 func (r *timeSampler) refine(a, b stamp) error {
 	mid := a.position + (b.position-a.position)/2
-	if r.left <= 0 || mid == a.position || a.at-walltime.Slack <= b.at && b.at-a.at <= r.step {
+	closeEnough := a.at-walltime.Slack <= b.at && b.at-a.at <= r.step // the clock has neither gone back nor jumped ahead
+	if r.left <= 0 || mid == a.position || closeEnough {
 		return nil
 	}
 	n := len(r.stamps)

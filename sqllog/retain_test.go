@@ -21,7 +21,7 @@ import (
 type retainingServer struct {
 	*server
 	t      *testing.T
-	mem    *memory.Store
+	mem    *memory.Database
 	change []func(*Options)
 	ever   []drivers.Entry
 	at     []time.Time // the append time of each recorded entry
@@ -29,7 +29,7 @@ type retainingServer struct {
 
 const retained = 24 * time.Hour
 
-func startRetaining(t *testing.T, mem *memory.Store, change ...func(*Options)) *retainingServer {
+func startRetaining(t *testing.T, mem *memory.Database, change ...func(*Options)) *retainingServer {
 	k := &retainingServer{t: t, mem: mem, change: append([]func(*Options){func(o *Options) { o.Retain = retained }}, change...)}
 	k.server = start(t, mem, k.change...)
 	return k
@@ -126,7 +126,7 @@ func TestRetain(t *testing.T) {
 		for seed := range sweep.Count(uint64(6)) {
 			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
-				mem := memory.NewStore()
+				mem := memory.NewDatabase()
 				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = retained })}
 				for range 300 {
 					k.step(r)
@@ -159,7 +159,7 @@ func TestRetainRestarted(t *testing.T) {
 			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 1))
 				var jump time.Duration
-				k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(jump) } })
+				k := startRetaining(t, memory.NewDatabase(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(jump) } })
 				early := time.Duration(0)
 				for range 300 {
 					k.step(r)
@@ -196,8 +196,8 @@ func TestRetainRestarted(t *testing.T) {
 // TestRetainIsInvisible: retained entries are not in the index, and clients see their revisions as compacted.
 func TestRetainIsInvisible(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
-		plain := start(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
+		plain := start(t, memory.NewDatabase())
 		for _, s := range []*server{k.server, plain} {
 			for i := range 20 {
 				s.must(put(fmt.Sprint("k", i%3), fmt.Sprint(i)))
@@ -236,7 +236,7 @@ func TestRetainNearQuota(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		pressed := false
 		var entries, bytes int64
-		k := startRetaining(t, memory.NewStore(), func(o *Options) {
+		k := startRetaining(t, memory.NewDatabase(), func(o *Options) {
 			o.Pressed = func(_ context.Context, needed func() (int64, int64)) bool {
 				entries, bytes = needed()
 				return pressed
@@ -289,7 +289,7 @@ func TestRetainNearQuota(t *testing.T) {
 // TestRetainNearQuotaEvicted: near the quota, repeated Prunes scrub all retained entries, even those evicted from the queue.
 func TestRetainNearQuotaEvicted(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
+		k := startRetaining(t, memory.NewDatabase(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
 		for i := range 400 {
 			k.must(put("k", fmt.Sprint(i)))
 		}
@@ -318,7 +318,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 // TestRetainSurveyed: an entry is counted once, even if Prune finds it both in the index and by rereading the log (a survey).
 func TestRetainSurveyed(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for i := range 100 {
 			k.must(put("k", fmt.Sprint(i)))
 		}
@@ -332,10 +332,10 @@ func TestRetainSurveyed(t *testing.T) {
 	})
 }
 
-// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (rule RT6 in retain.go).
+// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too.
 func TestRetainCountsNonKeyEntries(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		k.must(&pb.LeaseGrantRequest{ID: 1, TTL: 60})
 		k.must(&mvcc.Barrier{})
 		k.must(&pb.LeaseRevokeRequest{ID: 1})
@@ -354,7 +354,7 @@ func TestRetainCountsNonKeyEntries(t *testing.T) {
 func TestRetainWeighsProbes(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		var weight int64
-		k := startRetaining(t, memory.NewStore(), func(o *Options) {
+		k := startRetaining(t, memory.NewDatabase(), func(o *Options) {
 			o.Pressed = func(_ context.Context, needed func() (entries, bytes int64)) bool {
 				_, weight = needed()
 				return false
@@ -395,7 +395,7 @@ func (k *retainingServer) many() {
 func TestLoadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		simtime.Test(t, func(t *testing.T) {
-			k := startRetaining(t, memory.NewStore())
+			k := startRetaining(t, memory.NewDatabase())
 			k.many()
 			k.stop()
 			s := start(t, k.mem, func(o *Options) { o.Retain, o.loadAtOnce = retain, 50 })
@@ -429,7 +429,7 @@ func TestLoadWithManyRetainedEntries(t *testing.T) {
 func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		simtime.Test(t, func(t *testing.T) {
-			k := startRetaining(t, memory.NewStore())
+			k := startRetaining(t, memory.NewDatabase())
 			k.many()
 			k.must(put("victim", "1"))
 			k.must(put("victim", "2"))
@@ -481,7 +481,7 @@ func TestReloadWithManyRetainedEntries(t *testing.T) {
 
 // reloadMuchKept forces a reload, either before a Prune or after the Prune has checked its backlog.
 func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	mine, others := &peers{keeper: true}, &peers{}
 	k := startRetaining(t, mem, func(o *Options) { o.Peers = others })
 	reloads := 0
@@ -558,7 +558,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 // retain and those to delete now.
 func TestRetainKeeperChanges(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		all := []*peers{new(peers), new(peers)}
 		k := startRetaining(t, mem, func(o *Options) { o.Peers = all[0] })
 		other := start(t, mem, k.change[0], func(o *Options) { o.Peers = all[1] })
@@ -587,7 +587,7 @@ func TestRetainKeeperChanges(t *testing.T) {
 // TestRetainEvicted: entries evicted from the scrub queue are found again when their retention ends.
 func TestRetainEvicted(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		k := startRetaining(t, memory.NewStore())
+		k := startRetaining(t, memory.NewDatabase())
 		for i := range 300 {
 			k.must(put(fmt.Sprint("k", i%7), fmt.Sprint(i)))
 			time.Sleep(time.Minute)

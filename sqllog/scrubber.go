@@ -22,7 +22,7 @@ type scrubber struct {
 	freeing int64         // the compact revision up to which Prune removes old versions from the index; guarded by busy
 
 	kept atomic.Pointer[Kept] // the totals of the queue at the end of the last Prune
-	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again (rule SU3 in survey.go).
+	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again.
 	dropped atomic.Uint64
 	warned  reminder.Reminder // on a small disk a hold is overruled every second
 }
@@ -45,7 +45,7 @@ func (sc *scrubber) open(ctx context.Context) error {
 	if err := sc.holds.open(ctx); err != nil {
 		return err
 	}
-	// The load has found every superseded entry, so the backlog of entries to delete is complete (rule SU1 in survey.go). But if the
+	// The load has found every superseded entry, so the backlog of entries to delete is complete. But if the
 	// log's epoch changed during the load, a failover may have brought deleted entries back. The backlog is then marked incomplete.
 	sc.backlog.complete = sc.store.epoch() == sc.backlog.epoch
 	return nil
@@ -63,8 +63,8 @@ func (sc *scrubber) lock(ctx context.Context) error {
 
 func (sc *scrubber) unlock() { <-sc.busy }
 
-// bound returns a log position. Entries superseded at or below it may be scrubbed now (rule HL1 in holds.go). If the log is too
-// large, the bound may pass the limits of some holds. These holds are the second result (rule HL3).
+// bound returns a log position. Entries superseded at or below it may be scrubbed now. If the log is too
+// large, the bound may pass the limits of some holds. These holds are the second result.
 func (sc *scrubber) bound(ctx context.Context) (bound int64, overruled holds) {
 	if !sc.holds.limited() {
 		return math.MaxInt64, nil

@@ -15,8 +15,11 @@ const defaultQueueBytes = 32 << 20
 // blockEntries is the maximum number of entries in a block.
 const blockEntries = 64 << 10
 
-// scrubQueue holds freed entries until it is time to delete them from the log. An entry takes a few bytes of memory (RT4 in
-// retain.go). The zero value is empty.
+// scrubQueue holds freed entries until it is time to delete them from the log. The zero value is empty.
+//
+// The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
+// only their totals. It never evicts the oldest. When the evicted entries are due, Prune reads the log to find them again
+// (survey.go). A server also reads the log to fill its queue when it restarts or takes over the scrubbing.
 type scrubQueue struct {
 	blocks   []block // sorted by block.first
 	bytes    int
@@ -168,8 +171,8 @@ func (q *scrubQueue) all() Kept {
 	return k
 }
 
-// quarter returns a log position. The entries superseded at or below that position make up roughly a quarter of the queue (RT5 in
-// retain.go). The result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which
+// quarter returns a log position. The entries superseded at or below that position make up roughly a quarter of the queue.
+// The result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which
 // makes Prune search the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
 	left := q.all().weight() / 4
@@ -193,11 +196,11 @@ type Kept struct {
 	Entries int64
 	// Bytes is the size of the keys and values, and of the large entries among the Others.
 	Bytes int64
-	// Others is the number of entries that do not change a key (RT6).
+	// Others is the number of entries that do not change a key.
 	Others int64
 }
 
-// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (RT5).
+// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries.
 const entryWeight = 96
 
 func (k *Kept) count(f mvcc.Freed) {

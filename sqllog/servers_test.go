@@ -21,7 +21,7 @@ import (
 // the request started.
 type workload struct {
 	t       *testing.T
-	mem     *memory.Store
+	mem     *memory.Database
 	servers []*server
 
 	mu      sync.Mutex
@@ -39,7 +39,7 @@ func TestServers(t *testing.T) {
 	}{{servers: 1, change: []func(*Options){unshared}}, {servers: 1}, {servers: 2}, {servers: 3}} {
 		for seed := range uint64(4) {
 			t.Run(fmt.Sprintf("%d shared %v seed %d", how.servers, how.change == nil, seed), func(t *testing.T) {
-				c := &workload{t: t, mem: memory.NewStore(), acked: map[string]int64{}, created: map[string]int{}, refused: map[string]bool{}}
+				c := &workload{t: t, mem: memory.NewDatabase(), acked: map[string]int64{}, created: map[string]int{}, refused: map[string]bool{}}
 				for range how.servers {
 					c.servers = append(c.servers, start(t, c.mem, how.change...))
 				}

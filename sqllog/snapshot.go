@@ -38,7 +38,8 @@ func (s *Store) Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row
 	for range snapshotAttempts {
 		state, err := s.dump(ctx, begin)
 		if err == nil {
-			if err := s.awaitDurable(ctx, state); err != nil { // X7 in RELAXED.md
+			// A snapshot should not have writes that a crash can undo. It is given out anyway, because it may save the data of a failing disk.
+			if err := s.awaitDurable(ctx, state); err != nil {
 				s.opts.Logger.Warn("the snapshot has writes that are not on the disk yet", "error", err)
 			}
 		}

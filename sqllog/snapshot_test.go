@@ -70,7 +70,7 @@ func (s *server) takeSnapshot() (got snapshotResult) {
 func TestSnapshot(t *testing.T) { bothWays(t, testSnapshot) }
 
 func testSnapshot(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	if got := s.takeSnapshot(); got.err != nil || got.rows != 0 || got.state.Rev != 1 {
 		t.Fatalf("snapshot of an empty store = %+v, want no rows and revision 1", got)
 	}
@@ -139,7 +139,7 @@ func testSnapshot(t *testing.T, start starter) {
 
 // TestSnapshotRestarts: a snapshot starts again if the store is compacted beyond the revision that the snapshot reads.
 func TestSnapshotRestarts(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for range 10 {
 		s.must(&pb.PutRequest{Key: []byte("k")})
 	}
@@ -159,7 +159,7 @@ func TestSnapshotRestarts(t *testing.T) {
 func TestSnapshotFails(t *testing.T) { bothWays(t, testSnapshotFails) }
 
 func testSnapshotFails(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(&pb.PutRequest{Key: []byte("k")})
 	broken := errors.New("broken")
 	none := func(*mvcc.Row) error { return broken }
@@ -185,7 +185,7 @@ func testSnapshotFails(t *testing.T, start starter) {
 
 // A snapshot must not pass for whole if the log lacks a version of the index.
 func TestSnapshotCountsItsRows(t *testing.T) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(put("lost", "v"))
 	s.must(put("last", "v"))
 	ix := s.Index()

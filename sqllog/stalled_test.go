@@ -35,7 +35,7 @@ func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 func TestStalledReplica(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		var h *stallingLog
-		s := start(t, memory.NewStore(), func(o *Options) {
+		s := start(t, memory.NewDatabase(), func(o *Options) {
 			h = &stallingLog{Followed: o.Log.(drivers.Followed)}
 			h.resume()
 			o.Log, o.MaxWaiting = h, 1

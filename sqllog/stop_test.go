@@ -13,7 +13,7 @@ import (
 func TestStop(t *testing.T) { bothWays(t, testStop) }
 
 func testStop(t *testing.T, start starter) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s := start(t, mem)
 	hold, entered := make(chan struct{}), make(chan struct{})
 	s.log.Inject(memory.OpAppend, memory.Fault{Entered: entered, Hold: hold})
@@ -54,7 +54,7 @@ func testStop(t *testing.T, start starter) {
 func TestStopInDoubt(t *testing.T) { bothWays(t, testStopInDoubt) }
 
 func testStopInDoubt(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(put("k", "old"))
 	asked := make(chan struct{})
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrUncertain, Before: func() {
@@ -74,7 +74,7 @@ func TestStopIsNoFailure(t *testing.T) { bothWays(t, testStopIsNoFailure) }
 
 func testStopIsNoFailure(t *testing.T, start starter) {
 	for range 20 {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		hold, entered := make(chan struct{}), make(chan struct{})
 		s.log.Inject(memory.OpAppend, memory.Fault{Entered: entered, Hold: hold})
 		wrote := make(chan error, 1)

@@ -216,7 +216,7 @@ func (s *Store) readFailed(ctx context.Context, err error) error {
 		return err // not a storage failure
 	}
 	if errors.Is(err, drivers.ErrCorrupt) {
-		return s.readDamaged(err, nil) // rule G2 in damage.go
+		return s.readDamaged(err, nil) // the store does not fail, because a restart would repair nothing
 	}
 	if s.unreadable.Swap(&err) == nil {
 		s.readReminder.Over()

@@ -23,7 +23,7 @@ import (
 type server struct {
 	*Store
 	t    *testing.T
-	mem  *memory.Store
+	mem  *memory.Database
 	log  *memory.Log
 	stop func()
 	// mu guards the list of published events.
@@ -31,7 +31,7 @@ type server struct {
 	events []*mvcc.Event
 }
 
-func start(t *testing.T, mem *memory.Store, change ...func(*Options)) *server {
+func start(t *testing.T, mem *memory.Database, change ...func(*Options)) *server {
 	t.Helper()
 	s := &server{t: t, mem: mem, log: mem.Open()}
 	opts := Options{Log: s.log, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Observers: []Observer{s.observe}}
@@ -138,7 +138,7 @@ func (s *server) get(k string) string {
 }
 
 // foreign commits requests as another server would.
-func foreign(t *testing.T, mem *memory.Store, requests ...any) {
+func foreign(t *testing.T, mem *memory.Database, requests ...any) {
 	log := mem.Open()
 	ix, err := (&Store{log: log, opts: Options{Logger: slog.New(slog.DiscardHandler)}}).loadFreed(context.Background(), func([]mvcc.Freed) {})
 	if err != nil {
@@ -155,7 +155,7 @@ func foreign(t *testing.T, mem *memory.Store, requests ...any) {
 func TestConflictIsDecidedAgain(t *testing.T) { bothWays(t, testConflictIsDecidedAgain) }
 
 func testConflictIsDecidedAgain(t *testing.T, start starter) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s := start(t, mem)
 	s.log.Inject(memory.OpAppend, memory.Fault{Before: func() { foreign(t, mem, put("k", "theirs"), put("j", "theirs")) }})
 	resp := s.must(create("k", "ours")).(*pb.TxnResponse)
@@ -171,7 +171,7 @@ func testConflictIsDecidedAgain(t *testing.T, start starter) {
 // Even for a request that appends nothing, a server must first read the latest writes of other servers. On a stale index, the revocation
 // below would be refused, the compare would fail, and the read-only transaction would return an old value.
 func TestAnswerWithoutAppendSeesLatestWrites(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s := start(t, mem)
 	s.must(put("k", "old"))
 	foreign(t, mem, &pb.LeaseGrantRequest{ID: 7, TTL: 60})
@@ -214,7 +214,7 @@ func testUncertain(t *testing.T, start starter) {
 		"late":        {Late: true, Err: drivers.ErrUncertain},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := start(t, memory.NewStore())
+			s := start(t, memory.NewDatabase())
 			s.must(put("k", "old"))
 			s.log.Inject(memory.OpAppend, fault)
 			p := put("k", "new")
@@ -243,7 +243,7 @@ func testUncertain(t *testing.T, start starter) {
 func TestUncertainAndUnreachable(t *testing.T) { bothWays(t, testUncertainAndUnreachable) }
 
 func testUncertainAndUnreachable(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(put("k", "old"))
 	s.log.Inject(memory.OpAppend, memory.Fault{Apply: true, Err: drivers.ErrUncertain})
 	for range 2 {
@@ -269,7 +269,7 @@ func testUncertainAndUnreachable(t *testing.T, start starter) {
 func TestNoSpace(t *testing.T) { bothWays(t, testNoSpace) }
 
 func testNoSpace(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(put("k", "1"))
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrNoSpace})
 	if _, err := s.do(put("k", "2")); !errors.Is(err, drivers.ErrNoSpace) {
@@ -297,7 +297,7 @@ func TestRewoundLog(t *testing.T) { bothWays(t, testRewoundLog) }
 
 func testRewoundLog(t *testing.T, start starter) {
 	for _, writes := range []int{0, 1, 2, 5} {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		s := start(t, mem)
 		s.must(put("a", "1"))
 		s.must(put("b", "2"))
@@ -318,7 +318,7 @@ func testRewoundLog(t *testing.T, start starter) {
 
 func TestCancelledRequestIsNotWritten(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		before := s.Index().Rev
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -335,7 +335,7 @@ func TestCancelledRequestIsNotWritten(t *testing.T) {
 func TestCancelledWhileWaiting(t *testing.T) { bothWays(t, testCancelledWhileWaiting) }
 
 func testCancelledWhileWaiting(t *testing.T, start starter) {
-	s := start(t, memory.NewStore(), func(o *Options) { o.MaxWaiting = 1 })
+	s := start(t, memory.NewDatabase(), func(o *Options) { o.MaxWaiting = 1 })
 	hold, entered := make(chan struct{}), make(chan struct{})
 	s.log.Inject(memory.OpAppend, memory.Fault{Entered: entered, Hold: hold})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -365,7 +365,7 @@ func TestReadsDuringPrune(t *testing.T) {
 }
 
 func testReadsDuringPrune(t *testing.T, start starter) {
-	s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })
+	s := start(t, memory.NewDatabase(), func(o *Options) { o.CacheBytes = 1 })
 	const keys = 40
 	for i := range keys {
 		s.must(put(fmt.Sprintf("k%02d", i), "0"))
@@ -418,7 +418,7 @@ func testReadsDuringPrune(t *testing.T, start starter) {
 func TestHistory(t *testing.T) { bothWays(t, testHistory) }
 
 func testHistory(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for i := range 60 {
 		txn := &pb.TxnRequest{}
 		for j := range 70 {
@@ -464,7 +464,7 @@ func testHistory(t *testing.T, start starter) {
 func TestManyWriters(t *testing.T) { bothWays(t, testManyWriters) }
 
 func testManyWriters(t *testing.T, start starter) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s := start(t, mem, func(o *Options) { o.MaxBatchRequests, o.MaxBatchBytes = 8, 100 })
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -511,7 +511,7 @@ func testManyWriters(t *testing.T, start starter) {
 func TestWriteAfterUncertainScrub(t *testing.T) { bothWays(t, testWriteAfterUncertainScrub) }
 
 func testWriteAfterUncertainScrub(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	for range 3 {
 		s.must(put("a", "v"))
 	}
@@ -532,7 +532,7 @@ func testWriteAfterUncertainScrub(t *testing.T, start starter) {
 // A small write may fit on a full disk. Only a large one, such as a probe, shows that there is room again.
 func TestSmallWriteProvesNoRoom(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrNoSpace})
 		_, _ = s.do(put("large", "v"))
 		s.must(put("small", "v"))
@@ -549,7 +549,7 @@ func TestSmallWriteProvesNoRoom(t *testing.T) {
 func TestFailureEnds(t *testing.T) { bothWays(t, testFailureEnds) }
 
 func testFailureEnds(t *testing.T, start starter) {
-	s := start(t, memory.NewStore())
+	s := start(t, memory.NewDatabase())
 	s.must(put("a", "v"))
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("the disk is away")})
 	if _, err := s.Linearizable(t.Context()); err == nil || s.Failure() == nil {

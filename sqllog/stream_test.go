@@ -17,7 +17,7 @@ import (
 // TestStreamDoesNotBlockPrune: a blocked RangeStream does not delay Prune. The compaction ends the stream.
 func TestStreamDoesNotBlockPrune(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		for i := range 100 {
 			s.must(put(fmt.Sprintf("k%02d", i), "old"))
 		}

@@ -53,6 +53,7 @@ func newStrictness(prefixes []string) *strictness {
 func (s *strictness) classOf(ix *mvcc.Index, key string) keyClass {
 	class := resourceClass(ix, key)
 	named := slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+	// An operator's prefix never relaxes a Lease, because a crash could then undo a change of its holder.
 	if class != leaseKey && named || key == keyspace.CompactRevKey {
 		return relaxedKey
 	}
@@ -138,7 +139,10 @@ func (s *strictness) judge(ix *mvcc.Index, request any, c change) int64 {
 	var relaxable []string
 	for _, ev := range c.events {
 		class := s.classOf(ix, ev.Key)
-		if !s.allows(class, ev) || s.pending[ev.Key] != 0 {
+		// The client of a strict write may have timed out, read the key, and built on it. Its next write must not confirm what a crash can undo.
+		followsStrict := s.pending[ev.Key] != 0
+		allowed := s.allows(class, ev)
+		if !allowed || followsStrict {
 			relaxed = false
 		}
 		if class != strictKey {
@@ -155,7 +159,7 @@ func (s *strictness) judge(ix *mvcc.Index, request any, c change) int64 {
 	return end
 }
 
-// judgeUnchanged is for a request that has changed nothing. It may repeat a strict one that has timed out, and must then wait too (X1).
+// judgeUnchanged is for a request that has changed nothing. It may repeat a strict one that has timed out, and must then wait too.
 func (s *strictness) judgeUnchanged(ix *mvcc.Index, request any) int64 {
 	switch r := request.(type) {
 	case *pb.AlarmRequest:
@@ -194,7 +198,7 @@ func (s *strictness) allows(class keyClass, ev *mvcc.Event) bool {
 			return false
 		}
 		s.holders[ev.Key] = holder{name, ev.Position}
-		return before == holder{name, ev.Prev().Position}
+		return before == holder{name, ev.Prev().Position} // the version that this write replaces had the same holder
 	}
 	return class == relaxedKey
 }

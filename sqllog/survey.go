@@ -16,15 +16,6 @@ import (
 // cases: another server was the keeper before, or a failover to an asynchronous standby brought scrubbed entries back. The keeper then
 // surveys the log: it reads the log again to rebuild the backlog.
 //
-//	SU1  While backlog.complete is set, every superseded entry is in the backlog or in the store's index (as of backlog.epoch).
-//	     The exception is entries that the queue has evicted to save memory (scrubQueue.evictedFrom). They are scrubbed after all others.
-//	     Only a survey and Open set the flag. Code that prunes the index without adding to the backlog must clear the flag first.
-//	SU2  The log's epoch rises when the database may have lost commits. The driver scrubs only if the epoch still equals backlog.epoch. So
-//	     a scrub succeeds only if all earlier scrubs are still in effect.
-//	SU3  A reload discards superseded entries, because they may not fit in memory. The reload increments scrubber.dropped before the
-//	     store uses the new index. backlog.dropped is a copy of that counter, taken before the last survey. SU1 holds only while the two
-//	     counts are equal. So Prune compares them after pruning the index, and scrubs only if they are equal.
-//
 // Two keepers at once do no harm. Each keeper's backlog is complete, so it includes every entry that the other keeper scrubs.
 
 // backlog holds the entries that this server has to scrub.
@@ -32,9 +23,18 @@ type backlog struct {
 	positions []int64      // entries to scrub now, unsorted
 	queue     scrubQueue   // entries that wait for the end of their retention period
 	fresh     []mvcc.Freed // entries just pruned from the index, and not yet queued
-	complete  bool         // whether the backlog and the index together have every superseded entry (rule SU1)
-	epoch     uint64       // the log's epoch when the backlog was built
-	dropped   uint64       // the value of scrubber.dropped when the backlog was built (rule SU3)
+
+	// While complete is set, every superseded entry is in the backlog or in the store's index, provided that epoch and dropped are current.
+	// The exception is entries that the queue has evicted to save memory (scrubQueue.evictedFrom). They are scrubbed after all others.
+	// Only a survey and Open set the flag. Code that prunes the index without adding to the backlog must clear the flag first.
+	complete bool
+	// epoch is the log's epoch when the backlog was built. The epoch rises when the database may have lost commits. The driver scrubs only
+	// if the epoch is still this one. So a scrub succeeds only if all earlier scrubs are still in effect.
+	epoch uint64
+	// dropped is a copy of scrubber.dropped, taken before the last survey. A reload discards superseded entries, because they may not fit
+	// in memory. It increments that counter before the store uses the new index. So Prune compares the two counts after it has pruned the
+	// index, and scrubs only if they are equal.
+	dropped uint64
 }
 
 // freshEntries is the approximate limit of backlog.fresh.
@@ -51,9 +51,14 @@ func (b *backlog) enqueueFresh(limit int) {
 	b.fresh = nil
 }
 
-// backlogComplete reports whether this server knows of every superseded entry in the log (rules SU1 and SU3).
+// backlogComplete reports whether this server knows of every superseded entry in the log.
 func (sc *scrubber) backlogComplete() bool {
-	return sc.backlog.complete && sc.backlog.epoch == sc.store.epoch() && sc.backlog.dropped == sc.dropped.Load()
+	if !sc.backlog.complete {
+		return false
+	}
+	noFailover := sc.backlog.epoch == sc.store.epoch()
+	noReload := sc.backlog.dropped == sc.dropped.Load()
+	return noFailover && noReload
 }
 
 // survey rebuilds an incomplete backlog. It loads the log into a second, temporary index.

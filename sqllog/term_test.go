@@ -19,7 +19,7 @@ import (
 func TestExpiryOfAnEarlierTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)
-	s := start(t, memory.NewStore(), func(o *Options) { o.Term = term.Load })
+	s := start(t, memory.NewDatabase(), func(o *Options) { o.Term = term.Load })
 	s.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 	entry := s.Index().Lease(1).Entry()
 	s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrUncertain, Before: func() { term.Store(7) }})
@@ -35,7 +35,7 @@ func TestBatchCarriesItsTerm(t *testing.T) {
 	var term atomic.Uint64
 	term.Store(5)
 	var refused atomic.Int64
-	s := start(t, memory.NewStore(), func(o *Options) {
+	s := start(t, memory.NewDatabase(), func(o *Options) {
 		o.Term = term.Load
 		o.Log = termLog{o.Log, &term, &refused}
 	})

@@ -18,7 +18,7 @@ func TestSlowAppend(t *testing.T) { bothWays(t, testSlowAppend) }
 func testSlowAppend(t *testing.T, start starter) {
 	// With synctest only the blocked append takes time, even on a busy machine.
 	simtime.Test(t, func(t *testing.T) {
-		s := start(t, memory.NewStore(), func(o *Options) { o.Timeout = 20 * time.Millisecond })
+		s := start(t, memory.NewDatabase(), func(o *Options) { o.Timeout = 20 * time.Millisecond })
 		hold, entered := make(chan struct{}), make(chan struct{})
 		s.log.Inject(memory.OpAppend, memory.Fault{Entered: entered, Hold: hold})
 		errs := make(chan error, 11)

@@ -23,7 +23,7 @@ type board struct {
 
 func startBoard(t *testing.T) *board {
 	b := new(board)
-	b.retainingServer = startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(b.offset) } })
+	b.retainingServer = startRetaining(t, memory.NewDatabase(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(b.offset) } })
 	return b
 }
 

@@ -25,7 +25,7 @@ func contend(s *server) {
 
 // TestTurnsEnd: batches lock the log after a conflict, even if they append nothing. They do so longer if others have kept writing.
 func TestTurnsEnd(t *testing.T) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	s := start(t, mem, hook(r))
 	requests := []any{put("k", "v"), &pb.LeaseRevokeRequest{ID: 77}}
 	some := func(n int) {
@@ -79,7 +79,7 @@ func TestTurnExpires(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			mem, r := memory.NewStore(), new(hookedLog)
+			mem, r := memory.NewDatabase(), new(hookedLog)
 			s := start(t, mem, hook(r))
 			contend(s)
 			asked := make(chan error, 1)
@@ -108,7 +108,7 @@ func TestTurnExpires(t *testing.T) {
 
 // TestTurnFails: a batch fails if it cannot lock the log. The next batch tries again.
 func TestTurnFails(t *testing.T) {
-	mem, r := memory.NewStore(), new(hookedLog)
+	mem, r := memory.NewDatabase(), new(hookedLog)
 	s := start(t, mem, hook(r))
 	for _, err := range []error{errors.New("no connection"), drivers.ErrNoSpace, drivers.ErrReadOnly} {
 		contend(s)
@@ -134,7 +134,7 @@ func TestTurnFails(t *testing.T) {
 
 // TestNobodyStarves: all servers make progress when they write as fast as they can.
 func TestNobodyStarves(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	servers := []*server{start(t, mem), start(t, mem), start(t, mem)}
 	var wg sync.WaitGroup
 	for i, s := range servers {

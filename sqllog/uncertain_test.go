@@ -97,7 +97,7 @@ func TestUncertainAndOthers(t *testing.T) {
 		"late, others late":          {fault: memory.Fault{Late: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			mem := memory.NewStore()
+			mem := memory.NewDatabase()
 			s := start(t, mem)
 			s.must(put("before", "x"))
 			others := func() { foreign(t, mem, put("j", "1"), put("k", "theirs")); foreign(t, mem, put("j", "2")) }
@@ -156,7 +156,7 @@ func TestUncertainAndScrubbed(t *testing.T) {
 		"not landed": {Err: drivers.ErrUncertain},
 	} {
 		t.Run(name, func(t *testing.T) {
-			mem := memory.NewStore()
+			mem := memory.NewDatabase()
 			other := start(t, mem)
 			var reloaded atomic.Pointer[mvcc.Index]
 			s := start(t, mem, on(Reloaded, func(u Update) { reloaded.Store(u.Index) }))
@@ -188,7 +188,7 @@ func TestUncertainAndReadMeanwhile(t *testing.T) {
 		"not landed": {Err: drivers.ErrUncertain},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := start(t, memory.NewStore())
+			s := start(t, memory.NewDatabase())
 			s.must(put("k", "old"))
 			s.log.Inject(memory.OpAppend, fault)
 			s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("no answer")})
@@ -220,7 +220,7 @@ func TestUncertainAndReadMeanwhile(t *testing.T) {
 // TestUncertainAgainAndAgain: a request is applied once, even after many uncertain appends.
 func TestUncertainAgainAndAgain(t *testing.T) {
 	for _, last := range []memory.Fault{{}, {Apply: true, Err: drivers.ErrUncertain}, {Late: true, Err: drivers.ErrUncertain}} {
-		s := start(t, memory.NewStore())
+		s := start(t, memory.NewDatabase())
 		s.must(put("k", "0"))
 		for range 5 {
 			s.log.Inject(memory.OpAppend, memory.Fault{Err: drivers.ErrUncertain})
@@ -237,7 +237,7 @@ func TestUncertainAgainAndAgain(t *testing.T) {
 // TestUnresolved: after a scrub with an unknown outcome, the log refuses writes until ReadIndex is called. Clients must not notice.
 func TestUnresolved(t *testing.T) {
 	for _, contended := range []bool{false, true} {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		s := start(t, mem)
 		for i := range maxContended {
 			s.must(put("k", "x"))
@@ -265,7 +265,7 @@ func TestUnresolved(t *testing.T) {
 // A compare uses the current value, even if the index is stale and another server has scrubbed the old value.
 func TestCompareWithStaleIndex(t *testing.T) {
 	for _, n := range []int{1, 3} { // with 3, some entries are scrubbed before s reads them, so s must reload the log
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		other := start(t, mem)
 		s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })
 		other.must(put("k", "old"))
@@ -290,7 +290,7 @@ func TestCompareWithStaleIndex(t *testing.T) {
 
 // TestValueGone: if a live value is missing from the log, only the request that needs it fails.
 func TestValueGone(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	s := start(t, mem, func(o *Options) { o.CacheBytes = 1 })
 	s.must(put("k", "v"))
 	s.must(put("j", "v"))

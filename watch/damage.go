@@ -8,8 +8,9 @@ import (
 	"github.com/keelson-io/keelson/internal/damage"
 )
 
-// A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled (WA6 in doc.go). The header of
-// the cancellation has the last revision that the watcher has in full.
+// A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled. It gets no event of that revision
+// or a later one, so its client never misses an event unawares. Other watchers go on. The header of the cancellation has the last
+// revision that the watcher has in full.
 
 // cancelDamaged returns the response that ends w before the given revision.
 func cancelDamaged(w *watcher, before int64, bad damage.Value) *Response {

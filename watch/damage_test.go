@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-// A cancellation over a damaged previous value replaces a later one, and no progress response passes the dropped events (WA6).
+// A cancellation over a damaged previous value replaces a later one, and no progress response passes the dropped events.
 func TestDamagedPrevHidesNothing(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s := h.NewStream()
@@ -63,7 +63,7 @@ func damagedScan(t *testing.T) *lookupTest {
 	return lt
 }
 
-// A damaged value stops a scan, but cancels only the watcher that needs the value (WA6).
+// A damaged value stops a scan, but cancels only the watcher that needs the value.
 func TestCatchUpPassesDamage(t *testing.T) {
 	lt := damagedScan(t)
 	lt.stream.Watch(oneKey(0, 2))

@@ -12,24 +12,13 @@
 //
 // # Invariants
 //
-//	WA1  A watcher's events are queued in order. Queuing always continues at the next revision that the watcher needs.
-//	WA2  A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream)
-//	     or was returned by Stream.Next.
-//	WA3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
-//	     loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
-//	WA4  The events of a revision are queued together.
-//	WA5  A catch-up queues no event above Hub.rev. The store's index may be ahead, with a change of rights that
-//	     Hub.Restrict has not seen yet.
-//	WA6  A watcher that needs a damaged value gets no event of that revision or a later one, and is cancelled.
-//	     Other watchers go on.
-//	WA7  A raise of the revision that also compacts cancels every watcher that needs an earlier revision, even a synced one.
-//	     Its client may hold state that the store has lost.
-//	WA8  A stream is eager for 110 ms after each progress request. If a revision is published while it is eager, each watcher
-//	     that it had at the request learns of that revision or a later one, by an event or by progress, if Request.Progress
-//	     is set. No further request or commit is needed for that. Without it, a watcher gets only the responses to requests.
-//	WA9  A hub sends at most about 1,000 such notifications a second, and the streams take turns. A stream that asks
-//	     rarely also gets a pause before each. These limits delay a notification, or merge it with a later one.
-//	     A hub without an eager stream does no work for WA8.
+//   - A watcher's events are queued in order. Queuing always continues at the next revision that the watcher needs.
+//   - The events of a revision are queued together.
+//   - A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream) or was returned by
+//     Stream.Next.
+//
+// A watcher is cancelled if it needs a damaged value (damage.go), or a revision from before a raise (Hub.Publish). eager.go says when a
+// watcher gets progress without asking.
 //
 // # Concurrency
 //

@@ -10,16 +10,21 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 )
 
-// Eager progress (WA8 and WA9)
+// Eager progress
 //
 // For a consistent read, kube-apiserver learns the store's revision, and waits until its watch of the resource has reached that revision.
 // If the last write went to another resource, only progress ends the wait. kube-apiserver asks for progress at most once in 100 ms for
 // each resource. So a stream that has asked stays eager for that time, and its watchers are notified of commits without a request.
 //
+// A stream is eager for 110 ms after each progress request. If a revision is published while it is eager, each watcher that it had at the
+// request learns of that revision or a later one, by an event or by progress. No further request or commit is needed for that. This needs
+// Request.Progress: without it, a watcher gets only the responses to requests.
+//
 // Commits trigger the notifications, and reads do not, because the read may go to another server than the watch.
 //
 // Most notifications find nobody waiting, and each costs both processes a wakeup. So two things limit them. A stream that asks rarely has
-// few readers, and gets a pause before each notification. And the streams of a hub take turns at one rate.
+// few readers, and gets a pause before each notification. And the streams of a hub take turns, at about 1,000 notifications a second.
+// These limits delay a notification, or merge it with a later one. A hub without an eager stream does none of this work.
 //
 // A commit moves an eager stream from idle to turns, and the end of its turn moves it back. If its turn comes too early, it waits in paused.
 // So a commit visits only the streams that have asked or were served since the last one, and those whose turn has come.
@@ -141,7 +146,7 @@ func (s *Stream) makeEager() {
 	}
 }
 
-// advance publishes a revision (WA3), and notifies the eager streams. h.mu must be held.
+// advance publishes a revision, and notifies the eager streams. h.mu must be held.
 func (h *Hub) advance(rev int64) {
 	was := h.rev.Swap(rev)
 	h.endDenied()

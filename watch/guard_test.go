@@ -29,7 +29,7 @@ func (hasRole) Permit(ix *mvcc.Index) error {
 // When a client loses its permission, its watcher ends after the last permitted event. A cancelled watcher is not ended a second time.
 func TestGuard(t *testing.T) {
 	h := NewHub(Options{})
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Observers: []sqllog.Observer{h.observe}})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open(), Observers: []sqllog.Observer{h.observe}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,7 +28,7 @@ import (
 //
 //  1. Match. The commit loop calls Hub.Publish, which finds each event's watchers in an interval tree. Publish does no I/O.
 //  2. Queue. Publish queues the events on the watchers' streams, and adds the events to a ring of recent events.
-//     A queued event is called pending. As the last action of this step, Publish advances Hub.rev (WA3).
+//     A queued event is called pending. As the last action of this step, Publish advances Hub.rev.
 //  3. Send. The client's goroutine drains its stream with Stream.Next. Stream.Encode then fetches the previous values
 //     and encodes the events, without Hub.mu or Stream.mu. All watchers share an event's encoding.
 //
@@ -46,8 +46,8 @@ import (
 // A progress response promises that all events up to its revision were sent. So Stream.Next builds the response after draining
 // the stream, under Hub.mu, and only for synced watchers. eager.go sends progress before it is asked for.
 
-// Store is the part of the store that the hub uses.
-type Store interface {
+// Source is where the hub reads past events and values: the part of sqllog.Store that it uses.
+type Source interface {
 	// Index returns the current index.
 	Index() *mvcc.Index
 	// History passes the events of the revisions [from, ix.Rev] to fn, in order. Each slice holds whole revisions.
@@ -78,12 +78,12 @@ func (o *Options) EnsureDefaults() {
 // Hub publishes events to watchers.
 type Hub struct {
 	opts   Options
-	store  Store
+	store  Source
 	past   pastReader // the store, or nil if it allows no lookups
 	limits lookupLimits
 
-	// rev is the revision up to which events have been published. It advances only after those events are queued for all synced watchers
-	// (invariants WA2 and WA3 in doc.go).
+	// rev is the revision up to which events have been published. It advances only after those events are queued for all synced watchers.
+	// So a goroutine that loads rev and then drains a stream has all events up to that revision, for every synced watcher.
 	rev atomic.Int64
 	// A send on this channel tells Run that a lagging watcher may be able to catch up.
 	woken chan struct{}
@@ -137,7 +137,7 @@ func NewHub(opts Options) *Hub {
 }
 
 // Attach sets the hub's store. It must be called before the first commit and the first stream.
-func (h *Hub) Attach(store Store) {
+func (h *Hub) Attach(store Source) {
 	h.store = store
 	h.past, _ = store.(pastReader)
 	rev := store.Index().Rev
@@ -206,7 +206,9 @@ func (r *recent) since(rev int64) []*Event {
 // Publish queues the events of one commit. The events must be in order, and must form whole revisions up to ix.Rev. Publish never waits
 // for a client.
 func (h *Hub) Publish(ix *mvcc.Index, changes []*mvcc.Event) {
-	if ix.Raised() > h.rev.Load() { // WA7
+	// A raise of the revision that also compacts cancels every watcher that needs an earlier revision, even a synced one. Its client may
+	// hold state that the store has lost.
+	if ix.Raised() > h.rev.Load() {
 		h.Reloaded(ix)
 		return
 	}
@@ -305,7 +307,7 @@ func (h *Hub) detach(w *watcher) {
 // wake tells Run to look at lagging watchers.
 func (h *Hub) wake() { wait.Nudge(h.woken) }
 
-// Run catches up lagging watchers, and sends the progress that had to wait (WA9), until ctx ends.
+// Run catches up lagging watchers, and sends the progress that had to wait, until ctx ends.
 func (h *Hub) Run(ctx context.Context) error {
 	go h.pace(ctx)
 	for {
@@ -371,7 +373,10 @@ func (h *Hub) sync(w *watcher, compact int64) {
 	w.stream.markSynced(w)
 }
 
-// catchUp queues the past events of a group of watchers, up to the revision that is published at the start of the call (WA5).
+// catchUp queues the past events of a group of watchers, up to the revision that is published at the start of the call. The store's
+// index may be further, with a change of permissions that Hub.Restrict has not seen yet. A later event could then reach a watcher that has
+// lost its right to see it.
+//
 // A watcher that gets only some of them, and is not cancelled, is picked again when its stream has room.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	upTo := h.rev.Load() // first, so that the index has this revision

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-// scriptedStore is a fake Store. If the field "during" is set, History calls that function and returns no events, as if the events had
+// scriptedStore is a fake Source. If the field "during" is set, History calls that function and returns no events, as if the events had
 // been scrubbed (deleted from the log after a compaction).
 type scriptedStore struct {
 	ix       *mvcc.Index
@@ -458,7 +458,7 @@ func TestUnreadableLogFailsLaggingStreams(t *testing.T) {
 	})
 }
 
-// A raise of the revision cancels even a synced watcher (WA7). A later watcher gets its events straight from Publish.
+// A raise of the revision cancels even a synced watcher. A later watcher gets its events straight from Publish.
 func TestRaiseCancelsOnlyEarlierWatchers(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s := h.NewStream()

@@ -12,20 +12,19 @@ import (
 // Catching up from the index
 //
 // A scan of the log reads the changes of all keys. But the index knows each key's versions. So the hub looks up the events of a narrow
-// range there, and reads only their values. A lookup keeps WA1 and WA4 (doc.go) by these rules:
+// range there, and reads only their values. These rules keep a lookup from skipping an event or splitting a revision:
 //
-//	WL1  An index has every change from its compact revision on, tombstones included, and never changes. A lookup uses one index, and
-//	     serves only watchers whose next revision is not compacted in that index. So no compaction or reload can hide an event from it.
-//	WL2  A part has every event that its watchers want, from their next revisions up to part.upTo. It is queued with all its values,
-//	     or not at all (but see WA6). A watcher's next revision advances only when its events of the part are queued, and then to part.upTo+1.
-//	WL3  A value is scrubbed only after a compaction above its revision. So if a value is gone, the store has a higher compact revision
-//	     than the lookup's index, and the watchers can be cancelled or served from a newer index. Otherwise their streams fail.
+//   - An index has every change from its compact revision on, tombstones included, and never changes. A lookup uses one index, and
+//     serves only watchers whose next revision is not compacted in that index. So no compaction or reload can hide an event from it.
+//   - A part has every event that its watchers want, from their next revisions up to part.upTo. It is queued with all its values,
+//     or not at all (damage.go has the exception). A watcher's next revision advances only when its events of the part are queued, and
+//     then to part.upTo+1.
 //
 // A lookup leaves its watchers lagging. Hub.sync hands them over to the live events, as it does after a scan.
 
-// pastReader is a Store that allows lookups. With any other Store, the hub always scans the log.
+// pastReader is a Source that allows lookups. With any other Source, the hub always scans the log.
 type pastReader interface {
-	// PastValues is like Store.Values. When it returns, Store.Index has the compactions of other servers too. With
+	// PastValues is like Source.Values. When it returns, Source.Index has the compactions of other servers too. With
 	// *drivers.DamagedValues it returns the sound values.
 	PastValues(ctx context.Context, positions []int64) ([][]byte, error)
 }
@@ -87,8 +86,10 @@ func (h *Hub) lookUp(ctx context.Context, ix *mvcc.Index, upTo int64, group []*w
 		for p, events := range h.parts(ix, upTo, group) {
 			err := h.fetch(ctx, p, events)
 			compact := h.store.Index().Compact
+			// A value is scrubbed only after a compaction above its revision. So if a value is gone, the store has a higher compact revision
+			// than this index, and the watchers can be cancelled or served from a newer index. Otherwise their streams fail.
 			if errors.Is(err, drivers.ErrScrubbed) && compact > ix.Compact {
-				return nil // WL3: the watchers still lag, so Hub.pick finds them again
+				return nil // the watchers still lag, so Hub.pick finds them again
 			}
 			if err != nil {
 				return err

@@ -46,7 +46,7 @@ func (l *countedLog) Values(ctx context.Context, positions []int64, dst [][]byte
 // lookupTest is a hub without recent events, on a real store. The test does the work of Hub.Run.
 type lookupTest struct {
 	*testing.T
-	mem    *memory.Store
+	mem    *memory.Database
 	log    *countedLog
 	store  *sqllog.Store
 	hub    *Hub
@@ -55,7 +55,7 @@ type lookupTest struct {
 
 // newLookupTest starts a store whose log has n puts. Put i has the key key(i), the revision i+2, and that revision as its value.
 func newLookupTest(t *testing.T, n int, key func(i int) string) *lookupTest {
-	lt := &lookupTest{T: t, mem: memory.NewStore(), hub: NewHub(Options{RecentBytes: 1})}
+	lt := &lookupTest{T: t, mem: memory.NewDatabase(), hub: NewHub(Options{RecentBytes: 1})}
 	requests := make([]any, n)
 	for i := range requests {
 		requests[i] = &pb.PutRequest{Key: []byte(key(i)), Value: fmt.Append(nil, i+2)}
@@ -279,7 +279,7 @@ func TestLookupInDamagedLog(t *testing.T) {
 	}
 }
 
-// Readers see a commit before the hub does. If that commit takes a right away, a catch-up must not send the events that follow (WA5).
+// Readers see a commit before the hub does. If that commit takes a right away, a catch-up must not send the events that follow.
 func TestCatchUpAheadOfRestrict(t *testing.T) {
 	for _, path := range []string{"scan", "lookup"} {
 		t.Run(path, func(t *testing.T) {

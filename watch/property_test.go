@@ -42,7 +42,7 @@ func TestWatchersWithConcurrentWriters(t *testing.T) {
 		defer mu.Unlock()
 		all = append(all, u.Events...)
 	}
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Observers: []sqllog.Observer{record, h.observe}})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open(), Observers: []sqllog.Observer{record, h.observe}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
-// indexed is a fake Store that has only an index.
+// indexed is a fake Source that has only an index.
 type indexed struct{ atomic.Pointer[mvcc.Index] }
 
 func (s *indexed) Index() *mvcc.Index { return s.Load() }
@@ -155,7 +155,7 @@ func TestBreak(t *testing.T) {
 // The test uses two servers: the watchers are on the first. To force the reloads, the second server deletes log entries that the first
 // has not read yet.
 func TestWatchersAcrossReloads(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	logger := slog.New(slog.NewTextHandler(io.Discard, nil))
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: logger})
 	var reloads atomic.Int64

@@ -188,7 +188,7 @@ func (s *simulation) passTime(d time.Duration) bool {
 	}
 }
 
-// published notes what WA8 promises for the hub's new revision.
+// published notes what eager progress promises for the hub's new revision.
 func (s *simulation) published() {
 	for _, c := range s.clients {
 		for _, w := range c.served {

@@ -61,7 +61,7 @@ type watcher struct {
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // events below this revision are skipped (WA1 in doc.go); a lagging watcher resumes here
+	next  int64    // events below this revision are skipped; a lagging watcher resumes here
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 	slot  int      // see the type watchers

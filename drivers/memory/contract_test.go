@@ -9,10 +9,10 @@ import (
 	"github.com/keelson-io/keelson/drivers/drivertest"
 )
 
-func TestContract(t *testing.T) { contract(t, NewStore) }
+func TestContract(t *testing.T) { contract(t, NewDatabase) }
 
 func TestDatastoreContract(t *testing.T) {
-	contract(t, func() *Store { return NewDatastore().log.store })
+	contract(t, func() *Database { return NewDatastore().log.db })
 }
 
 func TestDatastoreFreesScrubbedEntries(t *testing.T) {
@@ -25,14 +25,14 @@ func TestDatastoreFreesScrubbedEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if size, _, _ := d.Size(t.Context()); size != one || one == 0 || cap(d.log.store.records) > 8 || d.log.store.scrubs != nil {
-		t.Errorf("%d bytes, want %d; room for %d records", size, one, cap(d.log.store.records))
+	if size, _, _ := d.Size(t.Context()); size != one || one == 0 || cap(d.log.db.records) > 8 || d.log.db.scrubs != nil {
+		t.Errorf("%d bytes, want %d; room for %d records", size, one, cap(d.log.db.records))
 	}
 }
 
-func contract(t *testing.T, newStore func() *Store) {
+func contract(t *testing.T, newStore func() *Database) {
 	var mu sync.Mutex
-	stores := make(map[string]*Store)
+	stores := make(map[string]*Database)
 	drivertest.Run(t, drivertest.Harness{
 		Shared: true,
 		New: func(t *testing.T) string {

@@ -21,7 +21,7 @@ const (
 const advice = "The log is in memory, and a test has damaged it"
 
 // Damage sets the state of the entry at a position. It panics if there is no such entry.
-func (s *Store) Damage(position int64, d Damage) {
+func (s *Database) Damage(position int64, d Damage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.at(position).damage = d

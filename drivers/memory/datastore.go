@@ -14,7 +14,7 @@ type Datastore struct {
 
 // NewDatastore returns an empty log.
 func NewDatastore() *Datastore {
-	s := NewStore()
+	s := NewDatabase()
 	s.undoable = false
 	log := s.Open()
 	return &Datastore{log, log}
@@ -22,7 +22,7 @@ func NewDatastore() *Datastore {
 
 // Size implements drivers.Sizer. It estimates how much memory the entries use.
 func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
-	s := d.log.store
+	s := d.log.db
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.bytes, s.bytes, d.log.usable(ctx)

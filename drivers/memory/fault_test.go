@@ -34,7 +34,7 @@ func end(t *testing.T, l *Log) drivers.End {
 }
 
 func TestInjectedErrorLeavesTheLogAlone(t *testing.T) {
-	l := NewStore().Open()
+	l := NewDatabase().Open()
 	l.Inject(OpAppend, Fault{Err: drivers.ErrNoSpace})
 	if err := l.Append(t.Context(), drivers.End{}, batch(1, 2)); !errors.Is(err, drivers.ErrNoSpace) {
 		t.Fatalf("got %v, want ErrNoSpace", err)
@@ -55,7 +55,7 @@ func TestUncertainAppends(t *testing.T) {
 		"late":        {Fault{Err: drivers.ErrUncertain, Late: true}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := NewStore().Open()
+			l := NewDatabase().Open()
 			l.Inject(OpAppend, c.fault)
 			if err := l.Append(t.Context(), drivers.End{}, batch(1, 2)); !errors.Is(err, drivers.ErrUncertain) {
 				t.Fatalf("got %v, want ErrUncertain", err)
@@ -76,7 +76,7 @@ func TestUncertainAppends(t *testing.T) {
 }
 
 func TestForeignWriterMakesAConflict(t *testing.T) {
-	s := NewStore()
+	s := NewDatabase()
 	l := s.Open()
 	l.Inject(OpAppend, Fault{Before: func() {
 		if _, err := s.AppendForeign(batch(9, 1)); err != nil {
@@ -92,7 +92,7 @@ func TestForeignWriterMakesAConflict(t *testing.T) {
 }
 
 func TestHeldAppend(t *testing.T) {
-	l := NewStore().Open()
+	l := NewDatabase().Open()
 	entered, hold := make(chan struct{}), make(chan struct{})
 	l.Inject(OpAppend, Fault{Entered: entered, Hold: hold})
 	done := make(chan error)
@@ -111,7 +111,7 @@ func TestHeldAppend(t *testing.T) {
 }
 
 func TestRewindMakesFollowersDiverge(t *testing.T) {
-	s := NewStore()
+	s := NewDatabase()
 	l := s.Open()
 	first := mustAppend(t, l, drivers.End{}, batch(1, 1))
 	second := mustAppend(t, l, first, batch(2, 1))

@@ -16,9 +16,9 @@ const scanSlice = 256
 
 var _ drivers.Log = (*Log)(nil)
 
-// Log is one server's connection to a Store.
+// Log is one server's connection to a Database.
 type Log struct {
-	store  *Store
+	db     *Database
 	closed chan struct{}
 	once   sync.Once
 
@@ -33,7 +33,7 @@ type Log struct {
 	turn *turn
 }
 
-// Close ends the connection; the store stays.
+// Close ends the connection; the database stays.
 func (l *Log) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return nil
@@ -63,14 +63,14 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 		return err
 	}
 	defer end()
-	l.store.mu.Lock()
-	err = l.store.appendLocked(after, batch)
+	l.db.mu.Lock()
+	err = l.db.appendLocked(after, batch)
 	if err == nil && f.Err == nil {
 		l.mu.Lock()
-		l.own = l.store.endLocked()
+		l.own = l.db.endLocked()
 		l.mu.Unlock()
 	}
-	l.store.mu.Unlock()
+	l.db.mu.Unlock()
 	if f.Err != nil {
 		err = f.Err
 	}
@@ -102,10 +102,10 @@ func (l *Log) setLate(after drivers.End, batch *drivers.Batch) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.late = sync.OnceFunc(func() {
-		l.store.mu.Lock()
-		defer l.store.mu.Unlock()
+		l.db.mu.Lock()
+		defer l.db.mu.Unlock()
 		// Ignore the error. A conflict is a valid outcome: another writer appended first.
-		_ = l.store.appendLocked(after, &kept)
+		_ = l.db.appendLocked(after, &kept)
 	})
 }
 
@@ -127,7 +127,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	l.mu.Lock()
 	l.uncertain = false
 	l.mu.Unlock()
-	return l.store.Bounds(), nil
+	return l.db.Bounds(), nil
 }
 
 // Scan implements drivers.Log.
@@ -136,14 +136,14 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	if err != nil {
 		return err
 	}
-	if end := l.store.Bounds().End.Position; opts.UpTo == 0 || opts.UpTo > end {
+	if end := l.db.Bounds().End.Position; opts.UpTo == 0 || opts.UpTo > end {
 		opts.UpTo = end
 	}
 	for after := max(opts.After, 0); after < opts.UpTo; {
 		if err := l.usable(ctx); err != nil {
 			return err
 		}
-		entries, next, err := l.store.slice(after, opts)
+		entries, next, err := l.db.slice(after, opts)
 		if err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 
 // next returns the batch that follows the given end, or nil. The returned channel is closed when the log next changes.
 func (l *Log) next(after drivers.End) (*drivers.Batch, <-chan struct{}, error) {
-	s := l.store
+	s := l.db
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.checkLocked(after); err != nil {
@@ -218,7 +218,7 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	if len(dst) != len(positions) {
 		return fmt.Errorf("values: %d positions but room for %d", len(positions), len(dst))
 	}
-	s := l.store
+	s := l.db
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var damaged []int64
@@ -245,10 +245,10 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 
 // Scrub implements drivers.Log.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
-	return l.scrub(ctx, func() error { return l.store.scrubLocked(positions) })
+	return l.scrub(ctx, func() error { return l.db.scrubLocked(positions) })
 }
 
-// scrub runs fn with the store locked. fn must remove the entries.
+// scrub runs fn with the database locked. fn must remove the entries.
 func (l *Log) scrub(ctx context.Context, fn func() error) error {
 	if l.isUncertain() {
 		return fmt.Errorf("scrub: %w", drivers.ErrUnresolved)
@@ -257,9 +257,9 @@ func (l *Log) scrub(ctx context.Context, fn func() error) error {
 	if err != nil {
 		return l.noteUncertain(err)
 	}
-	l.store.mu.Lock()
+	l.db.mu.Lock()
 	err = fn()
-	l.store.mu.Unlock()
+	l.db.mu.Unlock()
 	if f.Err != nil {
 		err = f.Err
 	}

@@ -22,7 +22,7 @@ func (l *Log) load(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 	if err != nil {
 		return drivers.Bounds{}, err
 	}
-	s := l.store
+	s := l.db
 	s.mu.Lock()
 	bounds := drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 	var entries []drivers.Entry
@@ -51,22 +51,22 @@ func (l *Log) load(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 
 // Epoch implements drivers.Shared. In this driver the result is never stale.
 func (l *Log) Epoch() uint64 {
-	l.store.mu.Lock()
-	defer l.store.mu.Unlock()
-	return l.store.epoch
+	l.db.mu.Lock()
+	defer l.db.mu.Unlock()
+	return l.db.epoch
 }
 
 // ScrubIn implements drivers.Shared.
 func (l *Log) ScrubIn(ctx context.Context, epoch uint64, positions []int64) error {
 	return l.scrub(ctx, func() error {
-		if l.store.epoch != epoch {
-			return fmt.Errorf("scrub in epoch %d: %w: it is %d", epoch, drivers.ErrEpoch, l.store.epoch)
+		if l.db.epoch != epoch {
+			return fmt.Errorf("scrub in epoch %d: %w: it is %d", epoch, drivers.ErrEpoch, l.db.epoch)
 		}
-		return l.store.scrubLocked(positions)
+		return l.db.scrubLocked(positions)
 	})
 }
 
-// turn is the sole right to append. Only one Log of a Store holds this right at a time.
+// turn is the sole right to append. Only one Log of a Database holds this right at a time.
 type turn struct {
 	log    *Log
 	bounds drivers.Bounds
@@ -82,13 +82,13 @@ func (l *Log) Hold(ctx context.Context) (drivers.Turn, error) {
 		return nil, err
 	}
 	select {
-	case l.store.turns <- struct{}{}:
+	case l.db.turns <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-l.closed:
 		return nil, drivers.ErrClosed
 	}
-	t := &turn{log: l, bounds: l.store.Bounds()}
+	t := &turn{log: l, bounds: l.db.Bounds()}
 	l.mu.Lock()
 	l.turn = t
 	l.mu.Unlock()
@@ -104,7 +104,7 @@ func (t *turn) Release() {
 		t.log.mu.Lock()
 		t.log.turn = nil
 		t.log.mu.Unlock()
-		<-t.log.store.turns
+		<-t.log.db.turns
 	})
 }
 
@@ -117,8 +117,8 @@ func (l *Log) takeTurn(ctx context.Context) (end func(), err error) {
 		return t.Release, nil
 	}
 	select {
-	case l.store.turns <- struct{}{}:
-		return func() { <-l.store.turns }, nil
+	case l.db.turns <- struct{}{}:
+		return func() { <-l.db.turns }, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-l.closed:
@@ -129,9 +129,9 @@ func (l *Log) takeTurn(ctx context.Context) (end func(), err error) {
 // Moved implements drivers.Shared.
 func (l *Log) Moved(ctx context.Context, than drivers.End) error {
 	for {
-		l.store.mu.Lock()
-		end, moved := l.store.endLocked(), l.store.moved
-		l.store.mu.Unlock()
+		l.db.mu.Lock()
+		end, moved := l.db.endLocked(), l.db.moved
+		l.db.mu.Unlock()
 		l.mu.Lock()
 		own := l.own
 		l.mu.Unlock()
@@ -159,7 +159,7 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	if _, err := l.applyFault(ctx, OpAnnounce); err != nil {
 		return nil, err
 	}
-	s := l.store
+	s := l.db
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()

@@ -38,7 +38,7 @@ func newAuthFixture(t *testing.T, cost int) *authFixture {
 	f := &authFixture{}
 	logger := slog.New(slog.NewTextHandler(&f.logs, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	var err error
-	if f.store, err = sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Logger: logger}); err != nil {
+	if f.store, err = sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open(), Logger: logger}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

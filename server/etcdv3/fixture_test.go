@@ -164,7 +164,7 @@ func checkEncoded(t *testing.T, m *encoded, want proto.Message) {
 // emptyStore returns a store that only answers reads.
 func emptyStore(t *testing.T) *sqllog.Store {
 	t.Helper()
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Logger: slog.New(slog.DiscardHandler)})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open(), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

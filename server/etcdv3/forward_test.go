@@ -93,7 +93,7 @@ func TestAnswerWithoutLeader(t *testing.T) {
 	o.SlowRequest, o.Logger = time.Hour, slog.New(slog.DiscardHandler)
 	wants := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 	var err error
-	if o.Store, err = sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()}); err != nil {
+	if o.Store, err = sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open()}); err != nil {
 		t.Fatal(err)
 	}
 	if a := New(o).Answer(wants, pb.KV_Put_FullMethodName, nil); !a.NotLeader || a.Err != nil {

@@ -85,7 +85,7 @@ func TestPasswordCacheFollowsChanges(t *testing.T) {
 
 // TestLoginWithoutRoot tries to log in to a restored store that has authentication enabled but no users.
 func TestLoginWithoutRoot(t *testing.T) {
-	log := memory.NewStore().Open()
+	log := memory.NewDatabase().Open()
 	var entries []drivers.Entry
 	r := mvcc.NewRestorer(-1, func(e drivers.Entry) error { entries = append(entries, e); return nil })
 	if err := r.Finish(&mvcc.Metadata{AuthRev: 2, AuthEnabled: true}); err != nil {

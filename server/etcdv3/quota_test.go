@@ -21,7 +21,7 @@ func (fullBackend) Size(context.Context) (total, inUse int64, err error) {
 
 // A transaction without puts is accepted even if the quota is exceeded, and raises no alarm. Otherwise space could never be freed.
 func TestQuotaLetsDeletesPass(t *testing.T) {
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open()})
 	if err != nil {
 		t.Fatal(err)
 	}

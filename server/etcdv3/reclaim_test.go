@@ -25,7 +25,7 @@ func (r *slowReclaimer) Reclaim(context.Context) error {
 }
 
 func TestImpatientClientsCauseOneReclaim(t *testing.T) {
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func (brokenBackend) Size(context.Context) (total, inUse int64, err error) { ret
 
 // The server reports a full disk to clients, in Status and as a NOSPACE alarm. It omits that alarm when another member lists the alarms.
 func TestFullDisk(t *testing.T) {
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open()})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open()})
 	if err != nil {
 		t.Fatal(err)
 	}

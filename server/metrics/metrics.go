@@ -139,17 +139,17 @@ func (m *Metrics) LeasesChanged(ix *mvcc.Index, ids []int64, before Remaining) {
 }
 
 // Compactions wraps s to record the duration of Prune and the number of entries removed.
-func (m *Metrics) Compactions(s compact.Store) compact.Store { return pruned{Store: s, m: m} }
+func (m *Metrics) Compactions(s compact.Target) compact.Target { return pruned{Target: s, m: m} }
 
 type pruned struct {
-	compact.Store
+	compact.Target
 	m *Metrics
 }
 
 func (p pruned) Prune(ctx context.Context, rest func(context.Context) error) (int, error) {
 	start := time.Now()
 	slice := start
-	n, err := p.Store.Prune(ctx, func(ctx context.Context) error {
+	n, err := p.Target.Prune(ctx, func(ctx context.Context) error {
 		p.m.slices.observe(int64(time.Since(slice)))
 		err := rest(ctx)
 		slice = time.Now()

@@ -220,7 +220,7 @@ func TestBytes(t *testing.T) {
 
 // pruning is a fake store whose Prune pauses once per entry.
 type pruning struct {
-	compact.Store
+	compact.Target
 	entries int
 	err     error
 }

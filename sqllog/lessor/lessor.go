@@ -31,8 +31,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is the part of sqllog.Store that the lessor uses.
-type Store interface {
+// Committer is the part of sqllog.Store that the lessor uses.
+type Committer interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
@@ -73,7 +73,7 @@ const (
 // Lessor holds the deadlines of all leases.
 type Lessor struct {
 	opts       Options
-	store      Store
+	store      Committer
 	wake       chan struct{} // signals Run that the earliest deadline may have changed
 	lastAnswer time.Time     // when the log last answered; only Run uses it
 	readOnly   bool          // a shared log has refused a revocation as read-only; only Run uses it
@@ -118,7 +118,7 @@ func New(opts Options) *Lessor {
 }
 
 // Attach sets the store, and starts the countdown of the existing leases.
-func (l *Lessor) Attach(store Store) {
+func (l *Lessor) Attach(store Committer) {
 	l.store = store
 	l.Reloaded(store.Index())
 }

@@ -15,12 +15,11 @@ import (
 // Downtime usually does not count, because clients could not renew. But a server that is stopped for lack of clients has locked nobody
 // out. It leaves an mvcc.Rest in the log, and the next server that starts charges the leases with the time since then.
 //
-//	LR1  A lease never ends early. Its time is measured before the clock is read, and is rounded up.
-//	LR2  A Rest does not stay in the log while a server has clients, or a crash of that server would count as rest. A running server
-//	     removes each Rest that it sees. Only a server that stops after it can leave another. So the last server decides.
-//	LR3  A lease is charged once. Charging writes an entry for it, or revokes it, on the condition that it has no newer entry. That
-//	     entry lies beyond Rest.Upto. So several servers may wake at once, and each may crash at any point.
-//	LR4  A waking server removes the Rest only after it has charged all leases.
+//   - A lease never ends early. Its time is measured before the clock is read, and is rounded up.
+//   - A Rest does not stay in the log while a server has clients, or a crash of that server would count as rest. A running server
+//     removes each Rest that it sees. Only a server that stops after it can leave another. So the last server decides.
+//   - A lease is charged once. Charging writes an entry for it, or revokes it, on the condition that it has no newer entry. That
+//     entry lies beyond Rest.Upto. So several servers may wake at once, and each may crash at any point.
 
 // maxExact limits Rest.Left. The other leases have only checkpoints in whole seconds, so each rest may extend them by two seconds.
 const maxExact = 1000
@@ -79,7 +78,7 @@ func (l *Lessor) Wake(ctx context.Context, clock func() (time.Time, error)) erro
 	}
 	lasted := max(now.Sub(time.UnixMilli(r.Since)), 0)
 	if walltime.Undated(r.Since, now.UnixMilli()) {
-		lasted = 0 // the clock was set meanwhile (LR1)
+		lasted = 0 // the clock was set meanwhile, and the jump must not end leases early
 	}
 	l.charge(r, lasted)
 	for woken := time.Now(); ; {
@@ -94,6 +93,7 @@ func (l *Lessor) Wake(ctx context.Context, clock func() (time.Time, error)) erro
 	if err := l.record(ctx, true); err != nil {
 		return err
 	}
+	// Remove the Rest only after all leases are charged. After a crash in between, the next server charges the others.
 	_, err = l.store.Do(ctx, &mvcc.Rest{Upto: r.Upto}, 0)
 	return err
 }
@@ -123,7 +123,8 @@ func (l *Lessor) charge(r *mvcc.Rest, lasted time.Duration) {
 	heap.Init(&l.queue)
 }
 
-// refuseRest removes the Rest of another server (LR2). That server may have known the deadlines better.
+// refuseRest removes the Rest of another server, so that a later crash of this one does not count as rest. The other server may have known
+// the deadlines better.
 func (l *Lessor) refuseRest(ctx context.Context) error {
 	r := l.store.Index().Rest()
 	if r == nil || !l.Counting() {

@@ -95,7 +95,7 @@ func TestMoreLeasesThanRestLists(t *testing.T) {
 	})
 }
 
-// The last server to stop decides whether the time counts (LR2). It also learns the deadlines from the one that has stopped before.
+// The last server to stop decides whether the time counts. It also learns the deadlines from the one that has stopped before.
 func TestRestBesideRunningServer(t *testing.T) {
 	for how, want := range map[string]time.Duration{"killed": 960 * time.Second, "rests": 860 * time.Second, "rests at once": 860 * time.Second} {
 		simtime.Test(t, func(t *testing.T) {
@@ -135,7 +135,7 @@ func TestLateRest(t *testing.T) {
 	})
 }
 
-// A second server wakes before each write of the first, or after that write has failed. No lease is charged twice (LR3, LR4).
+// A second server wakes before each write of the first, or after that write has failed. No lease is charged twice.
 func TestWakingAtOnce(t *testing.T) {
 	for _, crash := range []error{nil, errors.New("killed")} {
 		for step := range 3 { // the expiry, the checkpoint, the end of the rest
@@ -176,7 +176,7 @@ func TestClockIsSetDuringRest(t *testing.T) {
 	})
 }
 
-// A running server keeps trying to remove a Rest (LR2).
+// A running server keeps trying to remove a Rest.
 func TestRemovalOfRestIsTriedAgain(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		a := granted(t)
@@ -198,7 +198,7 @@ func (s *sharedServer) unreported(request any) {
 	s.Lessor = lessor
 }
 
-// The index is ahead of the lessor for a moment. A renewal from that moment counts in full (LR1).
+// The index is ahead of the lessor for a moment. A renewal from that moment counts in full.
 func TestUnreportedRenewalBeforeRest(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		s := granted(t)

@@ -26,7 +26,7 @@
 //	    At least one member votes, no two share a peer URL, and at most one is the founder.
 //	I14 Scrubbing (the removal of unneeded entries from the log and the index) is invisible to clients.
 //
-// quota.go has the rules of quotas, Q1 to Q5.
+// quota.go has the rules of quotas.
 //
 // # Concurrency
 //

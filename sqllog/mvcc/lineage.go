@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
-// This file keeps a store's lineage in its log. Package lineage has the rules LI1 to LI7. Two kinds of barriers hold it, so versions
+// This file keeps a store's lineage in its log. Package lineage explains the idea. Two kinds of barriers hold it, so versions
 // that do not know them can still read the log:
 //
 //	5  a revision, and the whole lineage    before the first write of a generation
@@ -55,7 +55,8 @@ func (d *descent) at(revision int64) *lineage.Lineage {
 	return l
 }
 
-// stamps reports whether the batch at an end of the log was written with these barriers in mind (LI5).
+// stamps reports whether the batch at an end of the log was written with these barriers in mind. If not, an earlier release has written it,
+// and the barriers may be out of date.
 func (d *descent) stamps(end drivers.End) bool {
 	return end.Batch != drivers.BatchID{} && lineage.GenerationOf(end.Batch) == d.list.Current().ID
 }
@@ -245,7 +246,8 @@ func (b *Builder) writeTally(t lineage.Tally, upTo int64) {
 	k.openTally = len(b.entries)
 }
 
-// beforeClientWrite implements LI1.
+// beforeClientWrite begins a generation if this is the first client write since a start, a new term, or a possible loss of commits.
+// So the writes of one generation are one sequence, however often the store is copied.
 func (b *Builder) beforeClientWrite() {
 	k := &b.keeper
 	if k.mustBegin {
@@ -255,7 +257,8 @@ func (b *Builder) beforeClientWrite() {
 	k.wrote, k.openTally = true, 0
 }
 
-// beforeOwnRevision is called before the server itself takes the store to a revision (LI2).
+// beforeOwnRevision is called before the server itself takes the store to a revision. That revision must not count as a client's write,
+// or a store that only expires leases would seem to have writes that its successor lacks.
 func (b *Builder) beforeOwnRevision(revision int64) {
 	if b.keeper.newGeneration != nil {
 		b.writeTally(b.ix.descent.tallyAt(b.ix.Rev), revision)

@@ -18,13 +18,13 @@ import (
 //
 // A quota limits a prefix, each child of a prefix, or one exact key. The keys that share one limit are a "scope". These rules hold:
 //
-//	Q1 The use of a scope is the number of its live keys, and the total length of these keys and their values. The tree of keys has
-//	   these sums. So a quota has no state beyond its limits, and setting one visits no key.
-//	Q2 A request is refused if it raises the use of a scope, and leaves that use above the limit. A transaction is judged by the net
-//	   effect of its chosen branches. Every quota that covers a key applies. internal/kube/exempt has the only exceptions.
-//	Q3 The check precedes the request's first change. So a refusal has no effect, and never restarts the batch.
-//	Q4 A quota changes neither a revision nor a hash.
-//	Q5 A barrier follows a KindQuota entry, which is thus never the last entry of a log. That is part of the stored format.
+//   - The use of a scope is the number of its live keys, and the total length of these keys and their values. The tree of keys has
+//     these sums. So a quota has no state beyond its limits, and setting one visits no key.
+//   - A request is refused if it raises the use of a scope, and leaves that use above the limit. A transaction is judged by the net
+//     effect of its chosen branches. Every quota that covers a key applies. internal/kube/exempt has the only exceptions.
+//   - The check precedes the request's first change. So a refusal has no effect, and never restarts the batch.
+//   - A quota changes neither a revision nor a hash.
+//   - A barrier follows a KindQuota entry, which is thus never the last entry of a log. That is part of the stored format.
 
 // Limits of the quotas of one store.
 const (
@@ -277,7 +277,7 @@ func (ev *evaluator) setQuota(q *Quota) (previous *Quota, _ error) {
 		return nil, ErrTooManyQuotas
 	}
 	b.applyQuota(*q, b.emit(KindQuota, q.Encode(), nil))
-	b.writeBarrier(0) // Q5
+	b.writeBarrier(0) // the format does not let a log end with a quota
 	return previous, nil
 }
 
@@ -306,7 +306,7 @@ func (r *Restorer) quotas(all []Quota) error {
 	if len(all) == 0 {
 		return nil
 	}
-	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{plainMeta}}) // Q5
+	return r.emit(drivers.Entry{Kind: KindBarrier, Meta: []byte{plainMeta}}) // the format does not let a log end with a quota
 }
 
 // Encode returns the stored form of q, for the log and for snapshots.

@@ -34,7 +34,7 @@ func (q *Quota) limit() use {
 	return use{cmp.Or(q.Keys, math.MaxInt64), cmp.Or(q.Bytes, math.MaxInt64)}
 }
 
-// checkQuotas returns a *QuotaError if the writes of a request would break rule Q2. It changes nothing (Q3).
+// checkQuotas returns a *QuotaError if the writes of a request would raise a scope's use above its limit. It changes nothing.
 func (ev *evaluator) checkQuotas(writes []write) error {
 	if ev.b.ix.quotas == nil || ev.b.ix.hasRoomFor(writes) {
 		return nil
@@ -183,7 +183,7 @@ func (ev *evaluator) growthOf(writes []write, deleted []Range) ([]growth, error)
 	return all, nil
 }
 
-// judge applies rule Q2 to one scope.
+// judge refuses a request that raises the use of one scope, and leaves that use above the limit.
 func (ev *evaluator) judge(g growth, deleted []Range) error {
 	keys, r := ev.b.ix.keys, g.scope.keys()
 	var adds use

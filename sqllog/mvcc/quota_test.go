@@ -82,7 +82,7 @@ func wouldExceed(ix *Index, l *testLog, request any) bool {
 	return false
 }
 
-// TestQuotaModel checks rules Q1 to Q3 on random requests and quotas, across batches, scrubs and restarts.
+// TestQuotaModel checks the uses and the refusals on random requests and quotas, across batches, scrubs and restarts.
 func TestQuotaModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(testseed.For(t), 0))
 	ix, l, refused := NewIndex(), newTestLog(), 0
@@ -202,7 +202,7 @@ func TestQuotaChildren(t *testing.T) {
 	}
 }
 
-// TestQuotaRefusalKeepsBatch checks rule Q3. A restart would read the kept value again.
+// TestQuotaRefusalKeepsBatch checks that a refusal does not restart the batch. A restart would read the kept value again.
 func TestQuotaRefusalKeepsBatch(t *testing.T) {
 	ix, _ := sequence(t, NewIndex(), sized("kept", 1), &Quota{Prefix: "q", Keys: 1})
 	refused := &pb.TxnRequest{Success: ops(sized("free", 1), sized("q1", 1), sized("q2", 1))}
@@ -427,7 +427,7 @@ func TestQuotaCountsEachDeletedKeyOnce(t *testing.T) {
 	}
 }
 
-// A scope may exceed a limit that was set later. A request that does not raise that use passes (Q2).
+// A scope may exceed a limit that was set later. A request that does not raise that use passes.
 func TestQuotaRefusesOnlyTheUseThatRises(t *testing.T) {
 	a, b := sized("qa", 10), sized("qb", 10)
 	storeAfter(t, a, b, &Quota{Prefix: "q", Keys: 1}).must(t, sized("qa", 11))

@@ -34,7 +34,7 @@ func (s *server) Announce(ctx context.Context, self drivers.Server) ([]drivers.S
 }
 
 // join starts a server. It must be called inside simtime.Test.
-func join(t *testing.T, mem *memory.Store, id uint64) *server {
+func join(t *testing.T, mem *memory.Database, id uint64) *server {
 	t.Helper()
 	s := &server{t: t, log: mem.Open()}
 	s.Roster = New(Options{
@@ -80,7 +80,7 @@ func want(t *testing.T, servers ...*server) {
 // TestKeeper: the server that has run longest is the keeper until it leaves or dies. IDs do not matter.
 func TestKeeper(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a := join(t, mem, 30)
 		want(t, a)
 		time.Sleep(time.Minute)
@@ -112,7 +112,7 @@ func TestKeeper(t *testing.T) {
 // reconnects, there is still only one keeper.
 func TestKeeperCannotAnnounce(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 2)
@@ -139,7 +139,7 @@ func TestKeeperCannotAnnounce(t *testing.T) {
 // TestKeeperAgain: Options.BecameKeeper is called again after an outage, because shared work may have piled up meanwhile.
 func TestKeeperAgain(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		a := join(t, memory.NewStore(), 1)
+		a := join(t, memory.NewDatabase(), 1)
 		for range 10 {
 			a.log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 		}
@@ -164,7 +164,7 @@ func (s *server) reached(ctx context.Context, position int64) chan error {
 // TestReached: Roster.Reached polls until every other live server has applied the position. It ignores servers that died or left.
 func TestReached(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a, b, c, d := join(t, mem, 1), join(t, mem, 2), join(t, mem, 3), join(t, mem, 4)
 		e := join(t, mem, 5)
 		time.Sleep(announceEvery + 1)
@@ -208,7 +208,7 @@ func TestReached(t *testing.T) {
 // TestReachedWithStaleRoster: Reached does not trust an outdated list of servers.
 func TestReachedWithStaleRoster(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a, b := join(t, mem, 1), join(t, mem, 2)
 		b.position.Store(10)
 		time.Sleep(announceEvery + 1)
@@ -227,7 +227,7 @@ func TestReachedWithStaleRoster(t *testing.T) {
 // TestReachedJoining: Reached also waits for a new server, once that server has announced itself.
 func TestReachedJoining(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a, b := join(t, mem, 1), join(t, mem, 2)
 		time.Sleep(announceEvery + 1)
 		done := a.reached(t.Context(), 5)
@@ -248,7 +248,7 @@ func TestReachedJoining(t *testing.T) {
 // TestTwoInstances: the roster lists two processes separately even if they share an ID by mistake. When one leaves, the other stays.
 func TestTwoInstances(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 1)
@@ -273,7 +273,7 @@ func TestTwoInstances(t *testing.T) {
 // TestRestart: a server that is killed and restarted with the same ID moves to the end of the list, like a new server.
 func TestRestart(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 2)
@@ -287,7 +287,7 @@ func TestRestart(t *testing.T) {
 
 // TestJoinFails: after a failed Join, the roster is empty and the server is not the keeper.
 func TestJoinFails(t *testing.T) {
-	log := memory.NewStore().Open()
+	log := memory.NewDatabase().Open()
 	log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
 	r := New(Options{
 		Log: log, Logger: slog.New(slog.DiscardHandler), Position: func() int64 { return 0 },
@@ -301,7 +301,7 @@ func TestJoinFails(t *testing.T) {
 // TestLeavingIsBounded: a database that hangs does not keep a server from stopping.
 func TestLeavingIsBounded(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		a := join(t, memory.NewStore(), 1)
+		a := join(t, memory.NewDatabase(), 1)
 		a.log.Inject(memory.OpAnnounce, memory.Fault{Hold: make(chan struct{})})
 		begun := time.Now()
 		a.leave()
@@ -314,7 +314,7 @@ func TestLeavingIsBounded(t *testing.T) {
 // TestQuit: after Quit, a server is not the keeper, leaves the roster, and stops announcing itself. Quit may be called twice.
 func TestQuit(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
 		b := join(t, mem, 2)
@@ -346,7 +346,7 @@ func TestQuit(t *testing.T) {
 // Member IDs are logged as etcdctl shows them.
 func TestIDsAreLoggedInHex(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		mem := memory.NewStore()
+		mem := memory.NewDatabase()
 		join(t, mem, 0xabc)
 		var log bytes.Buffer
 		r := New(Options{Log: mem.Open(), Logger: slog.New(slog.NewTextHandler(&log, nil)), Position: func() int64 { return 0 }, BecameKeeper: func() {}})

@@ -95,7 +95,7 @@ func (l altered) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 
 // logOf returns a new log that contains the given entries. Their positions start at 1.
 func logOf(t *testing.T, entries []drivers.Entry) *memory.Log {
-	s := memory.NewStore()
+	s := memory.NewDatabase()
 	if len(entries) > 0 {
 		if _, err := s.AppendForeign(&drivers.Batch{ID: drivers.BatchID{1}, Entries: entries}); err != nil {
 			t.Fatal(err)
@@ -287,7 +287,7 @@ func TestPositions(t *testing.T) {
 
 // TestScrubbedTooMuch: Walk reports a finding if an entry was scrubbed although it should have survived the compaction.
 func TestScrubbedTooMuch(t *testing.T) {
-	s := memory.NewStore()
+	s := memory.NewDatabase()
 	if _, err := s.AppendForeign(&drivers.Batch{ID: drivers.BatchID{1}, Entries: append(sampleEntries(t), drivers.Entry{Kind: mvcc.KindCompaction, Meta: ints(5)})}); err != nil {
 		t.Fatal(err)
 	}
@@ -355,7 +355,7 @@ func TestStore(t *testing.T) {
 }
 
 func testStore(t *testing.T, r *rand.Rand) {
-	db := memory.NewStore()
+	db := memory.NewDatabase()
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: db.Open(), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
@@ -449,7 +449,7 @@ func TestCompactionAtZeroIsValid(t *testing.T) {
 }
 
 func TestDamagedValues(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	if _, err := mem.AppendForeign(&drivers.Batch{Entries: entries(t, put("a", "1"), put("a", "2"), put("b", "3"), del("b", ""))}); err != nil {
 		t.Fatal(err)
 	}

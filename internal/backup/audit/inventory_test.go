@@ -17,7 +17,7 @@ import (
 
 // Two servers on a shared log are both in charge, and one saves its inventory while the other lists (AU2).
 func TestInventoryOfAnotherKeeperNeedsALaterListing(t *testing.T) {
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Logger: slog.New(slog.DiscardHandler)})
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewDatabase().Open(), Logger: slog.New(slog.DiscardHandler)})
 	assert.OK(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup

@@ -15,7 +15,7 @@ import (
 
 // TestBatchAcrossWindows checks that a change gets the time of its batch, even if the batch ends in another window.
 func TestBatchAcrossWindows(t *testing.T) {
-	log, end := memory.NewStore().Open(), drivers.End{}
+	log, end := memory.NewDatabase().Open(), drivers.End{}
 	sizes := []int32{scanWindow - 2, 4, scanWindow - 2}
 	for i, n := range sizes {
 		batch := &drivers.Batch{ID: drivers.BatchID{byte(i + 1)}, Time: time.Unix(int64(i+2), 0)}

@@ -19,7 +19,7 @@ import (
 // entriesOf returns the entries that Write makes from f, and the ID of the last batch.
 func entriesOf(t *testing.T, f *etcdfile.File, o Options) (all []drivers.Entry, id drivers.BatchID) {
 	t.Helper()
-	log := memory.NewStore().Open()
+	log := memory.NewDatabase().Open()
 	end, err := Write(t.Context(), log, f, o)
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func entriesOf(t *testing.T, f *etcdfile.File, o Options) (all []drivers.Entry, 
 
 func logOf(t *testing.T, entries []drivers.Entry, id drivers.BatchID) drivers.Log {
 	t.Helper()
-	log := memory.NewStore().Open()
+	log := memory.NewDatabase().Open()
 	if err := log.Append(t.Context(), drivers.End{}, &drivers.Batch{ID: id, Entries: slices.Clone(entries)}); err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +161,7 @@ func TestProveDetectsMissingEntryWithValidBatchIDs(t *testing.T) {
 			continue
 		}
 		altered := slices.Delete(slices.Clone(entries), i, i+1)
-		log := memory.NewStore().Open()
+		log := memory.NewDatabase().Open()
 		w := &writer{ctx: t.Context(), log: log}
 		for _, e := range altered {
 			if err := w.add(e); err != nil {

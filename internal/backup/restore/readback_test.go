@@ -27,7 +27,7 @@ func TestReadBackOfBackup(t *testing.T) {
 		"leases":       {[]any{put("k"), &pb.LeaseGrantRequest{ID: 1, TTL: 60}}, "v"},
 		"roles":        {[]any{put("k"), &pb.AuthRoleAddRequest{Name: "r"}}, "v"},
 	} {
-		old := serve(t, memory.NewStore().Open())
+		old := serve(t, memory.NewDatabase().Open())
 		do(t, old, c.source...)
 		copied := newCopier(&restoration{Request: Request{Revision: 9}}, &source.State{Store: 1}, old.Index())
 		write := func(log drivers.Log, value string) drivers.End {
@@ -37,7 +37,7 @@ func TestReadBackOfBackup(t *testing.T) {
 				r.Add(&mvcc.Row{Main: 9}), r.Finish(&mvcc.Metadata{}), r.Identify(copied.identity()), w.flush()))
 			return w.end
 		}
-		log := memory.NewStore().Open()
+		log := memory.NewDatabase().Open()
 		write(log, c.value)
 		err := copied.readBack(t.Context(), log, write(nil, "v"))
 		if name == "" {

@@ -101,7 +101,7 @@ func rows(t *testing.T, f *etcdfile.File) (all []string) {
 // filled returns a store with many kinds of entries. Some were written before a compaction, and some after it.
 func filled(t *testing.T) *sqllog.Store {
 	t.Helper()
-	s := serve(t, memory.NewStore().Open())
+	s := serve(t, memory.NewDatabase().Open())
 	do(t, s, &mvcc.Member{ClusterID: 9, Member: &pb.Member{ID: 3, Name: "one", PeerURLs: []string{"http://one:2380"}}}, &pb.LeaseGrantRequest{ID: 77, TTL: 600})
 	for i := range 300 {
 		do(t, s, &pb.PutRequest{Key: fmt.Append(nil, "k", i%40), Value: fmt.Append(nil, i), Lease: int64(i%2) * 77})
@@ -127,7 +127,7 @@ func TestRoundTrip(t *testing.T) {
 	if m := first.Meta(); len(m.Members) != 1 || m.Members[0].Name != "one" || m.Index != 7 || m.Term != 2 || string(m.ConfState) != `{"voters":[3],"auto_leave":false}` {
 		t.Errorf("the snapshot has %+v, %s", m, m.ConfState)
 	}
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	log := mem.Open()
 	end, err := Write(t.Context(), log, first, Options{})
 	if err != nil {
@@ -148,7 +148,7 @@ func TestRoundTrip(t *testing.T) {
 	if a, b := fmt.Sprintf("%+v", without(first.Meta())), fmt.Sprintf("%+v", without(second.Meta())); a != b {
 		t.Errorf("the restore changed the metadata from\n%s\nto\n%s", a, b)
 	}
-	again := memory.NewStore().Open()
+	again := memory.NewDatabase().Open()
 	if same, err := Write(t.Context(), again, first, Options{}); err != nil || same != end {
 		t.Errorf("restored once more it ends at %v, %v, want %v", same, err, end)
 	}
@@ -162,7 +162,7 @@ func TestRoundTrip(t *testing.T) {
 func TestBump(t *testing.T) {
 	first := snapshotOf(t, filled(t))
 	rev := first.Meta().Revision
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	if _, err := Write(t.Context(), mem.Open(), first, Options{Bump: 1000}); err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +185,7 @@ func TestBump(t *testing.T) {
 	if ix.Keys() != int64(len(all)-1) {
 		t.Errorf("%d rows of %d keys", len(all), ix.Keys())
 	}
-	third := memory.NewStore()
+	third := memory.NewDatabase()
 	if _, err := Write(t.Context(), third.Open(), second, Options{}); err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +199,7 @@ func TestWriteRecordsFounders(t *testing.T) {
 	founders := &mvcc.Bootstrap{ClusterID: 5, Members: []*pb.Member{{ID: 1, Name: "a", PeerURLs: []string{"http://a"}}, {ID: 2, Name: "b", PeerURLs: []string{"http://b"}}}}
 	var ends []drivers.End
 	for range 2 {
-		log := memory.NewStore().Open()
+		log := memory.NewDatabase().Open()
 		end, err := Write(t.Context(), log, first, Options{Members: founders})
 		if err != nil {
 			t.Fatal(err)
@@ -231,7 +231,7 @@ func TestWriteKeepsAuthEnabled(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	log := memory.NewStore().Open()
+	log := memory.NewDatabase().Open()
 	if _, err := Write(t.Context(), log, f, Options{}); err != nil {
 		t.Fatal(err)
 	}
@@ -241,7 +241,7 @@ func TestWriteKeepsAuthEnabled(t *testing.T) {
 }
 
 func TestWriteRefusesNonEmptyLog(t *testing.T) {
-	mem := memory.NewStore()
+	mem := memory.NewDatabase()
 	do(t, serve(t, mem.Open()), &pb.PutRequest{Key: []byte("k")})
 	if _, err := Write(t.Context(), mem.Open(), snapshotOf(t, filled(t)), Options{}); !errors.Is(err, drivers.ErrConflict) {
 		t.Error(err)

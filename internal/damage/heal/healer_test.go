@@ -37,7 +37,7 @@ func (p *hangingPlace) ScanObjects(ctx context.Context, _ string, _ func() func(
 
 // runHealer serves a store with one key, whose other members are away. The result damages the value, and reads it.
 func runHealer(t *testing.T, o Options) (_ *Healer, readDamaged func()) {
-	ctx, mem, logger := t.Context(), memory.NewStore(), slog.New(slog.DiscardHandler)
+	ctx, mem, logger := t.Context(), memory.NewDatabase(), slog.New(slog.DiscardHandler)
 	store, err := sqllog.Open(ctx, sqllog.Options{Log: mem.Open(), Logger: logger})
 	if err != nil {
 		t.Fatal(err)

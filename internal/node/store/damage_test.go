@@ -26,7 +26,7 @@ import (
 //	2: k/a    3: k/c and k/b    4: k/a    5: k/d and k/b    6: k/a    7 to 36: other
 func runDamaged(t *testing.T, d memory.Damage) *clientv3.Client {
 	t.Helper()
-	ctx, mem := nt.Patient(t), memory.NewStore()
+	ctx, mem := nt.Patient(t), memory.NewDatabase()
 	open := func() *memory.Datastore {
 		log := memory.NewDatastore()
 		log.Log = mem.Open()

@@ -56,7 +56,7 @@ type DB struct {
 
 	mu       sync.Mutex
 	state    State
-	store    *memory.Store // has the result of state
+	store    *memory.Database // has the result of state
 	timeline uint64
 	moves    int64
 	servers  []presence
@@ -75,7 +75,7 @@ func New(o Options) *DB {
 		o.Poll = time.Second
 	}
 	return &DB{
-		opts: o, lock: make(chan struct{}, 1), store: memory.NewStore(), timeline: 1,
+		opts: o, lock: make(chan struct{}, 1), store: memory.NewDatabase(), timeline: 1,
 		backends: map[*backend]bool{}, requests: map[uint64]func(*backend){}, notified: make(chan struct{}),
 	}
 }
@@ -126,7 +126,7 @@ func (db *DB) FailOver(standby func(State) State, pooled bool) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	commits := standby(db.state).commits
-	db.state, db.store, db.space, db.servers = State{}, memory.NewStore(), space{}, nil
+	db.state, db.store, db.space, db.servers = State{}, memory.NewDatabase(), space{}, nil
 	for _, c := range commits {
 		if err := db.apply(c); err != nil {
 			panic(err) // each has been applied to the same state before

@@ -176,7 +176,7 @@ type world struct {
 	earlier bool
 
 	t     *testing.T
-	log   *memory.Store
+	log   *memory.Database
 	place *place
 	opts  Options
 	// states has the keys and values at each revision.
@@ -189,7 +189,7 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	p := newPlace()
-	return &world{t: t, log: memory.NewStore(), place: p, opts: Options{Place: p, Interval: time.Second}, states: map[int64]map[string]string{1: {}}, rev: 1}
+	return &world{t: t, log: memory.NewDatabase(), place: p, opts: Options{Place: p, Interval: time.Second}, states: map[int64]map[string]string{1: {}}, rev: 1}
 }
 
 // inBothWorlds runs a test with a lineage, and again as the earlier releases would write the store.
@@ -205,7 +205,7 @@ func inBothWorlds(t *testing.T, test func(*testing.T, *world)) {
 
 // clone returns a world with a copy of the log, which must not be scrubbed, and the same place.
 func (w *world) clone() *world {
-	c := &world{t: w.t, earlier: w.earlier, log: memory.NewStore(), place: w.place, opts: w.opts, states: maps.Clone(w.states), rev: w.rev}
+	c := &world{t: w.t, earlier: w.earlier, log: memory.NewDatabase(), place: w.place, opts: w.opts, states: maps.Clone(w.states), rev: w.rev}
 	end := w.log.Bounds().End
 	err := w.log.Open().Follow(w.t.Context(), drivers.End{}, func(b *drivers.Batch) error {
 		if got(c.log.AppendForeign(b)) == end {
@@ -438,7 +438,7 @@ func (w *world) restored(timeline string) *world {
 		must(r.Descend(l.Restore(rev), rev))
 		lineage.Stamp((*[16]byte)(&batch.ID), l.Current().ID)
 	}
-	c := &world{t: w.t, earlier: w.earlier, log: memory.NewStore(), place: w.place, opts: w.opts, states: map[int64]map[string]string{rev: w.states[v.At.Revision]}, rev: rev}
+	c := &world{t: w.t, earlier: w.earlier, log: memory.NewDatabase(), place: w.place, opts: w.opts, states: map[int64]map[string]string{rev: w.states[v.At.Revision]}, rev: rev}
 	got(c.log.AppendForeign(batch))
 	return c
 }

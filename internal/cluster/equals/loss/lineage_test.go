@@ -35,7 +35,7 @@ func TestLineageOutlastsAScrub(t *testing.T) {
 		"the server knew of no lineage": {next: started, lost: true, noPoint: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := database{memory.NewStore(), t}
+			d := database{memory.NewDatabase(), t}
 			kept, seen := d.putBy(started), d.putBy(running)
 			if c.lost {
 				must(0, d.Rewind(kept.End.Position))

@@ -26,7 +26,7 @@ func must[T any](value T, err error) T {
 }
 
 type database struct {
-	*memory.Store
+	*memory.Database
 	t *testing.T
 }
 
@@ -68,7 +68,7 @@ func TestTestify(t *testing.T) {
 		"the log was raised above it": {lost: []any{put, put}, since: []any{&mvcc.Bump{By: 3}}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := database{memory.NewStore(), t}
+			d := database{memory.NewDatabase(), t}
 			kept, seen := d.do(put), d.do(c.lost...)
 			must(0, d.Rewind(kept.End.Position))
 			d.do(c.since...)
@@ -95,7 +95,7 @@ func TestTestify(t *testing.T) {
 }
 
 func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
-	d := database{memory.NewStore(), t}
+	d := database{memory.NewDatabase(), t}
 	kept, low, high := d.do(put), d.do(put), d.do(&mvcc.Bump{By: 5e9})
 	must(0, d.Rewind(kept.End.Position))
 	d.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: 7})
@@ -111,7 +111,7 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 
 // A server that starts on the new primary raises the revision on suspicion. One that knows of the loss must still report it.
 func TestSuspicionSettlesNoLoss(t *testing.T) {
-	d := database{memory.NewStore(), t}
+	d := database{memory.NewDatabase(), t}
 	kept, lost := d.do(&mvcc.Home{Name: 1, Raise: 100}, put), d.do(put)
 	must(0, d.Rewind(kept.End.Position))
 	if d.do(&mvcc.Home{Name: 2, Raise: 100}); d.index().Rev != 102 {
@@ -127,7 +127,7 @@ func TestSuspicionSettlesNoLoss(t *testing.T) {
 }
 
 func TestStandbyKeepsItsRevision(t *testing.T) {
-	d := database{memory.NewStore(), t}
+	d := database{memory.NewDatabase(), t}
 	copied := func(revision int64) *mvcc.Mirror {
 		change := mvcc.Event{Key: "k", Version: mvcc.Version{Main: revision, Create: 2, Count: revision - 1}}
 		return &mvcc.Mirror{Expect: d.index().Standby(), After: revision - 1, Changes: []mvcc.Event{change}}
@@ -165,7 +165,7 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 }
 
 func TestEmptyLogIsNotMarked(t *testing.T) {
-	d := database{memory.NewStore(), t}
+	d := database{memory.NewDatabase(), t}
 	seen := d.do(put)
 	must(0, d.Rewind(0))
 	if _, err := NewDetector(d.Open(), seen).Testify(t.Context()); !errors.Is(err, errEmpty) || d.Bounds().End != (drivers.End{}) {
@@ -175,7 +175,7 @@ func TestEmptyLogIsNotMarked(t *testing.T) {
 
 func TestAwaitRenewsTheMark(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		d := database{memory.NewStore(), t}
+		d := database{memory.NewDatabase(), t}
 		kept, seen := d.do(put), d.do(put)
 		must(0, d.Rewind(kept.End.Position))
 		steps := []func(){

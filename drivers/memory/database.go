@@ -11,13 +11,13 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Store holds a log. A Store's methods may be called from any number of goroutines.
-type Store struct {
+// Database holds a log. A Database's methods may be called from any number of goroutines.
+type Database struct {
 	mu sync.Mutex
 	// records is sorted by position. The last record is never scrubbed (rule DR5).
 	records []record
-	gone    int   // how many scrubbed records Store.free has emptied but not yet removed
-	bytes   int64 // the total size of the records that Store.free has not emptied
+	gone    int   // how many scrubbed records Database.free has emptied but not yet removed
+	bytes   int64 // the total size of the records that Database.free has not emptied
 	// If undoable is set, scrubbed records keep their content, so that Unscrub can restore them.
 	undoable bool
 	scrubbed int64
@@ -54,18 +54,18 @@ type closing struct {
 	server uint64
 }
 
-// NewStore returns an empty log for tests. It never frees memory, so that scrubs can be undone.
-func NewStore() *Store {
-	return &Store{undoable: true, moved: make(chan struct{}), turns: make(chan struct{}, 1)}
+// NewDatabase returns an empty log for tests. It never frees memory, so that scrubs can be undone.
+func NewDatabase() *Database {
+	return &Database{undoable: true, moved: make(chan struct{}), turns: make(chan struct{}, 1)}
 }
 
-// Open makes a connection to the store.
-func (s *Store) Open() *Log {
-	return &Log{store: s, closed: make(chan struct{})}
+// Open makes a connection to the database.
+func (s *Database) Open() *Log {
+	return &Log{db: s, closed: make(chan struct{})}
 }
 
 // AppendForeign simulates an append by another server, and returns the new end.
-func (s *Store) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
+func (s *Database) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.appendLocked(s.endLocked(), batch); err != nil {
@@ -75,14 +75,14 @@ func (s *Store) AppendForeign(batch *drivers.Batch) (drivers.End, error) {
 }
 
 // Bounds returns the log's end and its scrub mark.
-func (s *Store) Bounds() drivers.Bounds {
+func (s *Database) Bounds() drivers.Bounds {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 }
 
 // Rewind removes all entries after position, to simulate a failover that loses the last commits. The position must end a batch, or be 0.
-func (s *Store) Rewind(position int64) error {
+func (s *Database) Rewind(position int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if position > s.endLocked().Position || position < s.scrubbed {
@@ -99,7 +99,7 @@ func (s *Store) Rewind(position int64) error {
 
 // Scrubs returns the number of scrubs since the last append. A simulated failover can undo up to that many scrubs without losing an
 // append.
-func (s *Store) Scrubs() (n int) {
+func (s *Database) Scrubs() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for n < len(s.scrubs) && s.scrubs[len(s.scrubs)-1-n].end == s.endLocked() {
@@ -109,7 +109,7 @@ func (s *Store) Scrubs() (n int) {
 }
 
 // Unscrub undoes up to n of the latest scrubs, to simulate a failover that loses them.
-func (s *Store) Unscrub(n int) {
+func (s *Database) Unscrub(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for ; n > 0 && len(s.scrubs) > 0; n-- {
@@ -124,7 +124,7 @@ func (s *Store) Unscrub(n int) {
 	s.wakeLocked()
 }
 
-func (s *Store) endLocked() drivers.End {
+func (s *Database) endLocked() drivers.End {
 	n := len(s.records)
 	if n == 0 {
 		return drivers.End{}
@@ -132,7 +132,7 @@ func (s *Store) endLocked() drivers.End {
 	return drivers.End{Position: s.records[n-1].position, Batch: s.records[n-1].last.id}
 }
 
-func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
+func (s *Database) appendLocked(after drivers.End, batch *drivers.Batch) error {
 	if err := batch.Validate(); err != nil {
 		return fmt.Errorf("append: %w", err)
 	}
@@ -154,13 +154,13 @@ func (s *Store) appendLocked(after drivers.End, batch *drivers.Batch) error {
 	return nil
 }
 
-func (s *Store) wakeLocked() {
+func (s *Database) wakeLocked() {
 	close(s.moved)
 	s.moved = make(chan struct{})
 }
 
 // checkLocked returns an error if Follow cannot resume after the given end.
-func (s *Store) checkLocked(after drivers.End) error {
+func (s *Database) checkLocked(after drivers.End) error {
 	switch {
 	case after.Position < s.scrubbed:
 		return fmt.Errorf("follow after %d: %w up to %d", after.Position, drivers.ErrScrubbed, s.scrubbed)
@@ -181,7 +181,7 @@ func (s *Store) checkLocked(after drivers.End) error {
 }
 
 // batchLocked returns the batch that begins after the position, or nil.
-func (s *Store) batchLocked(after int64) (*drivers.Batch, error) {
+func (s *Database) batchLocked(after int64) (*drivers.Batch, error) {
 	if after == s.endLocked().Position {
 		return nil, nil
 	}
@@ -200,7 +200,7 @@ func (s *Store) batchLocked(after int64) (*drivers.Batch, error) {
 }
 
 // slice returns up to scanSlice entries in (after, opts.UpTo], and the last position that it visited.
-func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, int64, error) {
+func (s *Database) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var entries []drivers.Entry
@@ -222,7 +222,7 @@ func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, i
 	return entries, after, nil
 }
 
-func (s *Store) scrubLocked(positions []int64) error {
+func (s *Database) scrubLocked(positions []int64) error {
 	if !slices.IsSorted(positions) {
 		return fmt.Errorf("scrub: the positions do not ascend")
 	}
@@ -253,7 +253,7 @@ func (s *Store) scrubLocked(positions []int64) error {
 }
 
 // free releases the memory of scrubbed records. It rebuilds s.records when more than half of the records are scrubbed.
-func (s *Store) free(positions []int64) {
+func (s *Database) free(positions []int64) {
 	for _, p := range positions {
 		r := &s.records[s.indexAfter(p-1)]
 		s.bytes -= r.size()
@@ -265,12 +265,12 @@ func (s *Store) free(positions []int64) {
 }
 
 // indexAfter returns the index of the first record after a position.
-func (s *Store) indexAfter(position int64) int {
+func (s *Database) indexAfter(position int64) int {
 	return sort.Search(len(s.records), func(i int) bool { return s.records[i].position > position })
 }
 
 // at returns the record at a position, or nil.
-func (s *Store) at(position int64) *record {
+func (s *Database) at(position int64) *record {
 	if i := s.indexAfter(position - 1); i < len(s.records) && s.records[i].position == position && !s.records[i].gone {
 		return &s.records[i]
 	}
