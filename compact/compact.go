@@ -122,7 +122,12 @@ func (c *Compactor) Run(ctx context.Context) error {
 			return nil
 		case <-ticker.C:
 			seen.add(time.Now(), c.opts.Store.Index().Rev)
-			if ticks++; ticks >= samples && (c.compact(ctx, &seen) || c.opts.Mode == Revision) {
+			ticks++
+			if ticks < samples {
+				continue
+			}
+			compacted := c.compact(ctx, &seen)
+			if compacted || c.opts.Mode == Revision {
 				ticks = 0
 			}
 			continue

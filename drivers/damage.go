@@ -30,7 +30,7 @@ type Integrity struct {
 	// Unchecked is the position up to which entries may lack checksums, because an older Keelson wrote them. It is 0 once all entries
 	// have checksums.
 	Unchecked int64
-	// Healed counts the damaged entries that were replaced with sound ones since the log was opened.
+	// Healed counts the damaged entries that were replaced with intact ones since the log was opened.
 	Healed int64
 }
 

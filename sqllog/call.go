@@ -26,7 +26,7 @@ type submission struct {
 type call struct {
 	submission
 	caller *mvcc.Caller
-	fence  ticket
+	ticket ticket
 	result mvcc.Result
 	done   chan struct{}
 
@@ -120,7 +120,7 @@ func (s *Store) do(ctx context.Context, sub submission, timedOut <-chan struct{}
 			return nil, ErrStopped
 		}
 	}
-	r, t := c.result, c.fence
+	r, t := c.result, c.ticket
 	c.queued.EndIn(c.steps)
 	c.request, c.caller, c.result, c.queued, c.steps = nil, nil, mvcc.Result{}, spans.Timer{}, nil
 	s.callPool.Put(c)
@@ -165,7 +165,7 @@ func (s *Store) abandon(c *call) {
 	go func() {
 		select {
 		case <-c.done:
-			s.scrubber.readers.leave(c.fence)
+			s.scrubber.readers.leave(c.ticket)
 			c.queued.EndIn(c.steps)
 		case <-s.stopped:
 		}

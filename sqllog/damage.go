@@ -111,15 +111,15 @@ func (s *Store) listValue(position int64, v damage.Value, advice string) {
 		"remedy", "keep the server running, and run keelson status", "advice", advice)
 }
 
-// sighted collects the damaged values of a scan with ScanOptions.Damaged.
-type sighted struct {
+// scanDamage collects the damaged values of a scan with ScanOptions.Damaged.
+type scanDamage struct {
 	changes []Change // at most damage.MaxListed; only Position is set for an entry that is not a put
 	needed  damage.Error
 }
 
 // see notes an entry if it is damaged. The argument err is what the reader of the entry returned. If the reader needed a damaged
 // value, see keeps that for Store.settle and returns nil, so that the scan finds all such values.
-func (d *sighted) see(e *drivers.Entry, err error) error {
+func (d *scanDamage) see(e *drivers.Entry, err error) error {
 	if !e.Damaged {
 		return err
 	}
@@ -141,7 +141,7 @@ func (d *sighted) see(e *drivers.Entry, err error) error {
 
 // settle lists the damaged values that a scan has seen. It returns the request's error if the scan's reader needed any of them. Call it
 // after the scan, because it reads from the log.
-func (s *Store) settle(ctx context.Context, d *sighted) error {
+func (s *Store) settle(ctx context.Context, d *scanDamage) error {
 	d.needed.Cause = drivers.ErrCorrupt
 	for i, c := range d.changes {
 		if _, listed := s.damages.list.Get(c.Position); listed && (i > 0 || d.needed.Count == 0) {

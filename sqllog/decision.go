@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has the steps that a batch takes whether or not others are in flight.
+// The code below has the steps that a batch takes whether or not others are in flight.
 
 // decision is a batch of calls on its way through the commit loop.
 type decision struct {
@@ -139,7 +139,7 @@ func (s *Store) finish(d *decision, err error) {
 		} else {
 			c.result = d.results[i]
 		}
-		c.fence = s.scrubber.readers.enter()
+		c.ticket = s.scrubber.readers.enter()
 	}
 	if s.buffer != nil && err == nil {
 		s.answerRelaxed(d.calls, d.built)

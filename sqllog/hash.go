@@ -83,7 +83,7 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 
 // sum adds the log's entries up to ix.End to h, and returns the hash. It calls pause() after each slice of entries.
 func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
-	var seen sighted
+	var seen scanDamage
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {
 			if err := seen.see(&entries[i], h.Add(&entries[i])); err != nil {

@@ -24,7 +24,7 @@ import (
 //  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, nothing is
 //     written, but proveCurrent still checks the end of the log, so that the results are not stale (I10).
 //  4. Store.publish replaces the index, and passes the events to the observers, such as the watch hub (I15).
-//  5. Store.finish wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
+//  5. Store.finish wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (readers.go).
 //
 // Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log,
 // Store.decide first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown,

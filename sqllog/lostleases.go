@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// kube-apiserver reuses one lease for a minute of events, and does not replace it when it is gone. So a crash that loses the relaxed grant
-// would make all events fail for that time. In this file the put of an event grants such a lease again.
+// kube-apiserver reuses one lease for a minute of events, and does not replace it when it is gone. A crash that loses the relaxed grant
+// would make all events fail for that time. So the put of an event grants such a lease again.
 
 // Only the client remembers a lost lease. So the IDs that a relaxed store chooses carry the TTL:
 //

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/damage"
 )
 
-// This file lets a Healer see the store's damage, and mend it.
+// The code below lets a Healer see the store's damage, and repair it.
 
 // Healer looks after the damage that the driver could not heal.
 type Healer interface {
@@ -70,10 +70,10 @@ func (s *Store) Damage() (entries []damage.Entry, unplaced bool) {
 }
 
 // Examine reads one entry past the cache. It lists the entry if it is damaged, and otherwise takes it off the list. It
-// returns the size of a sound value. An error means that the log cannot be read now.
+// returns the size of an intact value. An error means that the log cannot be read now.
 func (s *Store) Examine(ctx context.Context, position int64) (size int, _ error) {
 	d := &s.damages
-	var seen sighted
+	var seen scanDamage
 	opts := drivers.ScanOptions{After: position - 1, UpTo: position, Values: true, Damaged: true}
 	err := s.log.Scan(ctx, opts, func(entries []drivers.Entry) error {
 		for i := range entries {

@@ -169,7 +169,7 @@ func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64,
 	if err := p.pace.spend(ctx, scanCost); err != nil {
 		return after, err
 	}
-	var seen sighted
+	var seen scanDamage
 	err = p.store.log.Scan(ctx, drivers.ScanOptions{After: after, UpTo: upTo, Values: true, Damaged: true}, func(entries []drivers.Entry) error {
 		bytes := 0
 		for i := range entries {
@@ -210,7 +210,8 @@ func (s *Store) meansDamage(ctx context.Context, failure error) bool {
 // listUnreadable lists a position at which a scan fails. A lost page has many positions in a row, so only the first of them is logged.
 func (s *Store) listUnreadable(position int64, err error) {
 	_, inRow := s.damages.list.Get(position - 1)
-	if s.damages.list.Add(position, damage.Value{}) && (!inRow || s.damages.reminder.Due("damaged")) {
+	added := s.damages.list.Add(position, damage.Value{})
+	if added && (!inRow || s.damages.reminder.Due("damaged")) {
 		s.opts.Logger.Error("an entry of the log cannot be read", "position", position, "error", err,
 			"remedy", "the server may be unable to restart: copy what it still serves, then stop it and run keelson repair")
 	}

@@ -104,7 +104,9 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 	p := postponedOf(ctx)
 	held := p != nil && p.outdated != nil // Postpone makes Prune wait for this stream
 	return ix.Chunks(r, chunkBytes, values, func(resp *pb.RangeResponse, fills []mvcc.Fill) error {
-		if now := s.index.Load(); !held && (r.Revision > 0 && r.Revision < now.Compact || ix.Rev < now.Compact) {
+		now := s.index.Load()
+		compactedMeanwhile := r.Revision > 0 && r.Revision < now.Compact || ix.Rev < now.Compact
+		if compactedMeanwhile && !held {
 			return mvcc.ErrCompacted
 		}
 		if err := mvcc.Fetch(fills, values); err != nil {
@@ -184,7 +186,7 @@ type history struct {
 	fn      func([]*mvcc.Event) bool
 	pending []*mvcc.Event
 	bytes   int
-	seen    sighted
+	seen    scanDamage
 }
 
 func (h *history) add(entries []drivers.Entry) error {

@@ -181,7 +181,9 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 			// as a gap in the Count fields. If k.first is a tombstone, no version can be missing: older versions are scrubbed first,
 			// and c is still in the log.
 			k.then, k.written = c.Version, c.Written
-			if k.known = !c.Tombstone() && (k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create); k.known {
+			isPredecessor := k.first.Tombstone() || c.Count == k.first.Count-1 && c.Create == k.first.Create
+			k.known = !c.Tombstone() && isPredecessor
+			if k.known {
 				unknown--
 			}
 		}

@@ -15,7 +15,7 @@ import (
 type scrubber struct {
 	store   *Store
 	holds   holds
-	readers fence // counts the running reads, for the hold "readers"
+	readers runningReads // counts the running reads, for the hold "readers"
 
 	busy    chan struct{} // a lock: holds one element while Prune runs; Due and Snapshot take it too
 	backlog backlog       // guarded by busy

@@ -77,7 +77,7 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 	var d *mvcc.Dump
 	var row func(*mvcc.Row) error
 	var ended error
-	var seen sighted
+	var seen scanDamage
 	rows := 0
 	emit := func(r *mvcc.Row) error {
 		if rows++; seen.needed.Count == 0 { // otherwise the scan goes on only to list all damage

@@ -353,7 +353,7 @@ func testCancelledWhileWaiting(t *testing.T, start starter) {
 	close(hold)
 	s.must(put("k", "1"))
 	if _, err := s.Prune(t.Context(), func(context.Context) error { return nil }); err != nil {
-		t.Errorf("the fence after cancelled calls: %v", err)
+		t.Errorf("waiting for the reads after cancelled calls: %v", err)
 	}
 	s.checkPublished()
 }

@@ -26,8 +26,8 @@ func below(events []*Event, rev int64) []*Event {
 	return events
 }
 
-// soundPart returns the events before the first revision with a damaged value, and the event with that value, if any.
-func (p *part) soundPart(events []*Event) (sound []*Event, bad *Event) {
+// intactPart returns the events before the first revision with a damaged value, and the event with that value, if any.
+func (p *part) intactPart(events []*Event) (intact []*Event, bad *Event) {
 	if len(p.damaged) == 0 {
 		return events, nil
 	}
@@ -67,10 +67,10 @@ func (s *Stream) Damaged(r *Response, rest []Response, err error) ([]Response, b
 	}
 	h, w, e := s.hub, r.w, bad.event
 	var first []Response
-	if sound := *r; r.Events[0].Main < e.Main {
-		sound.Events = below(r.Events, e.Main)
-		sound.Revision = sound.Events[len(sound.Events)-1].Main
-		first = append(first, sound)
+	if intact := *r; r.Events[0].Main < e.Main {
+		intact.Events = below(r.Events, e.Main)
+		intact.Revision = intact.Events[len(intact.Events)-1].Main
+		first = append(first, intact)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()

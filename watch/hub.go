@@ -448,7 +448,7 @@ func (h *Hub) deliver(group []*watcher, p *part) (rest []*watcher) {
 				wanted = append(wanted, e)
 			}
 		}
-		wanted, bad := p.soundPart(wanted)
+		wanted, bad := p.intactPart(wanted)
 		header := h.rev.Load()
 		if bad != nil {
 			header = bad.Main - 1

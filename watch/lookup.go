@@ -25,7 +25,7 @@ import (
 // pastReader is a Source that allows lookups. With any other Source, the hub always scans the log.
 type pastReader interface {
 	// PastValues is like Source.Values. When it returns, Source.Index has the compactions of other servers too. With
-	// *drivers.DamagedValues it returns the sound values.
+	// *drivers.DamagedValues it returns the intact values.
 	PastValues(ctx context.Context, positions []int64) ([][]byte, error)
 }
 

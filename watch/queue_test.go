@@ -99,7 +99,7 @@ func TestLargeRevisionHasParts(t *testing.T) {
 	assert.Equal(t, sent, keys)
 }
 
-func TestSoundPartEndsBeforeTheDamagedRevision(t *testing.T) {
+func TestIntactPartEndsBeforeTheDamagedRevision(t *testing.T) {
 	var events []*Event
 	for i, main := range []int64{2, 3, 3, 4} {
 		events = append(events, new(Event))
@@ -107,11 +107,11 @@ func TestSoundPartEndsBeforeTheDamagedRevision(t *testing.T) {
 	}
 	for _, c := range []struct {
 		damaged []int64
-		sound   int
+		intact  int
 		bad     *Event
 	}{{nil, 4, nil}, {[]int64{9}, 4, nil}, {[]int64{3, 4}, 1, events[2]}, {[]int64{1}, 0, events[0]}} {
-		sound, bad := (&part{damaged: c.damaged}).soundPart(events)
-		assert.Equal(t, len(sound), c.sound)
+		intact, bad := (&part{damaged: c.damaged}).intactPart(events)
+		assert.Equal(t, len(intact), c.intact)
 		assert.Equal(t, bad, c.bad)
 	}
 }

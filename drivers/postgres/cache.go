@@ -105,14 +105,17 @@ func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	current := q.version == s.version || end.Position > s.end.Position
 	if current {
 		s.scrubbed = max(s.scrubbed, q.bounds.Scrubbed)
-		if s.end = end; end != before {
+		s.end = end
+		if end != before {
 			s.version++
 		}
 	}
 	s.feed(q.known, batches)
 	// Even stale bounds can show that a failover has replaced the cached batches.
-	replaced := end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows
-	if replaced || current && end.Position < s.tailEnd.Position {
+	otherBatchAtEnd := end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch
+	doesNotContinue := q.entries && !q.follows
+	shortened := current && end.Position < s.tailEnd.Position
+	if otherBatchAtEnd || doesNotContinue || shortened {
 		s.reset(end) // the log has diverged; Follow detects that when it queries the database
 	}
 	if s.end != before || s.scrubbed != mark {

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/internal/checksum"
 )
 
-// FuzzRow decodes any columns, with the checksums of one row. If the result passes for sound, it must be that row.
+// FuzzRow decodes any columns, with the checksums of one row. If the result passes for intact, it must be that row.
 func FuzzRow(f *testing.F) {
 	b := &drivers.Batch{ID: drivers.BatchID{1, 2}, Time: time.UnixMilli(1_700_000_000_123), Server: 7}
 	meta, value := []byte("meta"), []byte("value")

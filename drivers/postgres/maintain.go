@@ -184,7 +184,8 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 		return err
 	}
 	v, err := l.readView(ctx, c, &viewQuery{above: nowhere})
-	if s.done = err == nil && v.unchecked == 0; err != nil || s.done {
+	s.done = err == nil && v.unchecked == 0
+	if err != nil || s.done {
 		return err
 	}
 	from := v.unchecked

@@ -155,7 +155,7 @@ func (q *followQuery) run(ctx context.Context, c *pgconn.PgConn, after int64) (e
 		return fmt.Errorf("%w up to it", drivers.ErrScrubbed)
 	case q.at == nil:
 		return l.missingRow(at)
-	case !q.view.sound(q.at):
+	case !q.view.intact(q.at):
 		return l.badRow(at)
 	case !q.at.closes || q.at.batch != q.known.Batch:
 		return drivers.ErrDiverged
@@ -260,7 +260,7 @@ func (s *slice) accept(l *Log, v *view, rows []row) error {
 			if s.report != nil {
 				s.report(fmt.Sprintf("table %s.log: the row at position %d was scrubbed, but exists: delete it", l.opts.Name, r.Position))
 			}
-		case !v.sound(r):
+		case !v.intact(r):
 			problems = append(problems, l.badRow(r.Position))
 		default:
 			if r.badValue {

@@ -35,7 +35,7 @@ type headQuery struct {
 
 	view   view // it has no ledger
 	bounds drivers.Bounds
-	// The field "follows" is set if q.known is still valid, and the rows after it are sound. q.known is valid if the row at
+	// The field "follows" is set if q.known is still valid, and the rows after it are intact. q.known is valid if the row at
 	// known.Position is the last row of the batch known.Batch.
 	follows bool
 	rows    collector

@@ -12,7 +12,7 @@ import (
 // rowColumns lists the columns that decodeRow reads. The column "value" may follow them.
 const rowColumns = "position, kind, batch, written, server, meta, sums"
 
-// row is a row of the table "log". Only a head can tell whether it is sound, because old rows may lack checksums.
+// row is a row of the table "log". Only a head can tell whether it is intact, because old rows may lack checksums.
 type row struct {
 	drivers.Entry
 	// closes is set in a batch's last row, which has the batch's ID, time and server.
@@ -103,7 +103,7 @@ func (c *collector) add(l *Log, h head, rows []row) error {
 		switch r := &rows[i]; {
 		case r.Position != c.last+1:
 			return l.missingRow(c.last + 1)
-		case !h.sound(r):
+		case !h.intact(r):
 			return l.badRow(r.Position)
 		case r.badValue:
 			return l.damagedValues([]int64{r.Position})

@@ -293,8 +293,8 @@ func TestBrokenNeighbours(t *testing.T) {
 		o.URL = url
 		db := host(t, o)
 		dropped, locked := open(t, Options{Database: db, Name: place(t).Name}), open(t, Options{Database: db, Name: place(t).Name})
-		sound := open(t, Options{Database: db, Name: o.Name, MustExist: true})
-		epoch := sound.Epoch()
+		intact := open(t, Options{Database: db, Name: o.Name, MustExist: true})
+		epoch := intact.Epoch()
 		assert.OK(t, db.Drop(ctx, dropped.opts.Name))
 		c, err := pgconn.Connect(ctx, s.URL("postgres"))
 		assert.OK(t, err)
@@ -307,13 +307,13 @@ func TestBrokenNeighbours(t *testing.T) {
 		if _, at := dropped.Polled(); !at.IsZero() {
 			t.Error("Polled vouches for a dropped log")
 		}
-		errs := announceAtOnce(t, db, []*running{dropped, sound})
+		errs := announceAtOnce(t, db, []*running{dropped, intact})
 		assert.Equal(t, code(errs[0]), codeUndefinedTable)
 		assert.OK(t, errs[1])
 		put(t, plain, 1)
-		assert.OK(t, sound.Moved(await.Context(t), drivers.End{}))
-		put(t, sound, 2)
-		assert.Equal(t, sound.Epoch(), epoch)
+		assert.OK(t, intact.Moved(await.Context(t), drivers.End{}))
+		put(t, intact, 2)
+		assert.Equal(t, intact.Epoch(), epoch)
 
 		assert.Equal(t, locked.Locked(ctx), true)
 		assert.OK(t, run(ctx, c, "ROLLBACK"))

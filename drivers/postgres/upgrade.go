@@ -173,7 +173,7 @@ func (l *Log) takeStock(ctx context.Context, c *pgconn.PgConn) (head, error) {
 	if err != nil {
 		return head{}, err
 	}
-	if mark < 0 || mark > end { // the seal would make the damaged mark look sound
+	if mark < 0 || mark > end { // the seal would make the damaged mark look intact
 		return head{}, l.corrupt("head", "the log is scrubbed up to %d and ends at %d", mark, end)
 	}
 	var b ledger.Builder

@@ -144,7 +144,7 @@ GRANT SELECT, INSERT, DELETE ON {s}.log TO {s}; GRANT SELECT, INSERT, UPDATE, DE
 	wantEntries(t, l, 3)
 }
 
-// The log is sound whichever message of the backfill is the last of its connection.
+// The log is intact whichever message of the backfill is the last of its connection.
 func TestBackfillIsCut(t *testing.T) {
 	o, f := oldPlace(t), new(faults)
 	o.dial = f.dial

@@ -64,7 +64,7 @@ type valuesQuery struct {
 	values    []value
 }
 
-// run takes one round trip if all values are there and sound, and a ledger was read before. Otherwise it reads them again, with a view
+// run takes one round trip if all values are there and intact, and a ledger was read before. Otherwise it reads them again, with a view
 // that tells a scrub from damage.
 func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 	l := q.log
@@ -72,7 +72,7 @@ func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 	if known.ledger != nil {
 		clear(q.values)
 		ok, err := attempt(ctx, c, func() error { return query(ctx, c, q.statement(), q.add) })
-		if err != nil || ok && q.allSound(&known) {
+		if err != nil || ok && q.allIntact(&known) {
 			return err
 		}
 	}
@@ -93,7 +93,7 @@ func (q valuesQuery) run(ctx context.Context, c *pgconn.PgConn) error {
 		if p > v.last.Position || !v.ledger.Has(p) {
 			return drivers.ErrScrubbed
 		}
-		got.damaged = !got.sound(v.head, p)
+		got.damaged = !got.intact(v.head, p)
 	}
 	return nil
 }
@@ -102,13 +102,13 @@ func (q valuesQuery) statement() statement {
 	return statement{q.log.sql.values, []param{int8ArrayParam(q.positions)}}
 }
 
-func (v *value) sound(h head, position int64) bool {
+func (v *value) intact(h head, position int64) bool {
 	return v.found && !v.damaged && (v.checked || h.exempt(position))
 }
 
-func (q valuesQuery) allSound(v *view) bool {
+func (q valuesQuery) allIntact(v *view) bool {
 	for i, p := range q.positions {
-		if !q.values[i].sound(v.head, p) || !v.ledger.Has(p) {
+		if !q.values[i].intact(v.head, p) || !v.ledger.Has(p) {
 			return false
 		}
 	}

@@ -39,8 +39,8 @@ func (c *columns) head() head {
 // exempt reports whether the row at a position may lack checksums.
 func (h head) exempt(position int64) bool { return position <= h.unchecked }
 
-// sound reports whether a row is what was written, apart from its value.
-func (h head) sound(r *row) bool { return !r.badMeta && (r.checked || h.exempt(r.Position)) }
+// intact reports whether a row is what was written, apart from its value.
+func (h head) intact(r *row) bool { return !r.badMeta && (r.checked || h.exempt(r.Position)) }
 
 const (
 	// headSQL reads the head row and the last row, using primary keys.
@@ -88,7 +88,7 @@ func (l *Log) verify(v *view) error {
 		return l.corrupt("head", "the row is missing, or is not what was written")
 	case end < v.reached:
 		return l.corrupt("log", "the rows from position %d to at least %d have vanished", end+1, v.reached)
-	case end != 0 && !v.sound(&v.last):
+	case end != 0 && !v.intact(&v.last):
 		return l.badRow(end)
 	case end != 0 && v.last.batch == drivers.BatchID{}:
 		return l.corrupt("log", "the last row, at position %d, does not end a batch", end)

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// This file implements drivers.Relaxer, for a server that is alone (R10). A batch that is ahead enters the tail at once. Sync later
+// The code below implements drivers.Relaxer, for a server that is alone (R10). A batch that is ahead enters the tail at once. Sync later
 // proposes its command like any other. So the Raft log and the database keep their formats, and their rules.
 
 var _ drivers.Relaxer = (*Log)(nil)

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file tells lost writes from a torn write (R12). See DESIGN.md, "The end of the Raft log".
+// The code below tells lost writes from a torn write (R12). See DESIGN.md, "The end of the Raft log".
 
 // commitNote is the file datadir.Committed. It names a committed entry, in big-endian numbers:
 //
@@ -151,7 +151,7 @@ func (n *node) noteCommitted(entries []*raftpb.Entry) {
 		}
 	}
 	// A copy of the directory must not get a note that is newer than its Raft log.
-	if c.entry != c.written && !c.lost && !n.log.outsiders.Active() {
+	if c.entry != c.written && !c.lost && !n.log.copyWatcher.Active() {
 		n.writeCommitNote()
 	}
 }

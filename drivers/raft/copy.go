@@ -160,8 +160,8 @@ const copySuffix = ".copy"
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
-	// vetting belongs to the fetch until the copy is complete.
-	vetting vetting
+	// copyCheck belongs to the fetch until the copy is complete.
+	copyCheck copyCheck
 	// snap is the marker (Raft's snapshot) to install with the copy. If a leader offers a newer marker and the copy has all batches up
 	// to that marker, the newer marker is stored here instead.
 	snap *raftpb.Snapshot
@@ -209,7 +209,8 @@ func (s *CopyHeader) covers(snap *raftpb.Snapshot) bool {
 	if s.End == markerEnd {
 		// If the copy records no Raft entry (index 0), accept it without comparing hashes. Its rows were written before the Raft log
 		// existed, so it has no hash.
-		return entry.index == 0 || entry.index <= index && entry.term <= term && hash == chained
+		sameHistory := entry.index <= index && entry.term <= term && hash == chained
+		return entry.index == 0 || sameHistory
 	}
 	return s.End.Position > markerEnd.Position && entry.index > index && entry.term >= term
 }
@@ -247,11 +248,11 @@ func (n *node) resendSnapshotAck(m *raftpb.Message) {
 
 // fetch starts to copy another member's database in the background.
 func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
-	f := &fetched{snap: snap, vetting: n.log.newVetting()}
+	f := &fetched{snap: snap, copyCheck: n.log.newCopyCheck()}
 	n.fetched = f
 	n.log.background.Go(func() {
 		n.logger.Info("this member is far behind; fetching a copy of the database", "from", fmt.Sprintf("%x", from))
-		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap, &f.vetting)
+		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap, &f.copyCheck)
 		n.log.copyTooLarge.Store(errors.Is(err, drivers.ErrNoSpace))
 		if err != nil {
 			n.logger.Warn("copying the database was interrupted", "from", fmt.Sprintf("%x", from), "error", err)
@@ -283,7 +284,7 @@ func (n *node) giveCopy() error {
 		if now.Lead == raft.None || now.Lead == n.id {
 			return nil
 		}
-		if err := f.vetting.check(f.header.End); err != nil {
+		if err := f.copyCheck.check(f.header.End); err != nil {
 			n.log.removeCopy()
 			return err
 		}
@@ -328,7 +329,7 @@ func (l *Log) checkNotBehind(header *CopyHeader) error {
 }
 
 // fetchCopy fetches a copy that covers snap, and stores it durably next to the database.
-func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot, v *vetting) (*CopyHeader, error) {
+func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot, v *copyCheck) (*CopyHeader, error) {
 	start := time.Now()
 	c, err := sqlite.NewCopy(l.opts.Database.Path+copySuffix, l.opts.Database)
 	if err != nil {
@@ -449,7 +450,7 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	if end.Position < markerEnd.Position {
 		return errors.Join(fmt.Errorf("%w: the copy in %s ends at %d, before %d. %s", drivers.ErrCorrupt, file.Path(), end.Position, markerEnd.Position, joinAgain), file.Close())
 	}
-	l.outsiders.Reset() // do not mistake the sqlite.Open above for another program that is copying the data directory
+	l.copyWatcher.Reset() // do not mistake the sqlite.Open above for another program that is copying the data directory
 	l.use(file)
 	l.swapped = false
 	l.epoch.Add(1)

@@ -37,7 +37,7 @@ func joining(t *testing.T) (c *cluster, n *node, snap *raftpb.Snapshot) {
 		t.Fatal(err)
 	}
 	n = c.open(2).node.Load()
-	if _, err := n.log.fetchCopy(t.Context(), n.net, 1, snap, new(vetting)); err != nil {
+	if _, err := n.log.fetchCopy(t.Context(), n.net, 1, snap, new(copyCheck)); err != nil {
 		t.Fatal(err)
 	}
 	return c, n, snap
@@ -126,7 +126,7 @@ func TestCopyOfAnEarlierState(t *testing.T) {
 	if got := n.log.Known().End; got != ahead {
 		t.Errorf("the log ends at %v, want %v", got, ahead)
 	}
-	if _, err := n.log.fetchCopy(t.Context(), n.net, 1, snap, new(vetting)); err == nil {
+	if _, err := n.log.fetchCopy(t.Context(), n.net, 1, snap, new(copyCheck)); err == nil {
 		t.Error("fetchCopy succeeded, want an error")
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// This file has what a member does if its Raft log is damaged, or may have lost its end. See DESIGN.md, "The end of the Raft log".
+// The code below decides what a member does if its Raft log is damaged, or may have lost its end. See DESIGN.md, "The end of the Raft log".
 
 // withRemedy adds the paths and a remedy to an error about damage in the Raft log. It returns other errors unchanged.
 func (l *Log) withRemedy(err error) error {

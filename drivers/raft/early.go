@@ -5,7 +5,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// This file starts an election early: if the leader's process has ended (CLUSTER.md, "A leader that has ended"), or if nobody else can win.
+// The code below starts an election early: if the leader's process has ended (CLUSTER.md, "A leader that has ended"), or if nobody else can win.
 
 const (
 	// refusalTicks is how long a refused connection counts. The network dials several times within it at first.

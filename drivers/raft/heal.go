@@ -14,8 +14,8 @@ import (
 
 // Healing
 //
-// The database calls Log.heal from a read that meets damaged rows. Log.heal looks in the tail and the Raft log first (ownrows.go).
-// Then it asks all other members at once, and takes the first sound row for each position. That needs no leader and no majority: the
+// The database calls Log.heal from a read that meets damaged rows. Log.heal looks in the tail and the Raft log first.
+// Then it asks all other members at once, and takes the first intact row for each position. That needs no leader and no majority: the
 // position is committed, so all members have the same entry there (R9).
 //
 // The read holds Log.dbMu, and may be part of the store's commit loop. So Log.heal must not take that lock, and must not wait for the
@@ -68,7 +68,8 @@ func (l *Log) SoundRows(ctx context.Context, positions []int64) (rows []sqlite.R
 		for _, r := range s.found {
 			size += len(r.Meta) + len(r.Value)
 		}
-		if rows = append(rows, s.found...); size >= healBytes {
+		rows = append(rows, s.found...)
+		if size >= healBytes {
 			break
 		}
 	}
@@ -84,7 +85,7 @@ func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (prov
 	return proven, err
 }
 
-// search collects one sound row for each of some positions.
+// search collects one intact row for each of some positions.
 type search struct {
 	wanted map[int64]bool
 	found  []sqlite.Row
@@ -98,7 +99,7 @@ func newSearch(positions []int64) *search {
 	return s
 }
 
-// offer keeps the rows that are wanted and sound.
+// offer keeps the rows that are wanted and intact.
 func (s *search) offer(rows []sqlite.Row) {
 	for _, r := range rows {
 		if !s.wanted[r.Position] || !r.Checked || r.Damaged {
@@ -114,7 +115,7 @@ func (s *search) offer(rows []sqlite.Row) {
 // missing returns the positions that still lack a row, in ascending order.
 func (s *search) missing() []int64 { return slices.Sorted(maps.Keys(s.wanted)) }
 
-// heal returns sound rows for as many of the positions as it can. dbCtx is that of the database which asks.
+// heal returns intact rows for as many of the positions as it can. dbCtx is that of the database which asks.
 func (l *Log) heal(ctx, dbCtx context.Context, positions []int64) []sqlite.Row {
 	s := newSearch(slices.DeleteFunc(slices.Clone(positions), l.missed.has))
 	l.searchTail(s)
@@ -200,7 +201,8 @@ func (a *asking) ask(ctx context.Context, id uint64, positions []int64, pass fun
 			}
 			answered = true
 			a.silent.remove(id)
-			if rest.offer(rows); len(rest.found) == 0 {
+			rest.offer(rows)
+			if len(rest.found) == 0 {
 				break
 			}
 			pass(rest.found)

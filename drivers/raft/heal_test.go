@@ -240,7 +240,7 @@ func TestLearnerHeals(t *testing.T) {
 	}
 	await.Until(t, "the row to be written back", func() bool { return learner.Integrity().Healed == 1 })
 	snap := marker(firstEntry, &raftpb.ConfState{}, drivers.End{}, 0)
-	if _, err := learner.fetchCopy(t.Context(), &link{fabric: c.fabric, id: 2}, voter.node.Load().id, snap, new(vetting)); err != nil {
+	if _, err := learner.fetchCopy(t.Context(), &link{fabric: c.fabric, id: 2}, voter.node.Load().id, snap, new(copyCheck)); err != nil {
 		t.Fatal(err)
 	}
 	var err error

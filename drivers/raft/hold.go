@@ -12,20 +12,20 @@ import (
 // keep the copy valid, the server does not save the database during the copy, and only appends to the Raft log. See DESIGN.md, "A copy
 // of a running directory".
 
-// watchOutsiders starts to detect programs that copy the data directory. The database and the Raft log must be open.
-func (l *Log) watchOutsiders() {
+// watchForCopies starts to detect programs that copy the data directory. The database and the Raft log must be open.
+func (l *Log) watchForCopies() {
 	err := l.withDBLocked(func(f *sqlite.Log) error {
 		name := filepath.Base(f.Path())
-		return l.outsiders.Add(filepath.Dir(f.Path()), func(n string) bool { return n == name })
+		return l.copyWatcher.Add(filepath.Dir(f.Path()), func(n string) bool { return n == name })
 	})
-	if err = errors.Join(err, l.outsiders.Add(l.opts.Dir, wal.IsSegment)); err != nil {
+	if err = errors.Join(err, l.copyWatcher.Add(l.opts.Dir, wal.IsSegment)); err != nil {
 		l.logger.Warn("the server cannot notice a copy of its data directory: stop it before you copy, or raise fs.inotify.max_user_instances and max_user_watches", "error", err)
 	}
 }
 
 // held reports whether another program is reading the data directory. The hold gives way to a full disk.
 func (l *Log) held() bool {
-	now := l.outsiders.Active() && !l.inReserve.Load()
+	now := l.copyWatcher.Active() && !l.inReserve.Load()
 	if was := l.holding.Swap(now); now && !was {
 		l.logger.Info("another process is reading the data directory; changes of the database wait in memory until it is done")
 	}

@@ -86,10 +86,10 @@ type Log struct {
 	// Start sets the field before it creates the network.
 	awaitsFirst atomic.Bool
 
-	// outsiders detects other programs that copy the data directory. The field "holding" remembers whether such a copy was running at
+	// copyWatcher detects other programs that copy the data directory. The field "holding" remembers whether such a copy was running at
 	// the last check, so that each copy is logged only once.
-	outsiders copywatch.Watcher
-	holding   atomic.Bool
+	copyWatcher copywatch.Watcher
+	holding     atomic.Bool
 
 	background sync.WaitGroup
 	ctx        context.Context // ends with Close
@@ -519,7 +519,7 @@ func (l *Log) Reading() (n int) {
 
 // Check implements drivers.Checker.
 func (l *Log) Check(ctx context.Context, report func(string)) error {
-	defer l.outsiders.Reset() // Check opens the database file again, which must not count as a copy by another program
+	defer l.copyWatcher.Reset() // Check opens the database file again, which must not count as a copy by another program
 	return l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
 }
 

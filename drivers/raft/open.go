@@ -273,7 +273,7 @@ func (l *Log) begin(net func(Identity) (Network, error)) (*node, error) {
 
 // launch starts the background goroutines.
 func (l *Log) launch(n *node) {
-	l.watchOutsiders()
+	l.watchForCopies()
 	// The flusher stops after the loop, so that it flushes every applied batch.
 	flushing, stopFlushing := context.WithCancel(context.WithoutCancel(l.ctx))
 	running, stop := context.WithCancel(l.ctx)
@@ -328,7 +328,7 @@ func (l *Log) Close() error {
 	l.closeOnce.Do(func() {
 		l.stop()
 		l.background.Wait()
-		l.closeErr = l.outsiders.Close()
+		l.closeErr = l.copyWatcher.Close()
 		if l.wal != nil {
 			l.closeErr = errors.Join(l.closeErr, l.closeRaftLog())
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// This file finds recent rows outside of the database, for heal.go. So even a single server can heal them.
+// The code below finds recent rows outside of the database, for Log.heal. So even a single server can heal them.
 
 // searchTail offers the wanted rows that the tail has.
 func (l *Log) searchTail(s *search) {

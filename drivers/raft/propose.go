@@ -147,11 +147,15 @@ func (n *node) propose(p *proposal) {
 		p.answer <- n.notLeading()
 	case p.after != end && !chained:
 		p.answer <- conflictAt(end)
-	case n.rn.Propose(*p.data) != nil:
-		p.answer <- n.notLeading()
 	default:
+		if err := n.rn.Propose(*p.data); err != nil {
+			p.answer <- n.notLeading()
+			return
+		}
+		// An unapplied command, of this leader or an earlier one, could take this command's place. All members would then skip this one.
+		nothingUnapplied := n.appliedTerm == term && len(n.waiters) == 0
 		n.lastSure = sureEnd{}
-		if chained || n.appliedTerm == term && len(n.waiters) == 0 {
+		if chained || nothingUnapplied {
 			n.lastSure = sureEnd{p.end, term}
 		}
 		n.waiters[p.end.Batch] = p.answer

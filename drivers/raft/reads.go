@@ -169,7 +169,9 @@ func (n *node) answerDirectly(m *raftpb.Message) bool {
 	status := n.rn.BasicStatus()
 	term := status.GetTerm()
 	// The leader must have applied an entry of its own term. Before that, its commit index may not cover the writes of earlier leaders.
-	if status.RaftState != raft.StateLeader || n.appliedTerm != term || termAsked(m) != term || !isMajority(n.conf.Load(), n.id, m.GetFrom()) {
+	isCurrentLeader := status.RaftState == raft.StateLeader && n.appliedTerm == term
+	// The asking follower confirms the term. If the two are a majority, no other leader can have committed a write before the request.
+	if !isCurrentLeader || termAsked(m) != term || !isMajority(n.conf.Load(), n.id, m.GetFrom()) {
 		return false
 	}
 	n.net.Send([]*raftpb.Message{{

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file keeps the reserve on the database's disk. The log cannot tell which batches add data. So it only
+// The code below keeps the reserve on the database's disk. The log cannot tell which batches add data. So it only
 // reports the state through Log.Failure, and the server refuses such requests.
 
 var errReserve = fmt.Errorf("%w: %w", drivers.ErrNoSpace, mounts.ErrReserve)

@@ -38,7 +38,8 @@ func (l *Log) Alone() bool {
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only
-	current := n.onlyVoterSinceStart || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load()
+	leadsAndIsCurrent := only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load()
+	current := n.onlyVoterSinceStart || leadsAndIsCurrent
 	n.localReads.Store(current && n.applied.Load() >= n.sharedCommit)
 }
 

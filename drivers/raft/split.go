@@ -131,7 +131,9 @@ func (n *node) distrusts(m *raftpb.Message) bool {
 	switch m.GetType() {
 	case raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgSnap:
 		may, conf := n.log.opts.MayFollowStranger, n.conf.Load()
-		return !n.followed && may != nil && isMember(conf, n.id) && !isMember(conf, m.GetFrom()) && !may()
+		// This is a leader that the member's configuration lacks, and the member has followed nobody since its start.
+		fromStranger := !n.followed && isMember(conf, n.id) && !isMember(conf, m.GetFrom())
+		return fromStranger && may != nil && !may()
 	}
 	return false
 }

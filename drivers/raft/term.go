@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// This file raises the term, for a store whose clients may have seen a higher one. Raft allows a member to enter any later term at any
+// The code below raises the term, for a store whose clients may have seen a higher one. Raft allows a member to enter any later term at any
 // time, and the other members follow, whatever their release. No entry changes, so members that have restored separately still agree.
 
 // StoredTerm returns the term that the Raft log has, or 0 if there is no Raft log. Call it only before Start.

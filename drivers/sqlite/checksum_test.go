@@ -128,7 +128,7 @@ func TestDamagedValueStaysSmall(t *testing.T) {
 				t.Error("a scan past the damage returns other entries")
 			}
 
-			// A copy does not make the value sound.
+			// A copy does not make the value intact.
 			c, err := NewCopy(filepath.Join(t.TempDir(), "copy.db"), Options{})
 			assert.OK(t, err)
 			assert.OK(t, l.Rows(t.Context(), 0, sampleEnd, c.Write), c.Finish(sampleMark, l.Bounds().End), l.Close())

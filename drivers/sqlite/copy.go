@@ -163,7 +163,7 @@ func (c *Copy) write(r Row) error {
 		return fmt.Errorf("it does not ascend from %d", c.last)
 	case len(r.Meta) == 0:
 		return errors.New("the row has no meta")
-	case !r.metaSound(), r.Damaged && !r.Checked, !r.Damaged && !r.valueSound():
+	case !r.metaIntact(), r.Damaged && !r.Checked, !r.Damaged && !r.valueIntact():
 		return badRow(r.Position)
 	}
 	r.seal()

@@ -153,7 +153,9 @@ func (w *writer) rewrite(s *state, first, last int64) (written int64, err error)
 			return errStop
 		case !s.allows(row.Position):
 			return nil
-		case !ok || row.Position <= covered || row.Damaged && !row.Checked:
+		case !ok || row.Position <= covered:
+			return badRow(row.Position)
+		case row.Damaged && !row.Checked: // the rewrite would give the damaged value a valid checksum
 			return badRow(row.Position)
 		}
 		row.Value, _ = columns[4].([]byte) // keep the damaged bytes, because a repair may find the flipped bit

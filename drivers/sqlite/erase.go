@@ -40,7 +40,10 @@ func (l *Log) eraseSlice(ctx context.Context, number uint32) (uint32, error) {
 	c := change{pages: map[uint32][]byte{}, size: s.length, length: s.length}
 	number = min(number, s.length)
 	for left := eraseBytes / s.pageSize; left > 0 && number > 1; left, number = left-1, number-1 {
-		if role, _ := file.roleOf(number); (role == rootRole || role == treeRole) && !file.erase(number, c.pages) {
+		if role, _ := file.roleOf(number); role != rootRole && role != treeRole {
+			continue
+		}
+		if erased := file.erase(number, c.pages); !erased {
 			l.opts.Logger.Warn("a page is damaged or unreadable, and may keep deleted values", "path", l.opts.Path, "page", number)
 		}
 	}

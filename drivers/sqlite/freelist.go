@@ -23,13 +23,17 @@ func (l *Log) freeLimit(total int64) int64 {
 // reports it.
 func (l *Log) freeing(ctx context.Context, free func() error) error {
 	total, inUse, sizeErr := l.Size(ctx)
-	if err := free(); err != nil || sizeErr != nil || l.opts.FreePages < 0 {
+	err := free()
+	if err != nil || sizeErr != nil || l.opts.FreePages < 0 {
 		return err
 	}
 	// A list that is already too long only stops growing. Otherwise one scrub could take minutes.
 	for before := total - inUse; ; {
 		total, inUse, err := l.Size(ctx)
-		if err != nil || total-inUse <= max(before, l.freeLimit(total)) || !l.tryVacuumSlice(ctx) {
+		if err != nil || total-inUse <= max(before, l.freeLimit(total)) {
+			return nil
+		}
+		if released := l.tryVacuumSlice(ctx); !released {
 			return nil
 		}
 	}
@@ -41,5 +45,9 @@ func (l *Log) tryVacuumSlice(ctx context.Context) bool {
 		return false
 	}
 	defer l.unlockWriter()
-	return len(l.checking) == 0 && !l.held() && !l.SaveFailed() && l.vacuumLocked() == nil
+	if len(l.checking) > 0 || l.held() || l.SaveFailed() {
+		return false
+	}
+	err := l.vacuumLocked()
+	return err == nil
 }

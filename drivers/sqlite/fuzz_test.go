@@ -56,7 +56,7 @@ func newSpecimen(t testing.TB, pageSize int, plan []byte) *specimen {
 // specimenPlan has small rows, rows with one and two overflow pages, and scrubbed rows.
 const specimenPlan = "\x00\x05\x80\x09\x10\x00\x48\x01\x00\x00\xa0\x02\x7f\xff\x08\x03\x00\x04\x20\x07"
 
-// compare checks that the rows that pass for sound are those that were written. Other damage may pass for a flipped bit.
+// compare checks that the rows that pass for intact are those that were written. Other damage may pass for a flipped bit.
 func (s *specimen) compare(t *testing.T, db *salvage.Database) {
 	for i, r := range db.Rows {
 		if i > 0 && r.Position <= db.Rows[i-1].Position || r.Position > db.Reach {
@@ -140,8 +140,8 @@ func journalOf(t testing.TB, data []byte, pages ...uint32) []byte {
 	return written
 }
 
-// writeWreck writes a database and its journal, which may be nil. It returns the database's path.
-func writeWreck(t *testing.T, data, journal []byte) string {
+// writeDamaged writes a database and its journal, which may be nil. It returns the database's path.
+func writeDamaged(t *testing.T, data, journal []byte) string {
 	path := filepath.Join(t.TempDir(), "keelson.db")
 	err := os.WriteFile(path, data, 0o600)
 	if journal != nil {
@@ -162,7 +162,7 @@ func specimenFile(f testing.TB) (*specimen, []byte) {
 	return s, data
 }
 
-// FuzzSalvage damages a file and its journal. Salvage must return no wrong row. If the head is sound, it must lose none in silence.
+// FuzzSalvage damages a file and its journal. Salvage must return no wrong row. If the head is intact, it must lose none in silence.
 func FuzzSalvage(f *testing.F) {
 	s, data := specimenFile(f)
 	journal := journalOf(f, data, 1, logRoot, headRoot, ledgerRoot+1)
@@ -179,7 +179,7 @@ func FuzzSalvage(f *testing.F) {
 		if len(journalEdits) > 0 {
 			undo = overwritten(journal, journalEdits)
 		}
-		db, err := Salvage(t.Context(), writeWreck(t, overwritten(data, edits)[:len(data)-int(cut)%len(data)], undo))
+		db, err := Salvage(t.Context(), writeDamaged(t, overwritten(data, edits)[:len(data)-int(cut)%len(data)], undo))
 		if errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrNewer) || errors.Is(err, drivers.ErrForeign) {
 			return
 		}
@@ -205,7 +205,7 @@ func TestSalvageAbsurdMark(t *testing.T) {
 	for _, mark := range []int64{-1, math.MaxInt64} {
 		leaf := binary.BigEndian.AppendUint64([]byte("\x0d\x00\x00\x00\x01\x00\x00\x00\x00\x0a"+"\x0c\x01\x04\x00\x06\x08"), uint64(mark))
 		copy(data[(headRoot-1)*512:], leaf)
-		db, err := Salvage(t.Context(), writeWreck(t, data, nil))
+		db, err := Salvage(t.Context(), writeDamaged(t, data, nil))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -228,7 +228,7 @@ func FuzzPages(f *testing.F) {
 	f.Add(overwritten(make([]byte, 1024), []byte("\x02\x00\x0b\x0d\x00\x00\x00\x01\x00\x00\x00\x00\x0a"+"\x84\x80"+
 		"\x02\x0c\x09\x80\x80\x06\x01\x06\x88\x80\x80\x80\x0c")), uint8(2))
 	f.Fuzz(func(t *testing.T, data []byte, root uint8) {
-		file, err := os.Open(writeWreck(t, data, nil))
+		file, err := os.Open(writeDamaged(t, data, nil))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -258,7 +258,7 @@ func FuzzJournal(f *testing.F) {
 	f.Add(journalOf(f, data, 1))
 	f.Add(journalOf(f, data, 1, 3, 4))
 	f.Fuzz(func(t *testing.T, journal []byte) {
-		file, err := os.Open(writeWreck(t, data, append([]byte{}, journal...)))
+		file, err := os.Open(writeDamaged(t, data, append([]byte{}, journal...)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -69,8 +69,8 @@ func (l *Log) rowAt(ctx context.Context, position int64, value bool) (row Row, e
 func (l *Log) rescue(ctx context.Context, position int64, value bool) (row Row, ok bool, err error) {
 	row, err = l.rowAt(ctx, position, value)
 	if err == nil && row.Damaged || errors.Is(err, drivers.ErrCorrupt) {
-		if sound, healed := l.heal(ctx, []int64{position})[position]; healed {
-			if row, err = sound, nil; !value {
+		if intact, healed := l.heal(ctx, []int64{position})[position]; healed {
+			if row, err = intact, nil; !value {
 				row.Value = nil
 			}
 		}
@@ -87,26 +87,26 @@ func (l *Log) healValues(ctx context.Context, rows []Row) {
 	if !ok {
 		return
 	}
-	sound := l.heal(ctx, damaged.Positions)
+	intact := l.heal(ctx, damaged.Positions)
 	for i := range rows {
-		if row, ok := sound[rows[i].Position]; ok {
+		if row, ok := intact[rows[i].Position]; ok {
 			rows[i] = row
 		}
 	}
 }
 
-// heal fetches sound rows from the source, and writes them back. It returns them even if they cannot be written.
+// heal fetches intact rows from the source, and writes them back. It returns them even if they cannot be written.
 func (l *Log) heal(ctx context.Context, positions []int64) map[int64]Row {
 	source := l.source.Load()
 	if source == nil {
 		return nil
 	}
-	sound := map[int64]Row{}
+	intact := map[int64]Row{}
 	for _, row := range (*source)(ctx, positions) {
 		if meta, value := row.Sound(); !row.Checked || !meta || !value {
 			continue
 		}
-		sound[row.Position] = row
+		intact[row.Position] = row
 		if l.opts.ReadOnly {
 			continue
 		}
@@ -114,7 +114,7 @@ func (l *Log) heal(ctx context.Context, positions []int64) map[int64]Row {
 			l.opts.Logger.Error("a damaged row cannot be replaced, so each read must fetch it again", "position", row.Position, "error", err)
 		}
 	}
-	return sound
+	return intact
 }
 
 // MendValue implements drivers.Mender.
@@ -124,7 +124,7 @@ func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (bool
 		return false, nil
 	}
 	row.Value, row.Damaged = value, false
-	if err != nil || !row.Checked || !row.valueSound() {
+	if err != nil || !row.Checked || !row.valueIntact() {
 		return false, err
 	}
 	return true, l.writeBack(ctx, row)

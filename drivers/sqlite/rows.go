@@ -25,7 +25,7 @@ type Row struct {
 }
 
 // Sound reports whether the row's checksums match. The first result covers all but the value. A row without checksums passes.
-func (r *Row) Sound() (meta, value bool) { return r.metaSound(), r.valueSound() }
+func (r *Row) Sound() (meta, value bool) { return r.metaIntact(), r.valueIntact() }
 
 // Closes reports whether the row is the last one of the given batch.
 func (r *Row) Closes(batch drivers.BatchID) bool {
@@ -33,11 +33,11 @@ func (r *Row) Closes(batch drivers.BatchID) bool {
 	return err == nil && c.id == batch
 }
 
-func (r *Row) metaSound() bool {
+func (r *Row) metaIntact() bool {
 	return !r.Checked || checksum.Sums(r.Sums).MetaOK(r.Position, r.Kind, r.Closing, r.Meta)
 }
 
-func (r *Row) valueSound() bool {
+func (r *Row) valueIntact() bool {
 	return !r.Damaged && (!r.Checked || checksum.Sums(r.Sums).ValueOK(r.Position, r.Value))
 }
 
@@ -89,10 +89,12 @@ func rowOf(columns []driver.Value, unchecked int64) (r Row, ok bool) {
 	kind, ok2 := columns[1].(int64)
 	meta, ok3 := columns[2].([]byte)
 	r = Row{Position: position, Kind: uint8(kind), Meta: meta}
-	ok = ok1 && ok2 && ok3 && kind == int64(r.Kind) && r.setBatchColumn(columns[3]) && (r.Checked || position <= unchecked) && r.metaSound()
+	decoded := ok1 && ok2 && ok3 && kind == int64(r.Kind) && r.setBatchColumn(columns[3])
+	lacksChecksums := !r.Checked && position > unchecked
+	ok = decoded && !lacksChecksums && r.metaIntact()
 	if len(columns) > 4 {
 		var isBlob bool
-		if r.Value, isBlob = columns[4].([]byte); !isBlob || !r.valueSound() {
+		if r.Value, isBlob = columns[4].([]byte); !isBlob || !r.valueIntact() {
 			r.Value, r.Damaged = nil, true
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // A damaged row has no value. Its checksums alone would let it pass if it has none, or if the value was empty.
-func TestDamagedRowIsNeverSound(t *testing.T) {
+func TestDamagedRowIsNeverIntact(t *testing.T) {
 	for _, checked := range []bool{false, true} {
 		r := Row{Position: 7, Kind: 1, Meta: []byte("meta")}
 		if checked {

@@ -62,7 +62,7 @@ type salvaging struct {
 	db   *salvage.Database
 	rows map[int64]salvagedRow
 
-	// hasHead is set if the head is sound, and hasDigest if it is also of a schema with a ledger.
+	// hasHead is set if the head is intact, and hasDigest if it is also of a schema with a ledger.
 	hasHead, hasDigest bool
 	unchecked, digest  int64
 
@@ -70,7 +70,7 @@ type salvaging struct {
 	suspects []uint32        // pages that may have rows to which no pointer leads
 	broken   int             // the number of unreadable pages of the table
 	badCells []int64         // what the unreadable cells of the table claim to be their positions
-	last     int64           // the table's highest sound position
+	last     int64           // the table's highest intact position
 }
 
 // tableDamaged reports whether readTable has met a page or a cell that it could not read.
@@ -142,7 +142,7 @@ func (s *salvaging) guessPageSize(fileSize int64) int64 {
 		for n := uint32(2); int64(n)*s.size <= min(fileSize, 16<<20); n++ {
 			page := s.read(n)
 			if kind, offsets, _ := cellsOf(n, page); kind == leafPage && len(offsets) > 0 {
-				if r, _, ok := s.row(page[offsets[0]:]); ok && r.metaSound() && r.valueSound() {
+				if r, _, ok := s.row(page[offsets[0]:]); ok && r.metaIntact() && r.valueIntact() {
 					found++
 				}
 			}
@@ -212,10 +212,10 @@ func (s *salvaging) readTable(ctx context.Context, root uint32) {
 		r, _, ok := s.row(cell)
 		// Only its place vouches for a row without checksums: it must ascend, and be from before the store had checksums.
 		inPlace := r.Position > s.last && r.Position <= s.unchecked
-		ok = ok && r.metaSound() && (r.Checked || inPlace)
-		if !ok || !r.valueSound() {
-			if mended, is := s.mendCell(cell); is {
-				row := salvaged(&mended, func() ([]byte, error) { return mended.Value, nil })
+		ok = ok && r.metaIntact() && (r.Checked || inPlace)
+		if !ok || !r.valueIntact() {
+			if repaired, is := s.repairCell(cell); is {
+				row := salvaged(&repaired, func() ([]byte, error) { return repaired.Value, nil })
 				row.Mended = true
 				s.add(row, page)
 				s.last = max(s.last, row.Position)
@@ -249,7 +249,7 @@ func (s *salvaging) add(r salvage.Row, page uint32) {
 // rowList says which positions must have a row, as far as that is known.
 type rowList struct {
 	*ledger.Ledger
-	// pages has the numbers of the ledger's sound pages. It is nil if the whole ledger is known.
+	// pages has the numbers of the ledger's intact pages. It is nil if the whole ledger is known.
 	pages map[int64]bool
 	// open is set if the scrub mark may be above that of the ledger.
 	open bool
@@ -278,7 +278,7 @@ func (s *salvaging) readList(root uint32) rowList {
 		return rowList{Ledger: present.Ledger(s.db.Scrubbed)}
 	}
 	records, whole := s.records(root)
-	pages, sound, listed := map[int64]ledger.Page{}, map[int64]bool{}, int64(0)
+	pages, intact, listed := map[int64]ledger.Page{}, map[int64]bool{}, int64(0)
 	for _, r := range records {
 		var data []byte
 		if len(r.columns) == 2 {
@@ -290,7 +290,7 @@ func (s *salvaging) readList(root uint32) rowList {
 			whole = false
 			continue
 		}
-		pages[r.rowid], sound[r.rowid] = page, true
+		pages[r.rowid], intact[r.rowid] = page, true
 		for p := l.Next(0); p <= l.Mark(); p = l.Next(p) {
 			listed = max(listed, p)
 		}
@@ -311,20 +311,20 @@ func (s *salvaging) readList(root uint32) rowList {
 	stored, err := decode(s.db.Scrubbed)
 	switch {
 	case err != nil:
-		stored, sound = new(ledger.Builder).Ledger(s.db.Scrubbed), map[int64]bool{}
+		stored, intact = new(ledger.Builder).Ledger(s.db.Scrubbed), map[int64]bool{}
 	case confirmed(stored), onlyHeadLost:
 		return rowList{Ledger: stored}
 	}
 	s.db.Faults = append(s.db.Faults, "the list of its rows is damaged or missing")
 	for _, page := range present.Ledger(s.db.Scrubbed).Pages() {
-		if !sound[page.Number] {
+		if !intact[page.Number] {
 			pages[page.Number] = page
 		}
 	}
 	if rebuilt, err := decode(s.db.Scrubbed); err == nil && confirmed(rebuilt) {
 		return rowList{Ledger: rebuilt}
 	}
-	return rowList{Ledger: stored, pages: sound, open: !s.hasHead}
+	return rowList{Ledger: stored, pages: intact, open: !s.hasHead}
 }
 
 // lacks reports whether a row or a value is known to be missing.
@@ -341,7 +341,7 @@ func (s *salvaging) lacks(list rowList) bool {
 func (s *salvaging) search(ctx context.Context, list rowList) {
 	take := func(read func(uint32) []byte, page uint32, cell []byte) (size int) {
 		r, size, ok := s.row(cell)
-		if !ok || !r.Checked || !r.metaSound() {
+		if !ok || !r.Checked || !r.metaIntact() {
 			return 1
 		}
 		// A free page may still have a row that was scrubbed. It must not come back, because a deleted key could reappear. Where the

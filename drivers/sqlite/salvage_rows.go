@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
-// This file turns cells into rows, and locates flipped bits by the rows' checksums.
+// The code below turns cells into rows, and locates flipped bits by the rows' checksums.
 
 // row decodes a cell of the table "log". It does not compare the checksums.
 func (p *pageFile) row(cell []byte) (r Row, size int, ok bool) {
@@ -27,45 +27,45 @@ func (p *pageFile) row(cell []byte) (r Row, size int, ok bool) {
 // cellHead is the most bytes that a cell has before its closing: its length, its position, the record's header, and the kind.
 const cellHead = 32
 
-// mendCell returns the row of a damaged cell, if one flipped bit explains the damage.
-func (p *pageFile) mendCell(cell []byte) (Row, bool) {
+// repairCell returns the row of a damaged cell, if one flipped bit explains the damage.
+func (p *pageFile) repairCell(cell []byte) (Row, bool) {
 	r, size, ok := p.row(cell)
-	if ok && r.Checked && mendRow(&r) {
+	if ok && r.Checked && repairRow(&r) {
 		return r, true
 	}
 	cell = bytes.Clone(cell)
-	sound := func() bool {
+	intact := func() bool {
 		r, _, ok = p.row(cell)
-		return ok && r.Checked && r.metaSound() && r.valueSound()
+		return ok && r.Checked && r.metaIntact() && r.valueIntact()
 	}
-	if flipUntil(cell[:min(cellHead, len(cell))], sound) {
+	if flipUntil(cell[:min(cellHead, len(cell))], intact) {
 		return r, true
 	}
 	// The last four bytes may be the number of the first overflow page.
-	mended := size > 4 && size <= len(cell) && flipUntil(cell[size-4:size], sound)
-	return r, mended
+	repaired := size > 4 && size <= len(cell) && flipUntil(cell[size-4:size], intact)
+	return r, repaired
 }
 
-// mendRow reports whether it has made r sound, by flipping one bit in its columns.
-func mendRow(r *Row) bool {
+// repairRow reports whether it has made r intact, by flipping one bit in its columns.
+func repairRow(r *Row) bool {
 	r.Closing, r.Meta, r.Value = bytes.Clone(r.Closing), bytes.Clone(r.Meta), bytes.Clone(r.Value)
 	sums := binary.BigEndian.AppendUint64(nil, r.Sums)
-	sound := func() bool {
+	intact := func() bool {
 		r.Sums = binary.BigEndian.Uint64(sums)
-		return r.metaSound() && r.valueSound()
+		return r.metaIntact() && r.valueIntact()
 	}
 	parts := [][]byte{sums, r.Closing, r.Meta}
-	if r.metaSound() {
+	if r.metaIntact() {
 		parts = [][]byte{sums, r.Value}
 	}
-	return slices.ContainsFunc(parts, func(b []byte) bool { return len(b) <= salvage.MendBytes && flipUntil(b, sound) })
+	return slices.ContainsFunc(parts, func(b []byte) bool { return len(b) <= salvage.MendBytes && flipUntil(b, intact) })
 }
 
-// flipUntil flips each bit of b in turn. It leaves the bit flipped for which sound returns true.
-func flipUntil(b []byte, sound func() bool) bool {
+// flipUntil flips each bit of b in turn. It leaves the bit flipped for which intact returns true.
+func flipUntil(b []byte, intact func() bool) bool {
 	for bit := range 8 * len(b) {
 		b[bit/8] ^= 1 << (bit % 8)
-		if sound() {
+		if intact() {
 			return true
 		}
 		b[bit/8] ^= 1 << (bit % 8)
@@ -73,11 +73,11 @@ func flipUntil(b []byte, sound func() bool) bool {
 	return false
 }
 
-// salvaged describes a row with a sound meta. It keeps none of the row's bytes in use.
+// salvaged describes a row with an intact meta. It keeps none of the row's bytes in use.
 func salvaged(r *Row, value func() ([]byte, error)) salvage.Row {
 	return salvage.Row{
 		Position: r.Position, Kind: r.Kind, Closing: bytes.Clone(r.Closing), Meta: bytes.Clone(r.Meta),
-		Sums: r.Sums, Checked: r.Checked, BadValue: !r.valueSound(), Value: value,
+		Sums: r.Sums, Checked: r.Checked, BadValue: !r.valueIntact(), Value: value,
 	}
 }
 

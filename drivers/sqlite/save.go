@@ -19,7 +19,7 @@ import (
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
-// saver.run, saver.report and saver.readImprint.
+// saver.run, saver.report and saver.readFingerprint.
 type saver struct {
 	log      *Log
 	pageSize int64
@@ -71,7 +71,7 @@ func newSaver(l *Log) (*saver, error) {
 	s.length = uint32((info.Size() - trailerBytes + s.pageSize - 1) / s.pageSize)
 	s.verifier.opened = info
 	s.verifier.turn = make(chan struct{}, 1)
-	s.takeImprint()
+	s.takeFingerprint()
 	// Fail early if no journal can be created, because every save needs one.
 	f, err := s.journal.create()
 	if err != nil {
@@ -221,10 +221,10 @@ type change struct {
 // The order is: the journal, the trailer, the pages, the header, a sync, and the removal of the journal. A crash before the last step
 // leaves the journal, and the next Open rolls the whole change back.
 func (s *saver) overwrite(c change, held func() bool) (err error) {
-	s.dropImprint()
+	s.dropFingerprint()
 	defer func() {
 		if err == nil || errors.Is(err, errHeld) {
-			s.takeImprint()
+			s.takeFingerprint()
 		}
 	}()
 	numbers := slices.AppendSeq(slices.Collect(maps.Keys(c.frames)), maps.Keys(c.pages))

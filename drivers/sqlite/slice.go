@@ -36,7 +36,7 @@ func (s *slice) next(ctx context.Context) error {
 	clear(s.rows)
 	s.rows = s.rows[:0]
 	err := s.log.read(ctx, func(r *reader) error {
-		if s.fillSound(r); len(s.rows) > 0 {
+		if s.fillIntact(r); len(s.rows) > 0 {
 			return nil
 		}
 		return s.fill(r.rows(s.values))
@@ -70,9 +70,9 @@ func (s *slice) next(ctx context.Context) error {
 // metaBlock is how many bytes the metas of neighbouring rows share. Each value has its own memory, because callers keep single values.
 const metaBlock = 4 << 10
 
-// fillSound is a faster fill for the usual rows: each is the next one in the ledger, has checksums, and matches them.
+// fillIntact is a faster fill for the usual rows: each is the next one in the ledger, has checksums, and matches them.
 // It leaves every other row, and every error, to fill.
-func (s *slice) fillSound(r *reader) {
+func (s *slice) fillIntact(r *reader) {
 	q := r.borrowedScan
 	if s.values {
 		q = r.borrowedScanAll
@@ -83,7 +83,7 @@ func (s *slice) fillSound(r *reader) {
 		row := Row{Position: c.Numbers[0], Kind: uint8(c.Numbers[1]), Meta: c.Blobs[0], Value: c.Blobs[2]}
 		now := s.log.state.Load()
 		expected := now.ledger != nil && row.Position == now.next(s.covered) && c.Numbers[1] == int64(row.Kind)
-		if !expected || !row.setBatch(c.Blobs[1]) || !row.Checked || !row.metaSound() || s.values && !row.valueSound() {
+		if !expected || !row.setBatch(c.Blobs[1]) || !row.Checked || !row.metaIntact() || s.values && !row.valueIntact() {
 			return false
 		}
 		if len(metas) <= len(row.Meta) {

@@ -25,7 +25,7 @@ func takeStock(c *conn) error {
 		return err
 	}
 	if err := checkScrubMark(scrubbed, end.Position); err != nil {
-		return err // a checksum would make the damaged mark look sound
+		return err // a checksum would make the damaged mark look intact
 	}
 	var rows ledger.Builder
 	last := int64(0)

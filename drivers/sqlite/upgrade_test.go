@@ -26,7 +26,7 @@ func TestUpgrade(t *testing.T) {
 	if got := l.Integrity().Unchecked; got != sampleEnd || l.state.Load().has(3, true) || !l.state.Load().has(4, false) {
 		t.Errorf("the rows up to %d are unchecked, or the ledger is wrong", got)
 	}
-	if sound, err := l.SoundRows(t.Context(), []int64{1}); err != nil || len(sound) != 0 {
+	if intact, err := l.SoundRows(t.Context(), []int64{1}); err != nil || len(intact) != 0 {
 		t.Errorf("a row without checksums counts as sound, or: %v", err)
 	}
 	l.sealer(t.Context())

@@ -73,11 +73,11 @@ func (f *valueFetch) fetch(r *reader) error {
 	defer r.borrowed.Release()
 	for rows, bytes := 0, 0; len(f.order) > 0 && rows < sliceRows && bytes < sliceBytes; rows++ {
 		i := f.order[0]
-		value, sound, err := f.log.value(r, f.positions[i], unchecked)
+		value, intact, err := f.log.value(r, f.positions[i], unchecked)
 		switch {
 		case err != nil:
 			return fmt.Errorf("value at %d: %w", f.positions[i], err)
-		case !sound, f.fill && len(value) != len(f.dst[i]):
+		case !intact, f.fill && len(value) != len(f.dst[i]):
 			f.damaged = append(f.damaged, i)
 		case f.fill:
 			copy(f.dst[i], value)
@@ -91,12 +91,12 @@ func (f *valueFetch) fetch(r *reader) error {
 }
 
 // value reads and checks one value. The bytes are valid until the next use of r.borrowed.
-func (l *Log) value(r *reader, position, unchecked int64) (value []byte, sound bool, err error) {
+func (l *Log) value(r *reader, position, unchecked int64) (value []byte, intact bool, err error) {
 	row := Row{Position: position}
 	batch, value, found := r.borrowed.Row(position)
 	exists := found
 	if found {
-		sound = row.setBatch(batch)
+		intact = row.setBatch(batch)
 	} else { // the row has no checksums yet, or something is wrong
 		r.borrowed.Release()
 		defer clear(r.value.row)
@@ -104,15 +104,15 @@ func (l *Log) value(r *reader, position, unchecked int64) (value []byte, sound b
 			return nil, false, err
 		}
 		if exists = found || err != nil; found {
-			value, sound = r.value.row[1].([]byte)
-			sound = sound && row.setBatchColumn(r.value.row[0])
+			value, intact = r.value.row[1].([]byte)
+			intact = intact && row.setBatchColumn(r.value.row[0])
 		}
 	}
 	if !l.state.Load().has(position, exists) {
 		return nil, false, drivers.ErrScrubbed
 	}
 	row.Value = value
-	return value, sound && (row.Checked || position <= unchecked) && row.valueSound(), nil
+	return value, intact && (row.Checked || position <= unchecked) && row.valueIntact(), nil
 }
 
 // heal fills in the damaged values as far as possible, and returns the error for the rest.
@@ -122,11 +122,11 @@ func (f *valueFetch) heal(ctx context.Context) error {
 		positions = append(positions, f.positions[i])
 	}
 	positions = slices.Compact(positions)
-	sound := f.log.heal(ctx, positions)
+	intact := f.log.heal(ctx, positions)
 	for _, i := range f.damaged {
-		f.dst[i] = slices.Clone(sound[f.positions[i]].Value)
+		f.dst[i] = slices.Clone(intact[f.positions[i]].Value)
 	}
-	if positions = slices.DeleteFunc(positions, func(p int64) bool { return sound[p].Checked }); len(positions) == 0 {
+	if positions = slices.DeleteFunc(positions, func(p int64) bool { return intact[p].Checked }); len(positions) == 0 {
 		return nil
 	}
 	if err := ctx.Err(); err != nil {

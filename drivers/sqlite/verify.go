@@ -15,11 +15,11 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file notices what other programs do to the open database. Only a save writes the file, so between two saves the file
-// keeps its imprint. A new modification time alone proves nothing, and makes Verify read the rows.
+// The code below notices what other programs do to the open database. Only a save writes the file, so between two saves the file
+// keeps its fingerprint. A new modification time alone proves nothing, and makes Verify read the rows.
 
-// imprint is what can be learned of the file at a fixed cost.
-type imprint struct {
+// fingerprint is what can be learned of the file at a fixed cost.
+type fingerprint struct {
 	fs.FileInfo
 	ends       uint32 // the checksum of the first page and the trailer
 	ownJournal bool   // the last save has kept its journal
@@ -28,8 +28,8 @@ type imprint struct {
 // verifier is the state of Log.Verify.
 type verifier struct {
 	opened fs.FileInfo // identifies the file
-	// imprint is nil during a save, and after a failed one.
-	imprint atomic.Pointer[imprint]
+	// fingerprint is nil during a save, and after a failed one.
+	fingerprint atomic.Pointer[fingerprint]
 	// touched is set if another program may have written the file since the last check of the rows began.
 	touched atomic.Bool
 
@@ -37,7 +37,7 @@ type verifier struct {
 	rows *rowCheck     // the unfinished check, or nil
 }
 
-func (s *saver) readImprint() (*imprint, error) {
+func (s *saver) readFingerprint() (*fingerprint, error) {
 	file := s.log.file
 	info, err := file.Stat()
 	if err != nil {
@@ -49,22 +49,22 @@ func (s *saver) readImprint() (*imprint, error) {
 			return nil, err
 		}
 	}
-	return &imprint{FileInfo: info, ends: crc32.ChecksumIEEE(ends)}, nil
+	return &fingerprint{FileInfo: info, ends: crc32.ChecksumIEEE(ends)}, nil
 }
 
-// dropImprint is called before a save, which would hide the traces of another program.
-func (s *saver) dropImprint() {
-	was := s.verifier.imprint.Swap(nil)
+// dropFingerprint is called before a save, which would hide the traces of another program.
+func (s *saver) dropFingerprint() {
+	was := s.verifier.fingerprint.Swap(nil)
 	if now, err := s.log.file.Stat(); err == nil && was != nil && !now.ModTime().Equal(was.ModTime()) {
 		s.verifier.touched.Store(true)
 	}
 }
 
-// takeImprint is called while the file is as this log has left it.
-func (s *saver) takeImprint() {
-	if now, err := s.readImprint(); err == nil {
+// takeFingerprint is called while the file is as this log has left it.
+func (s *saver) takeFingerprint() {
+	if now, err := s.readFingerprint(); err == nil {
 		now.ownJournal = s.journal.file != nil
-		s.verifier.imprint.Store(now)
+		s.verifier.fingerprint.Store(now)
 	}
 }
 
@@ -82,17 +82,17 @@ func (l *Log) Verify(ctx context.Context, path string) error {
 		return err
 	}
 	defer func() { <-v.turn }()
-	if was := v.imprint.Load(); was != nil {
-		if err := l.compareImprint(was); err != nil && v.imprint.Load() == was { // otherwise a save has begun meanwhile
+	if was := v.fingerprint.Load(); was != nil {
+		if err := l.compareFingerprint(was); err != nil && v.fingerprint.Load() == was { // otherwise a save has begun meanwhile
 			return err
 		}
 	}
 	return cmp.Or(l.verifyRows(ctx), datadir.MayChange(l.opts.Path))
 }
 
-func (l *Log) compareImprint(was *imprint) error {
+func (l *Log) compareFingerprint(was *fingerprint) error {
 	path, v := l.opts.Path, &l.saver.verifier
-	now, err := l.saver.readImprint()
+	now, err := l.saver.readFingerprint()
 	switch {
 	case err != nil:
 		return err
@@ -108,7 +108,7 @@ func (l *Log) compareImprint(was *imprint) error {
 		return &datadir.StrayError{Path: path + "-journal"}
 	}
 	now.ownJournal = was.ownJournal
-	if !now.ModTime().Equal(was.ModTime()) && v.imprint.CompareAndSwap(was, now) {
+	if !now.ModTime().Equal(was.ModTime()) && v.fingerprint.CompareAndSwap(was, now) {
 		v.touched.Store(true)
 	}
 	return nil

@@ -293,10 +293,10 @@ func TestRestorerChecksEachField(t *testing.T) {
 		assert.OK(t, err)
 		return &Row{Main: main, Sub: sub, KeyValue: data}
 	}
-	sound := func(*mvccpb.KeyValue) {}
+	intact := func(*mvccpb.KeyValue) {}
 	restorer := func() *Restorer { return NewRestorer(0, func(drivers.Entry) error { return nil }) }
 	for _, bad := range []*Row{
-		row(5, 1, sound), row(5, 0, sound), row(4, 2, sound), row(6, -1, sound), {Main: 6, Sub: 1}, {Main: 6, Tombstone: true},
+		row(5, 1, intact), row(5, 0, intact), row(4, 2, intact), row(6, -1, intact), {Main: 6, Sub: 1}, {Main: 6, Tombstone: true},
 		{Main: 6, KeyValue: []byte{0xff}},
 		row(6, 0, func(kv *mvccpb.KeyValue) { kv.Key = nil }),
 		row(6, 0, func(kv *mvccpb.KeyValue) { kv.Version = 0 }),
@@ -305,10 +305,10 @@ func TestRestorerChecksEachField(t *testing.T) {
 		row(6, 0, func(kv *mvccpb.KeyValue) { kv.ModRevision = 5 }),
 	} {
 		r := restorer()
-		assert.OK(t, r.Add(row(5, 1, sound)))
+		assert.OK(t, r.Add(row(5, 1, intact)))
 		assertIs(t, r.Add(bad), ErrBadEntry)
 	}
-	assertIs(t, restorer().Add(row(1, 0, sound)), ErrBadEntry)
+	assertIs(t, restorer().Add(row(1, 0, intact)), ErrBadEntry)
 	assertIs(t, restorer().Put("k", &Version{Main: 2}, nil), ErrBadEntry)
 	assertIs(t, restorer().Put("k", &Version{Main: 2, Create: 2, Count: 1, Size: 1}, nil), ErrBadEntry)
 	assertIs(t, restorer().Finish(&Metadata{AuthRev: 1, Roles: []*authpb.Role{{}}}), ErrBadEntry)

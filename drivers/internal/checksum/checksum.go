@@ -1,7 +1,7 @@
 // Package checksum computes the checksums of a log's entries. They are stored, so they must never change.
 //
 // Both are CRC-32C, which processors compute in hardware. It notices every change of up to three bits, and every burst of up to 32.
-// Each sum begins with the entry's position, so sound bytes at a wrong position do not pass.
+// Each sum begins with the entry's position, so intact bytes at a wrong position do not pass.
 package checksum
 
 import (

@@ -213,7 +213,7 @@ func (s seal) carve(data []byte) (frames []frame) {
 	for off := int64(fileHeader); off+frameHeader <= int64(len(data)); off += frameAlign {
 		f, ok := s.decode(data, off)
 		if !ok && off == endOf(frames) {
-			f, ok = s.mend(data, off)
+			f, ok = s.repairBit(data, off)
 		}
 		if ok {
 			frames, off = append(frames, f), f.end-frameAlign
@@ -222,8 +222,8 @@ func (s seal) carve(data []byte) (frames []frame) {
 	return frames
 }
 
-// mend looks for one bit that makes the frame at off valid, and flips it in data.
-func (s seal) mend(data []byte, off int64) (frame, bool) {
+// repairBit looks for one bit that makes the frame at off valid, and flips it in data.
+func (s seal) repairBit(data []byte, off int64) (frame, bool) {
 	b := data[off:min(off+salvage.MendBytes, int64(len(data)))]
 	size := frameHeader
 	if n := frameSize(uint64(binary.LittleEndian.Uint32(b[8:]))); n <= int64(len(b)) {

@@ -99,16 +99,18 @@ func (s *segment) verify(ctx context.Context, depth Depth) error {
 	if err == nil {
 		err = datadir.LeadsTo(s.path, info)
 	}
-	switch last := s.verified.Load(); {
+	last := s.verified.Load()
+	noNewFrames := last != nil && last.synced == end
+	switch {
 	case err != nil:
 		return err
 	case info.Size() < end:
 		return &datadir.AlteredError{Path: s.path, How: "was truncated"}
-	case depth == Names, last != nil && last.depth >= depth && last.synced == end && last.ModTime().Equal(info.ModTime()):
+	case depth == Names, noNewFrames && last.depth >= depth && last.ModTime().Equal(info.ModTime()):
 		return nil
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case depth == Frames, last != nil && last.synced == end: // another program may have changed the time
+	case depth == Frames, noNewFrames: // another program may have changed the time
 		from = 0
 	}
 	if err := s.verifyFrames(max(from, fileHeader), end); err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// This file has rule R11: a copy never replaces a database that has other writes.
+// The code below keeps a copy from replacing a database that has other writes (R11).
 
 // A CopyJudge reads one copy of another member's database while it arrives. It can tell two histories apart by their entries, where a scrub
 // has removed the batch that would show it.
@@ -18,15 +18,15 @@ type CopyJudge interface {
 	Lacks(end drivers.End) string
 }
 
-// vetting compares a copy with this member's log.
-type vetting struct {
+// copyCheck compares a copy with this member's log.
+type copyCheck struct {
 	// own is where this member's log ended when the fetch began. The flag "replaced" is set if the copy has another batch there.
 	own      drivers.End
 	replaced bool
 	judge    CopyJudge // may be nil
 }
 
-func (l *Log) newVetting() (v vetting) {
+func (l *Log) newCopyCheck() (v copyCheck) {
 	v.own, _ = l.tail.ends()
 	if l.opts.NewCopyJudge != nil {
 		v.judge = l.opts.NewCopyJudge()
@@ -34,7 +34,7 @@ func (l *Log) newVetting() (v vetting) {
 	return v
 }
 
-func (v *vetting) add(rows []sqlite.Row) error {
+func (v *copyCheck) add(rows []sqlite.Row) error {
 	var e drivers.Entry
 	for i := range rows {
 		r := &rows[i]
@@ -53,7 +53,7 @@ func (v *vetting) add(rows []sqlite.Row) error {
 }
 
 // check is called for a whole copy, just before it is installed.
-func (v *vetting) check(end drivers.End) error {
+func (v *copyCheck) check(end drivers.End) error {
 	if v.judge != nil {
 		if writes := v.judge.Lacks(end); writes != "" {
 			return fmt.Errorf("%w: this member has %s, which the leader's database lacks. %s", drivers.ErrDiverged, writes, refounded)
