@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is the part of sqllog.Store that the compactor uses.
-type Store interface {
+// Target is the part of sqllog.Store that the compactor uses.
+type Target interface {
 	Index() *mvcc.Index
 	Do(ctx context.Context, request any, size int) (any, error)
 	// Prune deletes unreachable entries and returns their number. It works in small steps, and calls pause() between them.
@@ -32,7 +32,7 @@ const (
 
 // Options configures a Compactor.
 type Options struct {
-	Store  Store
+	Store  Target
 	Logger *slog.Logger
 	// Mode is etcd's --auto-compaction-mode. Period and Revisions say how much history to keep (--auto-compaction-retention).
 	// The periodic mode uses Period, and the revision mode uses Revisions.
@@ -122,7 +122,12 @@ func (c *Compactor) Run(ctx context.Context) error {
 			return nil
 		case <-ticker.C:
 			seen.add(time.Now(), c.opts.Store.Index().Rev)
-			if ticks++; ticks >= samples && (c.compact(ctx, &seen) || c.opts.Mode == Revision) {
+			ticks++
+			if ticks < samples {
+				continue
+			}
+			compacted := c.compact(ctx, &seen)
+			if compacted || c.opts.Mode == Revision {
 				ticks = 0
 			}
 			continue

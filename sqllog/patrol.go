@@ -18,9 +18,10 @@ import (
 // The patrol reads the whole log with its values, so that damage is found while backups still have the data. It bypasses the value
 // cache, and is no hold of the scrubber. A driver that can heal an entry does so when the patrol reads it.
 //
-//	PA1  A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
-//	PA2  A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
-//	     still reads each entry sooner or later, and needs no record on the disk for that.
+// A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
+//
+// A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
+// still reads each entry sooner or later, and needs no record on the disk for that.
 
 const (
 	// patrolDelay is the time before the first round. It is also how often a server on a shared log looks whether it is the keeper.
@@ -168,7 +169,7 @@ func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64,
 	if err := p.pace.spend(ctx, scanCost); err != nil {
 		return after, err
 	}
-	var seen sighted
+	var seen scanDamage
 	err = p.store.log.Scan(ctx, drivers.ScanOptions{After: after, UpTo: upTo, Values: true, Damaged: true}, func(entries []drivers.Entry) error {
 		bytes := 0
 		for i := range entries {
@@ -209,7 +210,8 @@ func (s *Store) meansDamage(ctx context.Context, failure error) bool {
 // listUnreadable lists a position at which a scan fails. A lost page has many positions in a row, so only the first of them is logged.
 func (s *Store) listUnreadable(position int64, err error) {
 	_, inRow := s.damages.list.Get(position - 1)
-	if s.damages.list.Add(position, damage.Value{}) && (!inRow || s.damages.reminder.Due("damaged")) {
+	added := s.damages.list.Add(position, damage.Value{})
+	if added && (!inRow || s.damages.reminder.Due("damaged")) {
 		s.opts.Logger.Error("an entry of the log cannot be read", "position", position, "error", err,
 			"remedy", "the server may be unable to restart: copy what it still serves, then stop it and run keelson repair")
 	}
@@ -221,7 +223,8 @@ func (s *Store) listUnreadable(position int64, err error) {
 	}
 }
 
-// recheck reads the listed entries again and again, until ctx ends (rule G4 in damage.go). It sleeps while the list is empty.
+// recheck reads the listed entries again and again, until ctx ends. Only a read takes an entry off the list. recheck sleeps while the
+// list is empty.
 func (s *Store) recheck(ctx context.Context) {
 	list := s.damages.list
 	for {

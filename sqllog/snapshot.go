@@ -38,7 +38,8 @@ func (s *Store) Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row
 	for range snapshotAttempts {
 		state, err := s.dump(ctx, begin)
 		if err == nil {
-			if err := s.awaitDurable(ctx, state); err != nil { // X7 in RELAXED.md
+			// A snapshot should not have writes that a crash can undo. It is given out anyway, because it may save the data of a failing disk.
+			if err := s.awaitDurable(ctx, state); err != nil {
 				s.opts.Logger.Warn("the snapshot has writes that are not on the disk yet", "error", err)
 			}
 		}
@@ -76,7 +77,7 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 	var d *mvcc.Dump
 	var row func(*mvcc.Row) error
 	var ended error
-	var seen sighted
+	var seen scanDamage
 	rows := 0
 	emit := func(r *mvcc.Row) error {
 		if rows++; seen.needed.Count == 0 { // otherwise the scan goes on only to list all damage

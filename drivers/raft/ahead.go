@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// This file implements drivers.Relaxer, for a server that is alone (R10). A batch that is ahead enters the tail at once. Sync later
+// The code below implements drivers.Relaxer, for a server that is alone (R10). A batch that is ahead enters the tail at once. Sync later
 // proposes its command like any other. So the Raft log and the database keep their formats, and their rules.
 
 var _ drivers.Relaxer = (*Log)(nil)
@@ -52,7 +52,9 @@ func (l *Log) Sync(ctx context.Context) error {
 	for {
 		confirmed, changed := l.tail.confirmed.Next(), n.changed.Next()
 		ahead := l.tail.batchesAhead()
-		if persisted := len(ahead) == 0 || ahead[0].after.Position >= wanted.Position; persisted && l.markSaved.Load() { // R2
+		persisted := len(ahead) == 0 || ahead[0].after.Position >= wanted.Position
+		// Before the first mark is saved, a start could not tell a lost Raft log from a new store (R2).
+		if persisted && l.markSaved.Load() {
 			return nil
 		}
 		if failure := l.raftLog.failure.Load(); failure != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// This file finds recent rows outside of the database, for heal.go. So even a single server can heal them.
+// The code below finds recent rows outside of the database, for Log.heal. So even a single server can heal them.
 
 // searchTail offers the wanted rows that the tail has.
 func (l *Log) searchTail(s *search) {
@@ -62,7 +62,8 @@ func (l *Log) searchRaftLog(ctx context.Context, s *search) {
 			if c.after != end {
 				continue
 			}
-			end.Position, end.Batch, hash = end.Position+int64(len(c.batch.Entries)), c.batch.ID, chain(hash, e.Data)
+			end = c.end()
+			hash = chain(hash, e.Data)
 			if i, _ := slices.BinarySearch(positions, c.after.Position+1); i < len(positions) && positions[i] <= end.Position {
 				m := sqlite.Marked{Batch: c.batch, Mark: encodeMark(entryID{e.GetIndex(), e.GetTerm()}, hash)}
 				s.offer(m.Rows(c.after.Position))
