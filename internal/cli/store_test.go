@@ -32,12 +32,12 @@ type emptyHost struct {
 func (h emptyHost) Trust() catalog.Trust                               { return h.trust }
 func (emptyHost) Resumed(string)                                       {}
 func (emptyHost) Apply(context.Context, *catalog.Listing) error        { return nil }
-func (emptyHost) Make(context.Context, *catalog.Store) error           { return nil }
+func (emptyHost) Make(context.Context, *catalog.Entry) error           { return nil }
 func (emptyHost) Drop(context.Context, string) error                   { return nil }
 func (emptyHost) Health() admin.Health                                 { return admin.Health{} }
 func (emptyHost) Check(context.Context)                                {}
-func (emptyHost) Raise(context.Context, *catalog.Store) (int64, error) { return 0, nil }
-func (emptyHost) Describe(*catalog.Store) (data, backup []string) {
+func (emptyHost) Raise(context.Context, *catalog.Entry) (int64, error) { return 0, nil }
+func (emptyHost) Describe(*catalog.Entry) (data, backup []string) {
 	return []string{"--data-dir=/a;b"}, []string{"--from=/backups"}
 }
 

@@ -23,7 +23,7 @@ var _ admin.Host = (*Host)(nil)
 func (h *Host) Trust() catalog.Trust { return h.rules.Load().trust.Trust }
 
 // Make implements admin.Host. It runs the new store for a moment, so that it has its IDs.
-func (h *Host) Make(ctx context.Context, s *catalog.Store) error {
+func (h *Host) Make(ctx context.Context, s *catalog.Entry) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	t := tenantOf(s)
@@ -52,7 +52,7 @@ func (h *Host) Resumed(name string) {
 
 // Drop implements admin.Host. The store's backups stay.
 func (h *Host) Drop(ctx context.Context, location string) error {
-	_ = h.receipts.withdraw(location) // a leftover does no harm (HO5)
+	_ = h.backedUp.remove(location) // a leftover does no harm (HO5)
 	if h.database != nil {
 		return h.database.Drop(ctx, location)
 	}
@@ -72,7 +72,7 @@ func (h *Host) Drop(ctx context.Context, location string) error {
 }
 
 // Describe implements admin.Host.
-func (h *Host) Describe(s *catalog.Store) (dataFlags, backupFlags []string) {
+func (h *Host) Describe(s *catalog.Entry) (dataFlags, backupFlags []string) {
 	return describeFlags(h.hosting.Flags(tenantOf(s)))
 }
 

@@ -38,7 +38,7 @@ const (
 // catalogSaver keeps the backup of the catalog.
 type catalogSaver struct {
 	catalogbackup.Backup
-	catalog catalog.Catalog // not traced, so that remnants can be removed
+	catalog catalog.Catalog // not traced, so that tombstones can be removed
 	// name is that of the destination.
 	name string
 	// sleep is how a recovery waits while it watches the backup.
@@ -46,7 +46,7 @@ type catalogSaver struct {
 
 	// saving is held during a comparison or an acceptance. It guards saved.
 	saving wait.Mutex
-	saved  map[string]*catalog.Store // the entries that the backup is known to have
+	saved  map[string]*catalog.Entry // the entries that the backup is known to have
 	// hasAll is set if the catalog had stores at the last comparison, and lacked no store or change that the backup has.
 	hasAll atomic.Bool
 
@@ -58,7 +58,7 @@ type catalogSaver struct {
 func (h *Host) openSaver() error {
 	plain := h.catalog
 	backedUp := h.settings.backup.enabled
-	if h.catalog = (catalog.Traced{Catalog: plain, KeepRemnants: backedUp}); !backedUp {
+	if h.catalog = (catalog.Traced{Catalog: plain, KeepTombstones: backedUp}); !backedUp {
 		return nil
 	}
 	place, err := h.hosting.Backups("")
@@ -104,7 +104,7 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 		}
 		if time.Since(tidied) > sweepInterval {
 			tidied = time.Now()
-			h.saver.removeRemnants(ctx)
+			h.saver.removeTombstones(ctx)
 		}
 	}
 	if h.Listing() != tried || err != nil {
@@ -144,7 +144,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		}
 	}
 	troubles := map[string]condition.Condition{}
-	s.saved = map[string]*catalog.Store{}
+	s.saved = map[string]*catalog.Entry{}
 	hasAll := len(all.Stores) > 0
 	for name, history := range histories {
 		e := all.Stores[name]
@@ -168,21 +168,21 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	return failure
 }
 
-// removeRemnants removes the entries that only prove a purge, once the backup has that.
-func (s *catalogSaver) removeRemnants(ctx context.Context) {
+// removeTombstones removes the entries that only prove a purge, once the backup has that.
+func (s *catalogSaver) removeTombstones(ctx context.Context) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
 	for name, e := range s.saved {
 		if e == nil || e.Exists() || len(e.Retired) > 0 {
 			continue
 		}
-		if _, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+		if _, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 			if all.Stores[name] != e {
 				return all.Stores[name], nil
 			}
 			return nil, nil
 		}); err != nil {
-			return // a remnant does no harm until the next time
+			return // a tombstone does no harm until the next time
 		}
 	}
 }
@@ -217,7 +217,7 @@ func (s *catalogSaver) unsaved(err error) condition.Condition {
 	}
 }
 
-func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) condition.Condition {
+func newerCatalog(name string, history catalogbackup.History, e *catalog.Entry) condition.Condition {
 	c := condition.Condition{Name: condition.NewerCatalog}
 	keep := admin.Call("keep it as the host has it", "accept", name)
 	purge := admin.Call("delete the host's store for good", "delete", name, "--purge")

@@ -40,7 +40,7 @@ type dataService struct {
 // replacement is one call.
 type replacement struct {
 	*Host
-	entry   *catalog.Store // has the location of the old data
+	entry   *catalog.Entry // has the location of the old data
 	resp    *adminpb.StoreDataResponse
 	marked  int64            // the lost revision that the old data record, or 0
 	lineage *lineage.Lineage // of the old data, or nil
@@ -106,7 +106,7 @@ func (r *replacement) replace(ctx context.Context, fill func(context.Context, re
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	return r.service.Replace(ctx, r.entry.Name, func(ctx context.Context, next *catalog.Store) error {
+	return r.service.Replace(ctx, r.entry.Name, func(ctx context.Context, next *catalog.Entry) error {
 		r.resp.Notes = nil
 		err := r.find(ctx, next.Name)
 		if err == nil {

@@ -106,12 +106,12 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 }
 
 // isPurged reports whether the backup's store was purged. The backup may not have this host's purge yet. e may be nil.
-func isPurged(h catalogbackup.History, e *catalog.Store) bool {
+func isPurged(h catalogbackup.History, e *catalog.Entry) bool {
 	return h.Present() == "" || !e.Exists() && h.LeadsTo(e)
 }
 
 // lacks reports whether the backup has a store, and the host has none of that name. e may be nil.
-func lacks(h catalogbackup.History, e *catalog.Store) bool { return !e.Exists() && !isPurged(h, e) }
+func lacks(h catalogbackup.History, e *catalog.Entry) bool { return !e.Exists() && !isPurged(h, e) }
 
 // reread returns a name's history and the catalog as they are now, because the plan may be hours old.
 func (r *recovery) reread(ctx context.Context, name string) (catalogbackup.History, *catalog.Listing, error) {
@@ -149,8 +149,8 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	if err := r.service.CheckRecreate(saved, listing); err != nil {
 		return err
 	}
-	b.entry = &catalog.Store{Name: saved.Name, ID: saved.ID}
-	fill := func(ctx context.Context, next *catalog.Store) error {
+	b.entry = &catalog.Entry{Name: saved.Name, ID: saved.ID}
+	fill := func(ctx context.Context, next *catalog.Entry) error {
 		if err := b.fill(ctx, r.hosting.RestoreTarget(tenantOf(next))); err != nil {
 			return recoveryRemedy(err)
 		}

@@ -158,8 +158,8 @@ func TestOlderHostBuriesNoEntry(t *testing.T) {
 	f.create("missing")
 	taken := f.create("taken")
 	f.wantSaved()
-	if f.saver.removeRemnants(t.Context()); nt.Must[*catalog.Listing](t)(f.catalog.Read(t.Context(), 0)).Stores["purged"] != nil {
-		t.Error("the remnant has stayed")
+	if f.saver.removeTombstones(t.Context()); nt.Must[*catalog.Listing](t)(f.catalog.Read(t.Context(), 0)).Stores["purged"] != nil {
+		t.Error("the tombstone has stayed")
 	}
 	entries := p.entries()
 
@@ -209,7 +209,7 @@ func TestRecoverHidesNoLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.loseMachine(t.TempDir(), flags...)
-	_ = f.service.Recreate(nt.Patient(t), stores["behind"], func(ctx context.Context, _ *catalog.Store) error {
+	_ = f.service.Recreate(nt.Patient(t), stores["behind"], func(ctx context.Context, _ *catalog.Entry) error {
 		_, err := f.stores.Create(ctx, &adminpb.StoreCreateRequest{Name: "behind", Settings: &adminpb.StoreSettings{ClientNames: []string{"behind"}}})
 		if err == nil {
 			t.Error("a store that is being recovered was created empty")
@@ -348,12 +348,12 @@ func TestSlowRecoveryUndoesNothing(t *testing.T) {
 
 // The purge of a held store is backed up, so no recovery could follow it. A damaged entry cannot be purged.
 func TestRecoverAdvisesNoFinalPurge(t *testing.T) {
-	f, saved := newFixture(t), &catalog.Store{Name: "red"}
-	for want, e := range map[string]*catalog.Store{
+	f, saved := newFixture(t), &catalog.Entry{Name: "red"}
+	for want, e := range map[string]*catalog.Entry{
 		"keelson store show red": {Name: "red", State: catalog.Active, WentBack: &catalog.WentBack{Seen: saved}},
 		"--forget red":           {Name: "red", State: catalog.Damaged},
 	} {
-		got := fmt.Sprint(f.service.CheckRecreate(saved, &catalog.Listing{Stores: map[string]*catalog.Store{"red": e}}))
+		got := fmt.Sprint(f.service.CheckRecreate(saved, &catalog.Listing{Stores: map[string]*catalog.Entry{"red": e}}))
 		if !strings.Contains(got, want) || strings.Contains(got, "--purge") {
 			t.Errorf("got %q, want %q", got, want)
 		}
@@ -390,7 +390,7 @@ func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 func TestLoggedRemediesNameTheSocket(t *testing.T) {
 	f := newFixture(t)
 	f.stop()
-	f.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Store{"red": {Name: "red", ServerCert: "keyless", Lost: 5}}}})
+	f.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Entry{"red": {Name: "red", ServerCert: "keyless", Lost: 5}}}})
 	f.conditions()
 	if got := fmt.Sprint(f.board.lists["red"].All()); strings.Count(got, f.settings.adminFlag) != 3 {
 		t.Errorf("want three commands with the socket: %s", got)

@@ -98,7 +98,7 @@ func savedFates(ctx context.Context, place archive.Objects, name string) map[str
 }
 
 // foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
-func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map[string]fate {
+func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Entry) map[string]fate {
 	fates := savedFates(ctx, place, e.Name)
 	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
 	_ = place.ListObjects(ctx, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {

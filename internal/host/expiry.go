@@ -15,7 +15,7 @@ import (
 // expiry has the two certificates of an entry whose end would shut its clients out. Each may be nil.
 type expiry struct{ authority, server *x509.Certificate }
 
-func expiryOf(e *catalog.Store) (x expiry) {
+func expiryOf(e *catalog.Entry) (x expiry) {
 	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	if all := admin.ParseCertificates(e.ClientCA); len(all) > 0 {
 		x.authority = slices.MaxFunc(all, byEnd) // after a rotation, the old authority may stay
@@ -51,12 +51,12 @@ func (x expiry) conditions(store string) []condition.Condition {
 // expiries parses each entry only once.
 type expiries struct {
 	listing *catalog.Listing
-	parsed  map[*catalog.Store]expiry
+	parsed  map[*catalog.Entry]expiry
 }
 
 func (x *expiries) addTo(all byStore, listing *catalog.Listing) {
 	if x.listing != listing {
-		parsed := map[*catalog.Store]expiry{}
+		parsed := map[*catalog.Entry]expiry{}
 		for _, e := range listing.Stores {
 			if known, ok := x.parsed[e]; ok {
 				parsed[e] = known

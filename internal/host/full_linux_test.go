@@ -28,7 +28,7 @@ func TestCommandsOnFullDisk(t *testing.T) {
 	f.wantOwner(red, "")
 	f.wantOwner(green, "")
 	f.wantOwner(blue, "blue")
-	if e := f.Listing().Stores["blue"]; e.Quota != 5e6 || e.Worn {
+	if e := f.Listing().Stores["blue"]; e.Quota != 5e6 || e.OneCopyDamaged {
 		t.Errorf("the entry is %+v, want a sound one with the new quota", e)
 	}
 }

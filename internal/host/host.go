@@ -47,7 +47,7 @@ type Host struct {
 	database *datastore.Pool // nil without --datastore
 	hosting  *process.Hosting
 	service  *admin.Service
-	receipts receipts
+	backedUp backedUpMarkers
 	saver    *catalogSaver // nil without backups
 	findings *findings
 	board    board

@@ -282,7 +282,7 @@ func TestDamagedEntryEndsOneStore(t *testing.T) {
 			t.Errorf("got %v, want a refusal", err)
 		}
 	}
-	await.Until(t, "the worn entry to be written again", func() bool { return read("green") == sound })
+	await.Until(t, "the entry with a damaged copy to be written again", func() bool { return read("green") == sound })
 	f.must(f.stores.Delete(ctx, &adminpb.StoreDeleteRequest{Name: "red", Forget: true}))
 	f.wantOwner(f.create("red"), "red")
 	if _, err := os.Stat(data); err != nil {

@@ -81,10 +81,10 @@ func TestSilentHostAcknowledgesNothing(t *testing.T) {
 				t.Errorf("%s: got %v, want %v", what, err, want)
 			}
 		}
-		list := func(s *catalog.Store) {
-			h.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Store{"red": s}}})
+		list := func(s *catalog.Entry) {
+			h.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Entry{"red": s}}})
 		}
-		list(&catalog.Store{State: catalog.Active, Location: "here"})
+		list(&catalog.Entry{State: catalog.Active, Location: "here"})
 		read()
 		check("a usual put", new(pb.PutRequest), func() {}, nil)
 		check("a pause during a put", new(pb.PutRequest), pause, errOutOfDate)
@@ -93,7 +93,7 @@ func TestSilentHostAcknowledgesNothing(t *testing.T) {
 		check("a serializable read", &pb.RangeRequest{Serializable: true}, func() {}, nil)
 		time.AfterFunc(time.Second, read)
 		check("a put that waits for the catalog", new(pb.PutRequest), func() {}, nil)
-		for _, s := range []*catalog.Store{nil, {State: catalog.Suspended, Location: "here"}, {State: catalog.Active, Location: "there"}} {
+		for _, s := range []*catalog.Entry{nil, {State: catalog.Suspended, Location: "here"}, {State: catalog.Active, Location: "there"}} {
 			pause()
 			time.AfterFunc(time.Second, func() { list(s); read() })
 			check("a put that waits for a change", new(pb.PutRequest), func() { t.Error("the put has run") }, errWithdrawn)

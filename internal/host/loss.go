@@ -140,7 +140,7 @@ func (h *Host) compare(ctx context.Context, location string, m servedState) (err
 func (h *Host) Listing() *catalog.Listing { return h.rules.Load().listing }
 
 // Raise implements admin.Host.
-func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
+func (h *Host) Raise(ctx context.Context, s *catalog.Entry) (int64, error) {
 	t := tenantOf(s)
 	seen := h.lostRevision(ctx, s)
 	if h.database != nil {
@@ -169,7 +169,7 @@ func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
 }
 
 // lostRevision returns the highest revision that clients may have seen in data which a store has lost, or 0.
-func (h *Host) lostRevision(ctx context.Context, s *catalog.Store) int64 {
+func (h *Host) lostRevision(ctx context.Context, s *catalog.Entry) int64 {
 	location := s.LostLocation()
 	if location == "" {
 		return s.Lost

@@ -39,35 +39,35 @@ func (h *Host) backupBehind() condition.Condition {
 	}
 }
 
-// findPendingBackups is called at the start. Each store without a receipt has a pending backup.
+// findPendingBackups is called at the start. Each store without a backed-up marker has a pending backup.
 func (h *Host) findPendingBackups() (err error) {
 	if h.settings.backup.continuous == 0 {
-		h.receipts, err = openReceipts(h.settings.dataDir, "")
+		h.backedUp, err = openBackedUpMarkers(h.settings.dataDir, "")
 		return err
 	}
-	if h.receipts, err = openReceipts(h.settings.dataDir, h.settings.backup.place); err != nil {
+	if h.backedUp, err = openBackedUpMarkers(h.settings.dataDir, h.settings.backup.place); err != nil {
 		return err
 	}
 	for name, e := range h.Listing().Stores {
-		if e.Location != "" && !h.receipts.has(e.Location) {
+		if e.Location != "" && !h.backedUp.has(e.Location) {
 			h.pendingBackups[e.Location] = &pendingBackup{name: name}
 		}
 	}
 	return nil
 }
 
-// runTrackingBackup runs a store. That ends with a receipt or with a pending backup.
+// runTrackingBackup runs a store. That ends with a backed-up marker or with a pending backup.
 func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *process.HostedStore) error {
 	if h.settings.backup.continuous == 0 {
 		return p.Run(ctx)
 	}
-	if err := h.receipts.withdraw(t.Location); err != nil {
+	if err := h.backedUp.remove(t.Location); err != nil {
 		h.logger.Error("after a crash the host would not know that this store's backup is behind; check --data-dir", "store", t.Name, "error", err)
 	}
 	defer func() {
 		backedUp := p.Backups().StoppedComplete()
 		if backedUp {
-			h.receipts.issue(t.Location, p.Store().Data.Index().Rev)
+			h.backedUp.write(t.Location, p.Store().Data.Index().Rev)
 		}
 		h.mu.Lock()
 		defer h.mu.Unlock()

@@ -26,14 +26,14 @@ const (
 
 // provider makes the plans for one store.
 type provider struct {
-	*catalog.Store
+	*catalog.Entry
 	// data names the store's directory or schema.
 	data string
 	host *settings
 }
 
-func (h *Host) providerOf(e *catalog.Store) provider {
-	p := provider{Store: e, data: "the schema " + e.Location, host: &h.settings}
+func (h *Host) providerOf(e *catalog.Entry) provider {
+	p := provider{Entry: e, data: "the schema " + e.Location, host: &h.settings}
 	if h.database == nil {
 		p.data = restore.Absolute(filepath.Join(h.settings.storesDir, e.Location))
 	}

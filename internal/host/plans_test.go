@@ -46,7 +46,7 @@ func TestPlansOfFindings(t *testing.T) {
 		if err := json.Unmarshal([]byte(c.file), &found); err != nil {
 			t.Fatal(err)
 		}
-		if got := f.providerOf(&catalog.Store{Name: "red"}).translate(found.conditions()[0]).Plan.String(); !strings.Contains(got, c.provider) {
+		if got := f.providerOf(&catalog.Entry{Name: "red"}).translate(found.conditions()[0]).Plan.String(); !strings.Contains(got, c.provider) {
 			t.Errorf("%s: the provider reads %q", c.file, got)
 		}
 		o := &usagepb.OverviewResponse{Conditions: health.Messages(found.conditions())}

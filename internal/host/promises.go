@@ -69,7 +69,7 @@ func (h *Host) proveCatalog(ctx context.Context, effort condition.Effort) condit
 	return condition.Evidence{}
 }
 
-func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Question) condition.Answer {
+func (h *Host) proveStore(ctx context.Context, e *catalog.Entry, q condition.Question) condition.Answer {
 	if q.Within <= 0 {
 		return condition.Unanswered("the host has not reached this store in time: raise --command-timeout")
 	}
@@ -110,7 +110,7 @@ func withoutVisit(answer condition.Answer) condition.Answer {
 }
 
 // proveIdle looks at a store without loading it.
-func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Question) condition.Answer {
+func (h *Host) proveIdle(ctx context.Context, e *catalog.Entry, q condition.Question) condition.Answer {
 	idle := condition.Evidence{State: condition.NotShown, Text: "the store is not loaded"}
 	answer := condition.Answer{
 		condition.Serves: idle, condition.Restart: idle, condition.Failover: idle,
@@ -131,7 +131,7 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 }
 
 // filesUntouched reports whether a store's files look as its last stop has left them: the Raft log is written last, just after the
-// receipt. A copy, a write and a new owner all change a file's ctime. A wrong "no" only costs a load. The function opens no file,
+// marker. A copy, a write and a new owner all change a file's ctime. A wrong "no" only costs a load. The function opens no file,
 // because that would drop the locks of a load that begins meanwhile.
 func (h *Host) filesUntouched(location string) bool {
 	const closeTime, stopTime = 200 * time.Millisecond, time.Second
@@ -147,7 +147,7 @@ func (h *Host) filesUntouched(location string) bool {
 			stopped = file.ModTime()
 		}
 	}
-	if receipt, err := os.Stat(h.receipts.file(location)); err == nil && stopped.Sub(receipt.ModTime()).Abs() > stopTime {
+	if marker, err := os.Stat(h.backedUp.file(location)); err == nil && stopped.Sub(marker.ModTime()).Abs() > stopTime {
 		return false
 	}
 	var database unix.Stat_t
@@ -155,12 +155,12 @@ func (h *Host) filesUntouched(location string) bool {
 }
 
 // proveIdleBackup returns when ctx ends, even if the destination hangs. It breaks no promise, because only a loaded store has the remedy.
-func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Store) condition.Evidence {
+func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Entry) condition.Evidence {
 	result := make(chan condition.Evidence, 1)
 	go func() {
 		var reached int64
 		if h.settings.backup.continuous != 0 {
-			reached = h.receipts.revision(e.Location)
+			reached = h.backedUp.revision(e.Location)
 		}
 		result <- h.hosting.AuditBackup(ctx, process.Tenant{Name: e.Name, ID: e.ID, Location: e.Location}, reached)
 	}()

@@ -25,7 +25,7 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 	if !r.DryRun {
 		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
 	}
-	provider := s.host.providerOf(&catalog.Store{Name: r.Name})
+	provider := s.host.providerOf(&catalog.Entry{Name: r.Name})
 	raise := []remedy.Step{provider.call("raise its quota", "set", "--quota=SIZE")}
 	var result *reclaim.Result
 	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {

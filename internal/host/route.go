@@ -100,7 +100,7 @@ var (
 
 // registerConn registers a connection with the tenant of a store, and starts that tenant if needed. The tenant is nil for an administrator.
 // Apply sees every connection that was admitted by earlier rules, because both hold h.mu (HO4).
-func (h *Host) registerConn(r *rules, s *catalog.Store, c *connection) (*tenant, error) {
+func (h *Host) registerConn(r *rules, s *catalog.Entry, c *connection) (*tenant, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {

@@ -33,7 +33,7 @@ type backupSettings struct {
 	continuous time.Duration // the interval, or 0
 	recipients []string
 	name       string // of the destination, for people
-	// place identifies the directory or bucket. The receipts are stored under its hash, so its form must not change.
+	// place identifies the directory or bucket. The backed-up markers are stored under its hash, so its form must not change.
 	place string
 }
 

@@ -29,7 +29,7 @@ var reloadBackoff = wait.Backoff{First: 250 * time.Millisecond, Max: 30 * time.S
 
 // tenant is a store from the start of its loading until the end of its unloading.
 type tenant struct {
-	entry *catalog.Store // what the store was loaded with
+	entry *catalog.Entry // what the store was loaded with
 	// seen is what this host had served from the location before. epoch is the catalog's at the start of the load.
 	seen    loss.Seen
 	epoch   string
@@ -62,7 +62,7 @@ type failure struct {
 	count int // failures in a row
 }
 
-func tenantOf(s *catalog.Store) process.Tenant {
+func tenantOf(s *catalog.Entry) process.Tenant {
 	return process.Tenant{Name: s.Name, ID: s.ID, Location: s.Location, Quota: s.Quota}
 }
 
@@ -82,7 +82,7 @@ func (t *tenant) await(ctx context.Context, event <-chan struct{}) error {
 }
 
 // startTenant begins to load a store. The caller holds h.mu.
-func (h *Host) startTenant(s *catalog.Store) *tenant {
+func (h *Host) startTenant(s *catalog.Entry) *tenant {
 	ctx, stop := context.WithCancelCause(h.life)
 	t := &tenant{entry: s, stop: stop, loaded: make(chan struct{}), done: make(chan struct{}), conns: map[*connection]struct{}{}}
 	t.started = time.Now()

@@ -67,7 +67,7 @@ func (s *Service) rewoundTo(t *testing.T, r *reader) <-chan error {
 	})
 }
 
-func history(store Store) *Service { return New(Options{Store: store, AtOnce: 1, Streams: 2}) }
+func history(store Reader) *Service { return New(Options{Store: store, AtOnce: 1, Streams: 2}) }
 
 func (s *limiter) taken() int {
 	s.mu.Lock()

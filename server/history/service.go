@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store reads the history from the log.
-type Store interface {
+// Reader reads the history from the log.
+type Reader interface {
 	Extent(ctx context.Context) (sqllog.Extent, error)
 	RevisionAt(ctx context.Context, e sqllog.Extent, unixMs int64) (rev, written int64, err error)
 	Changes(ctx context.Context, e sqllog.Extent, w sqllog.Wanted, fn func([]sqllog.Change) error) error
@@ -31,7 +31,7 @@ type Store interface {
 
 // Options configures a Service.
 type Options struct {
-	Store Store
+	Store Reader
 	// Cluster and Member are the IDs to report in responses.
 	Cluster, Member uint64
 	// AtOnce limits how many calls read the log at once. It also limits the open Rewound calls, which need much memory. Default: 2.

@@ -57,7 +57,7 @@ func (f *fake) Rewound(_ context.Context, _ sqllog.Extent, rev int64, w sqllog.W
 	return fn([]sqllog.Rewound{{Key: "k", Now: mvcc.Version{Main: 5, Create: 5, Count: 1}}, {Key: "l", LeaseEnded: true, Then: mvcc.Version{Main: 3, Create: 3, Count: 1}, Value: []byte("v")}})
 }
 
-func client(t *testing.T, f Store) historypb.HistoryClient {
+func client(t *testing.T, f Reader) historypb.HistoryClient {
 	t.Helper()
 	return clientOf(t, New(Options{Store: f, Cluster: 1, Member: 2, AtOnce: 1}))
 }

@@ -18,7 +18,7 @@ import (
 
 // dumpingStore is a dumper with so many values of 64 KiB.
 type dumpingStore struct {
-	Store
+	Source
 	values int
 }
 

@@ -27,15 +27,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Store is the source of snapshots. See sqllog.Store.
-type Store interface {
+// Source is the part of sqllog.Store from which snapshots are made.
+type Source interface {
 	Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 	Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
 }
 
 // Options configures a Maker. All fields except Members are required.
 type Options struct {
-	Store Store
+	Store Source
 	// Dir is the directory for the files. It is created if needed.
 	Dir string
 	// Members returns the members of the cluster. Set this field if the log does not list the members.

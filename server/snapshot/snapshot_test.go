@@ -29,7 +29,7 @@ func (scripted) Dump(context.Context, func(*mvcc.Dump) (func(*mvcc.Row) error, e
 	return nil, errors.ErrUnsupported // only Send calls it
 }
 
-func maker(dir string, s Store) *Maker {
+func maker(dir string, s Source) *Maker {
 	return New(Options{Store: s, Dir: dir, Logger: slog.New(slog.DiscardHandler), Raft: func() (term, index uint64) { return 3, 9 }})
 }
 

@@ -37,7 +37,7 @@ func incident() *top.Report {
 	r := &top.Report{
 		Time:    time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 		Servers: []top.Server{{Name: "one", Endpoint: "10.0.0.1:2379"}},
-		Store: top.Store{
+		Store: top.Summary{
 			Revision: 123456, Bytes: 700e6, BytesInUse: 690e6, QuotaBytes: 2 << 30, Growth: 900e3, GrowthSeconds: 600, CompactRevision: 100000,
 			FullInSeconds: seconds(1600), SyncSeconds: seconds(0.002), CompactionAgeSeconds: seconds(130), BackupAgeSeconds: seconds(4),
 		},

@@ -39,7 +39,7 @@ func TestPromisesOfIdleStores(t *testing.T) {
 	const idle = "{not_shown} {not_shown} {not_set_up} {kept}"
 	m.awaitPromises("red", idle)
 
-	// Only the receipt shows that the end of the chain is missing. The status has it uploaded again.
+	// Only the backed-up marker shows that the end of the chain is missing. The status has it uploaded again.
 	logs, err := filepath.Glob(m.folder("red") + "/continuous/v1/*/*/log-*")
 	if assert.OK(t, err); len(logs) == 0 {
 		t.Fatal("the backup has no log objects")

@@ -75,7 +75,7 @@ func hostCatalog(t *testing.T, config *pgconn.Config) {
 		return c
 	}
 	writer, reader := open(), open()
-	_, err := writer.Update(t.Context(), "a", func(*catalog.Listing, time.Time) (*catalog.Store, error) { return &catalog.Store{Name: "a"}, nil })
+	_, err := writer.Update(t.Context(), "a", func(*catalog.Listing, time.Time) (*catalog.Entry, error) { return &catalog.Entry{Name: "a"}, nil })
 	assert.OK(t, err)
 	assert.Equal(t, len(nt.Must[*catalog.Listing](t)(reader.Read(t.Context(), 0)).Stores), 1)
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // Conditions returns the conditions that an entry records. They hold on all hosts, whether or not the store is loaded.
-func Conditions(e *catalog.Store) (list []condition.Condition) {
+func Conditions(e *catalog.Entry) (list []condition.Condition) {
 	if e.State == catalog.Damaged {
 		list = append(list, condition.Condition{
 			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
@@ -71,7 +71,7 @@ func WritesLost(name string, revision int64) condition.Condition {
 }
 
 // lostChanges describes the changes that would lead from a held entry to the one that was lost.
-func lostChanges(e *catalog.Store) (list []string) {
+func lostChanges(e *catalog.Entry) (list []string) {
 	if e.WentBack == nil {
 		return nil
 	}
@@ -99,7 +99,7 @@ func lostChanges(e *catalog.Store) (list []string) {
 // NoteLoss holds a store on all hosts, because its data at a location have lost writes up to a revision.
 // It changes nothing if the store has left that location, or if the loss is accepted already. It does not wait for the hosts.
 func (s *Service) NoteLoss(ctx context.Context, name, location string, revision int64) error {
-	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		e := all.Stores[name]
 		if e == nil || location != e.Location && location != e.LostLocation() || revision <= e.Lost || revision < e.Raised {
 			return e, nil
@@ -136,7 +136,7 @@ func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb
 		return nil, unavailable(err)
 	}
 	defer s.host.Resumed(r.Name)
-	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Store, _ *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Entry, _ *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		switch {
 		case !e.Held() && e.Raised >= raised:
 			return e, nil
@@ -156,7 +156,7 @@ func sameHold(a, b *catalog.WentBack) bool {
 }
 
 // accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (AD6).
-func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
+func accepted(e *catalog.Entry, raised int64, now time.Time) *catalog.Entry {
 	e = edited(e)
 	if w := e.WentBack; w != nil {
 		if w.Seen != nil && w.Seen.Location != e.Location &&
@@ -175,7 +175,7 @@ func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
 }
 
 // refilled ends the holds that new data settle. e has its new location. Other lost changes still need an operator.
-func refilled(e *catalog.Store, now time.Time) *catalog.Store {
+func refilled(e *catalog.Entry, now time.Time) *catalog.Entry {
 	e.Lost, e.Raised = 0, 0
 	w := e.WentBack
 	if w == nil || w.Seen == nil || w.Seen.ID != e.ID {

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-func createRed(t *testing.T) (*world, *catalog.Store) {
+func createRed(t *testing.T) (*world, *catalog.Entry) {
 	w := newWorld(t)
 	if _, err := w.Create(t.Context(), &adminpb.StoreCreateRequest{Name: "red", Settings: &adminpb.StoreSettings{ClientNames: []string{"red"}}}); err != nil {
 		t.Fatal(err)
@@ -23,10 +23,10 @@ func createRed(t *testing.T) (*world, *catalog.Store) {
 func TestHeldStoreDoesNotExpire(t *testing.T) {
 	now := time.Now()
 	long := now.Add(-10 * catalog.KeepDeleted)
-	e := &catalog.Store{
+	e := &catalog.Entry{
 		Name: "red", ID: "red", Location: "old", State: catalog.Deleted, DeletedAt: long,
 		Retired:  []catalog.Retired{{Location: "older", Since: long}},
-		WentBack: &catalog.WentBack{Seen: &catalog.Store{ID: "red", Location: "new", State: catalog.Active}},
+		WentBack: &catalog.WentBack{Seen: &catalog.Entry{ID: "red", Location: "new", State: catalog.Active}},
 	}
 	if aged(e, now) != e {
 		t.Error("a held store has expired")
@@ -86,7 +86,7 @@ func TestConditionsOfLoadedStores(t *testing.T) {
 
 func TestDeletionIn1970GetsItsDay(t *testing.T) {
 	boot, now := time.Unix(20, 0), time.Now()
-	e := aged(&catalog.Store{
+	e := aged(&catalog.Entry{
 		Name: "red", ID: "red", Location: "new", State: catalog.Deleted, DeletedAt: boot,
 		Retired: []catalog.Retired{{Location: "old", Since: boot}},
 	}, now)

@@ -17,12 +17,12 @@ import (
 const forgotMessage = "forgot a damaged store"
 
 // change edits the entry of an existing store, logs message if that changes anything, and waits for all hosts.
-func (s *Service) change(ctx context.Context, name, message string, fn func(*catalog.Store, *catalog.Listing, time.Time) (*catalog.Store, error)) (*adminpb.StoreChangeResponse, error) {
-	var before, after *catalog.Store
-	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+func (s *Service) change(ctx context.Context, name, message string, fn func(*catalog.Entry, *catalog.Listing, time.Time) (*catalog.Entry, error)) (*adminpb.StoreChangeResponse, error) {
+	var before, after *catalog.Entry
+	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		e, err := find(all, name)
 		if err != nil {
-			if after != nil && remnant(after) {
+			if after != nil && tombstone(after) {
 				return all.Stores[name], nil
 			}
 			return nil, err
@@ -47,7 +47,7 @@ func (s *Service) change(ctx context.Context, name, message string, fn func(*cat
 	if resp.Previous = resp.Store; resp.Changed {
 		resp.Previous = s.describe(before)
 		args := []any{"id", before.ID}
-		if list := differences(before, after); len(list) > 0 && !remnant(after) {
+		if list := differences(before, after); len(list) > 0 && !tombstone(after) {
 			args = append(args, "changes", strings.Join(list, "; "))
 		}
 		s.log(ctx, message, name, args...)
@@ -60,7 +60,7 @@ func (s *Service) Set(ctx context.Context, r *adminpb.StoreSetRequest) (*adminpb
 	if len(r.Fields) == 0 {
 		return nil, invalid(errors.New("the request names no setting"))
 	}
-	return s.change(ctx, r.Name, "changed a store", func(e *catalog.Store, all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	return s.change(ctx, r.Name, "changed a store", func(e *catalog.Entry, all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		if e.State == catalog.Creating {
 			return nil, wrongState(e)
 		}
@@ -74,7 +74,7 @@ func (s *Service) Set(ctx context.Context, r *adminpb.StoreSetRequest) (*adminpb
 
 // Suspend implements keelson.v1.Stores.
 func (s *Service) Suspend(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreChangeResponse, error) {
-	return s.change(ctx, r.Name, "suspended a store", func(e *catalog.Store, _ *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	return s.change(ctx, r.Name, "suspended a store", func(e *catalog.Entry, _ *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		next := edited(e)
 		switch {
 		case e.State == catalog.Active:
@@ -93,7 +93,7 @@ func (s *Service) Suspend(ctx context.Context, r *adminpb.StoreRequest) (*adminp
 // Resume implements keelson.v1.Stores.
 func (s *Service) Resume(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreChangeResponse, error) {
 	defer s.host.Resumed(r.Name)
-	return s.change(ctx, r.Name, "resumed a store", func(e *catalog.Store, _ *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	return s.change(ctx, r.Name, "resumed a store", func(e *catalog.Entry, _ *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		switch e.State {
 		case catalog.Active:
 			return e, nil
@@ -115,11 +115,11 @@ func (s *Service) Delete(ctx context.Context, r *adminpb.StoreDeleteRequest) (*a
 	if r.Purge {
 		message = "purged a store"
 		// Finish a purge that was interrupted.
-		if all, err := s.catalog.Read(ctx, 0); err == nil && all.Stores[r.Name] != nil && remnant(all.Stores[r.Name]) && len(all.Stores[r.Name].Retired) > 0 {
+		if all, err := s.catalog.Read(ctx, 0); err == nil && all.Stores[r.Name] != nil && tombstone(all.Stores[r.Name]) && len(all.Stores[r.Name].Retired) > 0 {
 			return new(adminpb.StoreChangeResponse), s.dropDue(ctx, all, r.Name)
 		}
 	}
-	resp, err := s.change(ctx, r.Name, message, func(e *catalog.Store, _ *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	resp, err := s.change(ctx, r.Name, message, func(e *catalog.Entry, _ *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		switch {
 		case r.Purge || e.State == catalog.Creating:
 			return purged(e), nil
@@ -145,7 +145,7 @@ func (s *Service) forget(ctx context.Context, r *adminpb.StoreDeleteRequest) (*a
 	if r.Purge {
 		return nil, invalid(errors.New("--forget keeps the data, and --purge drops them: give only one"))
 	}
-	return s.change(ctx, r.Name, forgotMessage, func(e *catalog.Store, _ *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	return s.change(ctx, r.Name, forgotMessage, func(e *catalog.Entry, _ *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		if e.State != catalog.Damaged {
 			return nil, status.Errorf(codes.FailedPrecondition, "this host has an intact entry of the store %q, so there is nothing to forget. "+
 				`If another host shows it as damaged, suspend and resume the store on this one: that writes the entry again`, e.Name)

@@ -36,7 +36,7 @@ func ServerFiles(store string) []string {
 }
 
 // conditionsOf returns the conditions of an entry and of this host, each name once. The entry may be newer than the host's.
-func conditionsOf(e *catalog.Store, here Stats) []condition.Condition {
+func conditionsOf(e *catalog.Entry, here Stats) []condition.Condition {
 	list := Conditions(e)
 	for _, c := range here.Conditions {
 		if i := slices.IndexFunc(list, func(o condition.Condition) bool { return o.Name == c.Name }); i >= 0 {
@@ -77,7 +77,7 @@ func (s *Service) hostInfo(all *catalog.Listing, stats map[string]Stats) *adminp
 		Conditions: shownConditions("", health.Conditions), FreeDiskBytes: health.FreeDisk, BackupAgeSeconds: health.BackupAges, BackedUp: health.BackedUp,
 	}
 	for _, name := range slices.Sorted(maps.Keys(stats)) {
-		if e := all.Stores[name]; e == nil || remnant(e) {
+		if e := all.Stores[name]; e == nil || tombstone(e) {
 			info.Conditions = append(info.Conditions, shownConditions(name, stats[name].Conditions)...)
 		}
 	}

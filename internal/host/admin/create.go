@@ -17,7 +17,7 @@ import (
 
 // Create implements keelson.v1.Stores. Each call fills a location of its own, and the first to finish wins.
 func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*adminpb.StoreChangeResponse, error) {
-	want, err := withSettings(&catalog.Store{Name: r.Name, ID: catalog.NewID(r.Name), State: catalog.Creating}, r.Settings, allFields)
+	want, err := withSettings(&catalog.Entry{Name: r.Name, ID: catalog.NewID(r.Name), State: catalog.Creating}, r.Settings, allFields)
 	if err != nil {
 		return nil, err
 	}
@@ -25,7 +25,7 @@ func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*a
 	if r.Suspended {
 		state = catalog.Suspended
 	}
-	l, err := s.update(ctx, r.Name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) { return s.reserve(want, all, now) })
+	l, err := s.update(ctx, r.Name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) { return s.reserve(want, all, now) })
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*a
 		}
 		if e = l.Stores[r.Name]; e.Location == location {
 			made = true
-			s.log(ctx, "created a store", r.Name, "id", e.ID, "changes", strings.Join(differences(new(catalog.Store), e), "; "))
+			s.log(ctx, "created a store", r.Name, "id", e.ID, "changes", strings.Join(differences(new(catalog.Entry), e), "; "))
 		} else {
 			_, _ = s.abandon(ctx, r.Name, location, nil) // another call has won
 		}
@@ -51,16 +51,16 @@ func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*a
 }
 
 // reserve returns the entry for a store that is to be created, with want.ID as a location to fill. A finished store stays as it is.
-func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+func (s *Service) reserve(want *catalog.Entry, all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 	e := all.Stores[want.Name]
 	switch {
-	case e == nil || remnant(e):
+	case e == nil || tombstone(e):
 		next := edited(want)
 		if next.Created = now; e != nil {
 			next.Retired, next.Reviewed = e.Retired, e.Reviewed
 		}
-		// Check skips what an existing entry already has, and a remnant has no clients.
-		return withFilling(next, want.ID, now), s.check(new(catalog.Store), next, all.With(want.Name, nil), now)
+		// Check skips what an existing entry already has, and a tombstone has no clients.
+		return withFilling(next, want.ID, now), s.check(new(catalog.Entry), next, all.With(want.Name, nil), now)
 	case e.State == catalog.Deleted, e.State == catalog.Damaged, e.Recovering:
 		return nil, wrongState(e)
 	}
@@ -78,11 +78,11 @@ func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Ti
 }
 
 // fillNew makes the data of a new store. It returns a listing in which the store is finished, perhaps by another call.
-func (s *Service) fillNew(ctx context.Context, reserved *catalog.Store, location string, state catalog.State) (*catalog.Listing, error) {
+func (s *Service) fillNew(ctx context.Context, reserved *catalog.Entry, location string, state catalog.State) (*catalog.Listing, error) {
 	if err := s.host.Make(ctx, at(reserved, location)); err != nil {
 		return nil, fmt.Errorf("making the data of the store %q: %w", reserved.Name, err)
 	}
-	return s.update(ctx, reserved.Name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	return s.update(ctx, reserved.Name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		switch e := all.Stores[reserved.Name]; {
 		case e == nil || e.ID != reserved.ID || e.State == catalog.Deleted || e.State == catalog.Creating && !filling(e, location):
 			return nil, status.Errorf(codes.Aborted, "the store %q was deleted while it was being created", reserved.Name)
@@ -99,9 +99,9 @@ func (s *Service) fillNew(ctx context.Context, reserved *catalog.Store, location
 //
 // After an error the store has its old data, unless the error says that the change is saved or its outcome unknown. After a crash the
 // store stays suspended until it is resumed or replaced again. Replace fails if one of these happens while it runs.
-func (s *Service) Replace(ctx context.Context, name string, fill func(ctx context.Context, next *catalog.Store) error) error {
+func (s *Service) Replace(ctx context.Context, name string, fill func(ctx context.Context, next *catalog.Entry) error) error {
 	location := catalog.NewID(name)
-	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		e, err := find(all, name)
 		if err != nil {
 			return nil, err
@@ -125,7 +125,7 @@ func (s *Service) Replace(ctx context.Context, name string, fill func(ctx contex
 		err = fill(ctx, at(old, location))
 	}
 	if err == nil {
-		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 			switch e := all.Stores[name]; {
 			case e != nil && e.Location == location:
 				return e, nil
@@ -148,19 +148,19 @@ func (s *Service) Replace(ctx context.Context, name string, fill func(ctx contex
 }
 
 // at returns the entry of an active store at a location that is being filled.
-func at(e *catalog.Store, location string) *catalog.Store {
+func at(e *catalog.Entry, location string) *catalog.Entry {
 	e = edited(e)
 	e.Location, e.State, e.Retired, e.Replacing = location, catalog.Active, nil, catalog.Replacing{}
 	return e
 }
 
 // filling reports whether a location is being filled, and may still become the store's.
-func filling(e *catalog.Store, location string) bool {
+func filling(e *catalog.Entry, location string) bool {
 	return slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location && r.Filling && !r.Due })
 }
 
 // withFilling returns an entry that lists a location as being filled (AD1).
-func withFilling(e *catalog.Store, location string, now time.Time) *catalog.Store {
+func withFilling(e *catalog.Entry, location string, now time.Time) *catalog.Entry {
 	if !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location }) {
 		e = edited(e)
 		e.Retired = append(e.Retired, catalog.Retired{Location: location, Since: now, Filling: true})
@@ -169,7 +169,7 @@ func withFilling(e *catalog.Store, location string, now time.Time) *catalog.Stor
 }
 
 // switched returns an entry that uses a location which has been filled (AD2).
-func switched(e *catalog.Store, location string, state catalog.State, now time.Time) *catalog.Store {
+func switched(e *catalog.Entry, location string, state catalog.State, now time.Time) *catalog.Entry {
 	e = edited(e)
 	e.Retired = slices.DeleteFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })
 	if e.Location != "" {

@@ -6,7 +6,7 @@
 //   - AD1. A location is listed in its store's entry before data are made there, and until they are dropped. So no data are forgotten.
 //   - AD2. A location becomes a store's Location only when it is complete. So no store lacks its data.
 //   - AD3. Before data are dropped, the catalog marks their location as due, and all hosts take that up. A due location is never used again.
-//   - AD4. A purged store's entry stays while a location may still be filled. Such a remnant has no clients, and counts as no store.
+//   - AD4. A purged store's entry stays while a location may still be filled. Such a tombstone has no clients, and counts as no store.
 //   - AD5. A hold ends only by Accept, by new data, or by a purge. The revision is raised before the catalog says so.
 //   - AD6. Nothing of a store expires while the catalog has lost changes of it. A lost change may have made those data the store's again.
 //

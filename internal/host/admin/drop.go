@@ -17,9 +17,9 @@ import (
 // cleanupTime bounds the cleanup after a failure, which goes on when the caller has left.
 const cleanupTime = time.Minute
 
-// purged returns the remnant of a store, in which all locations are due.
-func purged(e *catalog.Store) *catalog.Store {
-	next := &catalog.Store{Name: e.Name, ID: e.ID, State: catalog.Deleted, Retired: slices.Clone(e.Retired), Reviewed: e.Reviewed}
+// purged returns the tombstone of a store, in which all locations are due.
+func purged(e *catalog.Entry) *catalog.Entry {
+	next := &catalog.Entry{Name: e.Name, ID: e.ID, State: catalog.Deleted, Retired: slices.Clone(e.Retired), Reviewed: e.Reviewed}
 	if e.Location != "" {
 		next.Retired = append(next.Retired, catalog.Retired{Location: e.Location})
 	}
@@ -30,11 +30,11 @@ func purged(e *catalog.Store) *catalog.Store {
 }
 
 // aged returns an entry in which everything that has expired is due. It returns e if there is nothing new.
-func aged(e *catalog.Store, now time.Time) *catalog.Store {
+func aged(e *catalog.Entry, now time.Time) *catalog.Entry {
 	if e == nil {
 		return nil
 	}
-	if e.Worn {
+	if e.OneCopyDamaged {
 		e = edited(e) // so that it is written again
 	}
 	if e.WentBack != nil {
@@ -45,7 +45,7 @@ func aged(e *catalog.Store, now time.Time) *catalog.Store {
 		e = edited(e)
 		e.DeletedAt = now
 	}
-	if e.State == catalog.Deleted && !remnant(e) && now.Sub(e.DeletedAt) >= catalog.KeepDeleted {
+	if e.State == catalog.Deleted && !tombstone(e) && now.Sub(e.DeletedAt) >= catalog.KeepDeleted {
 		e = purged(e)
 	}
 	for i, r := range e.Retired {
@@ -76,10 +76,10 @@ func (s *Service) Sweep(ctx context.Context) error {
 		if aged(e, time.Now()) == e && !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Due && !r.Filling }) {
 			continue
 		}
-		if e.Worn {
+		if e.OneCopyDamaged {
 			s.logger.Warn("one of the two copies of a store's entry in the catalog is damaged, and is written again; check the disk", "store", name)
 		}
-		l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 			return aged(all.Stores[name], now), nil
 		})
 		if err == nil {
@@ -116,7 +116,7 @@ func (s *Service) dropDue(ctx context.Context, l *catalog.Listing, name string) 
 			dropped = append(dropped, r.Location)
 		}
 	}
-	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		return without(all.Stores[name], dropped), nil
 	})
 	if err = errors.Join(append(errs, err)...); err != nil {
@@ -126,7 +126,7 @@ func (s *Service) dropDue(ctx context.Context, l *catalog.Listing, name string) 
 }
 
 // without returns an entry that does not list some locations, or nil if it has no location left.
-func without(e *catalog.Store, locations []string) *catalog.Store {
+func without(e *catalog.Entry, locations []string) *catalog.Entry {
 	gone := func(r catalog.Retired) bool { return slices.Contains(locations, r.Location) }
 	if e == nil || !slices.ContainsFunc(e.Retired, gone) {
 		return e
@@ -147,7 +147,7 @@ func (s *Service) abandon(ctx context.Context, name, location string, cause erro
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
 	var used, listed bool
-	l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		e := all.Stores[name]
 		if e == nil {
 			return nil, nil

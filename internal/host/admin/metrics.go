@@ -72,9 +72,9 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	var loaded float64
 	here := c.service.host.Stats()
-	entries := map[string]*catalog.Store{}
+	entries := map[string]*catalog.Entry{}
 	for name := range here {
-		entries[name] = new(catalog.Store) // only the backup may know the store
+		entries[name] = new(catalog.Entry) // only the backup may know the store
 	}
 	maps.Copy(entries, c.service.host.Listing().Stores)
 	for name, e := range entries {

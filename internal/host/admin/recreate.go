@@ -12,9 +12,9 @@ import (
 
 // Recreate makes a store again from a saved entry, with its ID and its state. It calls fill, which must make durable data at
 // next.Location. Until then the store admits nobody, and Create cannot finish it with empty data.
-func (s *Service) Recreate(ctx context.Context, saved *catalog.Store, fill func(ctx context.Context, next *catalog.Store) error) error {
+func (s *Service) Recreate(ctx context.Context, saved *catalog.Entry, fill func(ctx context.Context, next *catalog.Entry) error) error {
 	name, location := saved.Name, catalog.NewID(saved.Name)
-	_, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	_, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		next := edited(saved)
 		next.Location, next.State, next.Recovering, next.Past = "", catalog.Creating, true, nil
 		if e := all.Stores[name]; e != nil {
@@ -27,7 +27,7 @@ func (s *Service) Recreate(ctx context.Context, saved *catalog.Store, fill func(
 	}
 	var l *catalog.Listing
 	if err = fill(ctx, at(saved, location)); err == nil {
-		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Store, error) {
+		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 			e := all.Stores[name]
 			switch {
 			case e != nil && e.Location == location:
@@ -53,9 +53,9 @@ func (s *Service) Recreate(ctx context.Context, saved *catalog.Store, fill func(
 }
 
 // CheckRecreate returns an error if a saved entry's name or clients are taken. An expired certificate or a missing key is no obstacle.
-func (s *Service) CheckRecreate(saved *catalog.Store, all *catalog.Listing) error {
+func (s *Service) CheckRecreate(saved *catalog.Entry, all *catalog.Listing) error {
 	switch e := all.Stores[saved.Name]; {
-	case e == nil, remnant(e), e.Recovering:
+	case e == nil, tombstone(e), e.Recovering:
 	case e.State == catalog.Damaged:
 		return status.Errorf(codes.FailedPrecondition, "the host's entry of this store is damaged. Its data is untouched, and may be newer than "+
 			`the backup. To use the data of the backup, run "keelson store delete --forget %s", and recover again`, e.Name)

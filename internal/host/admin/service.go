@@ -25,16 +25,16 @@ type Host interface {
 	// It must ignore a listing that is older than its own.
 	Apply(ctx context.Context, l *catalog.Listing) error
 	// Make creates an empty store at s.Location, durably.
-	Make(ctx context.Context, s *catalog.Store) error
+	Make(ctx context.Context, s *catalog.Entry) error
 	// Raise settles the lost writes of a store, if its entry or its data know of any. It then returns the new revision, and otherwise 0.
 	// The error wraps fs.ErrNotExist if the data are gone.
-	Raise(ctx context.Context, s *catalog.Store) (revision int64, err error)
+	Raise(ctx context.Context, s *catalog.Entry) (revision int64, err error)
 	// Resumed is called when a store may have data that no backup has. It must not wait.
 	Resumed(name string)
 	// Drop removes the data at a location, durably. They may be incomplete or missing.
 	Drop(ctx context.Context, location string) error
 	// Describe returns the flags with which a plain keelson serves a store, and "keelson at" finds its backup. They have no passwords.
-	Describe(s *catalog.Store) (dataFlags, backupFlags []string)
+	Describe(s *catalog.Entry) (dataFlags, backupFlags []string)
 	// Listing returns the listing that the host has applied. It does not wait for the database.
 	Listing() *catalog.Listing
 	// Stats returns the stores that are loaded on this host, have failed here or have a condition here, by name.
@@ -115,12 +115,12 @@ func (s *Service) log(ctx context.Context, message, name string, args ...any) {
 	s.logger.Info(message, append([]any{"store", name, "administrator", Administrator(ctx)}, args...)...)
 }
 
-// remnant reports whether an entry is all that is left of a purged store (AD4).
-func remnant(e *catalog.Store) bool { return e.State == catalog.Deleted && e.Location == "" }
+// tombstone reports whether an entry is all that is left of a purged store (AD4).
+func tombstone(e *catalog.Entry) bool { return e.State == catalog.Deleted && e.Location == "" }
 
 // find returns the entry of a store.
-func find(all *catalog.Listing, name string) (*catalog.Store, error) {
-	if e := all.Stores[name]; e != nil && !remnant(e) {
+func find(all *catalog.Listing, name string) (*catalog.Entry, error) {
+	if e := all.Stores[name]; e != nil && !tombstone(e) {
 		return e, nil
 	}
 	if err := catalog.CheckName(name); err != nil {
@@ -135,7 +135,7 @@ func find(all *catalog.Listing, name string) (*catalog.Store, error) {
 // names returns the sorted names of all stores.
 func names(all *catalog.Listing) (list []string) {
 	for name, e := range all.Stores {
-		if !remnant(e) {
+		if !tombstone(e) {
 			list = append(list, name)
 		}
 	}
@@ -144,14 +144,14 @@ func names(all *catalog.Listing) (list []string) {
 }
 
 // edited returns a copy of an entry in which the fields and the elements of Retired may be changed.
-func edited(e *catalog.Store) *catalog.Store {
+func edited(e *catalog.Entry) *catalog.Entry {
 	next := *e
-	next.Retired, next.Worn = slices.Clone(e.Retired), false
+	next.Retired, next.OneCopyDamaged = slices.Clone(e.Retired), false
 	return &next
 }
 
 // edit is the callback of Catalog.Update.
-type edit = func(all *catalog.Listing, now time.Time) (*catalog.Store, error)
+type edit = func(all *catalog.Listing, now time.Time) (*catalog.Entry, error)
 
 // update is like Catalog.Update, but returns gRPC's errors.
 func (s *Service) update(ctx context.Context, name string, change edit) (*catalog.Listing, error) {
@@ -195,7 +195,7 @@ const DamageAdvice = "its entry in the catalog is damaged, so no client can conn
 	`the host. Or forget the entry with "keelson store delete --forget", create the store again, and restore or migrate the data into it`
 
 // wrongState returns the error for a store that is damaged, deleted or not yet made.
-func wrongState(e *catalog.Store) error {
+func wrongState(e *catalog.Entry) error {
 	if e.State == catalog.Damaged {
 		return status.Errorf(codes.FailedPrecondition, "the store %q: %s", e.Name, DamageAdvice)
 	}

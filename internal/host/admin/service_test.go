@@ -47,7 +47,7 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, trust: catalog.Trust{Host: testcert.List(testcert.Root("host"))}, data: map[string]string{}}
-	w.listing = &catalog.Listing{Version: 1, Stores: map[string]*catalog.Store{}}
+	w.listing = &catalog.Listing{Version: 1, Stores: map[string]*catalog.Entry{}}
 	w.applied = w.listing
 	w.Service = New(Options{Catalog: w, Host: w, Logger: slog.New(slog.NewTextHandler(&w.logged, nil))})
 	return w
@@ -129,7 +129,7 @@ func (w *world) write(location, content string) error {
 	return w.do(func() error { w.data[location] = content; return nil })
 }
 
-func (w *world) Make(_ context.Context, s *catalog.Store) error { return w.write(s.Location, "empty") }
+func (w *world) Make(_ context.Context, s *catalog.Entry) error { return w.write(s.Location, "empty") }
 
 func (w *world) Drop(_ context.Context, location string) error {
 	for _, e := range w.applied.Stores {
@@ -146,7 +146,7 @@ func (w *world) Epoch() string  { return "" }
 
 func (w *world) Listing() *catalog.Listing { return w.applied }
 
-func (w *world) Raise(_ context.Context, s *catalog.Store) (revision int64, _ error) {
+func (w *world) Raise(_ context.Context, s *catalog.Entry) (revision int64, _ error) {
 	if s.Lost > 0 {
 		revision = s.Lost + 1000
 	}
@@ -155,7 +155,7 @@ func (w *world) Raise(_ context.Context, s *catalog.Store) (revision int64, _ er
 
 func (w *world) Trust() catalog.Trust                         { return w.trust }
 func (w *world) Stats() map[string]Stats                      { return w.stats }
-func (w *world) Describe(*catalog.Store) (_, backup []string) { return nil, nil }
+func (w *world) Describe(*catalog.Entry) (_, backup []string) { return nil, nil }
 
 // run calls the service for the store red.
 func (w *world) run(command string) (err error) {
@@ -170,7 +170,7 @@ func (w *world) run(command string) (err error) {
 	case "delete", "purge":
 		_, err = w.Delete(ctx, &adminpb.StoreDeleteRequest{Name: "red", Purge: command == "purge"})
 	case "replace":
-		err = w.Replace(ctx, "red", func(_ context.Context, next *catalog.Store) error {
+		err = w.Replace(ctx, "red", func(_ context.Context, next *catalog.Entry) error {
 			if w.applied.Stores["red"].State != catalog.Suspended || w.awaited < w.applied.Version {
 				w.t.Error("fill is called while a host may serve the store")
 			}

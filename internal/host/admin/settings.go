@@ -15,7 +15,7 @@ import (
 var allFields = []string{"client-ca", "client-name", "server-name", "server-cert-file", "server-key-file", "quota"}
 
 // withSettings returns a copy of an entry with the named settings.
-func withSettings(e *catalog.Store, from *adminpb.StoreSettings, fields []string) (*catalog.Store, error) {
+func withSettings(e *catalog.Entry, from *adminpb.StoreSettings, fields []string) (*catalog.Entry, error) {
 	e = edited(e)
 	for _, field := range fields {
 		switch field {
@@ -42,7 +42,7 @@ func withSettings(e *catalog.Store, from *adminpb.StoreSettings, fields []string
 }
 
 // differences describes the settings in which two entries differ. It shows no key.
-func differences(old, next *catalog.Store) (list []string) {
+func differences(old, next *catalog.Entry) (list []string) {
 	add := func(flag string, differs bool, was, is any) {
 		if differs {
 			list = append(list, fmt.Sprintf("--%s from %v to %v", flag, was, is))
@@ -70,7 +70,7 @@ func briefly(text string) string {
 }
 
 // check returns an error if next cannot take the place of old.
-func (s *Service) check(old, next *catalog.Store, all *catalog.Listing, now time.Time) error {
+func (s *Service) check(old, next *catalog.Entry, all *catalog.Listing, now time.Time) error {
 	if err := catalog.Check(next, all, s.host.Trust()); err != nil {
 		return invalid(err)
 	}

@@ -67,7 +67,7 @@ func (s *Service) Show(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.S
 	return info, nil
 }
 
-func summary(e *catalog.Store) *adminpb.StoreInfo {
+func summary(e *catalog.Entry) *adminpb.StoreInfo {
 	info := &adminpb.StoreInfo{
 		Name: e.Name, Id: e.ID, Location: e.Location, State: string(e.State), Replacing: e.Replacing.Location != "", Created: e.Created.Unix(),
 		Quota: e.Quota, ClientNames: e.ClientNames, OwnAuthority: e.ClientCA != "", ServerNames: e.ServerNames,
@@ -82,8 +82,8 @@ func summary(e *catalog.Store) *adminpb.StoreInfo {
 func keptUntil(since time.Time) int64 { return since.Add(catalog.KeepDeleted).Unix() }
 
 // describe returns all that may be shown of an entry, without its use. It returns nil if the entry is no store.
-func (s *Service) describe(e *catalog.Store) *adminpb.StoreInfo {
-	if e == nil || remnant(e) {
+func (s *Service) describe(e *catalog.Entry) *adminpb.StoreInfo {
+	if e == nil || tombstone(e) {
 		return nil
 	}
 	info := summary(e)

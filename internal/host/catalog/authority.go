@@ -82,13 +82,13 @@ func parseAuthorities(text string) ([]*authority, error) {
 
 // rule says which certificates a store admits, or which belong to the administrators.
 type rule struct {
-	store       *Store // nil for the administrators
+	store       *Entry // nil for the administrators
 	authorities []*authority
 	names       []string // none: every name
 }
 
 // ruleOf returns the rule of a store. host has the authorities of Trust.Host. A store whose entry Check would refuse admits nobody.
-func ruleOf(s *Store, host []*authority) *rule {
+func ruleOf(s *Entry, host []*authority) *rule {
 	r := &rule{store: s, names: s.ClientNames}
 	if s.ClientCA != "" {
 		r.authorities, _ = parseAuthorities(s.ClientCA)

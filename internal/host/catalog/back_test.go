@@ -22,13 +22,13 @@ import (
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
-func active(name string, quota int64) *Store {
-	return &Store{Name: name, ID: name, Location: name, State: Active, Quota: quota}
+func active(name string, quota int64) *Entry {
+	return &Entry{Name: name, ID: name, Location: name, State: Active, Quota: quota}
 }
 
 func heldIn(t *testing.T, c Catalog) string {
 	stores := maps.Clone(must(c.Read(t.Context(), 0)).Stores)
-	maps.DeleteFunc(stores, func(_ string, s *Store) bool { return s.Serves() })
+	maps.DeleteFunc(stores, func(_ string, s *Entry) bool { return s.Serves() })
 	return strings.Join(slices.Sorted(maps.Keys(stores)), " ")
 }
 
@@ -54,7 +54,7 @@ func (r rewinder) goBack() {
 }
 
 // asEarlierRelease changes the catalog as a host does that knows no lineage. Without an entry it only spends a version.
-func (r rewinder) asEarlierRelease(versions int, s *Store) {
+func (r rewinder) asEarlierRelease(versions int, s *Entry) {
 	r.sql(fmt.Sprintf("UPDATE catalog SET version = version + %d, stamp = '%s'", versions, rand.Text()))
 	if s != nil {
 		r.sql(fmt.Sprintf("UPDATE catalog_stores SET version = c.version, stamp = c.stamp, entry = '\\x%x' FROM catalog c WHERE name = '%s'",
@@ -80,7 +80,7 @@ func TestPostgresGoesBack(t *testing.T) {
 			put(r.t, w, "a", active("a", 2))
 			r.goBack()
 			fresh := r.open()
-			for _, s := range []*Store{active("b", 5), active("c", 5), active("a", 5)} {
+			for _, s := range []*Entry{active("b", 5), active("c", 5), active("a", 5)} {
 				put(r.t, fresh, s.Name, s)
 			}
 		}},
@@ -159,7 +159,7 @@ func TestDirGoesBack(t *testing.T) {
 	for _, name := range []string{"changed", "removed", "rewritten", "torn"} {
 		put(t, c, name, active(name, 2))
 	}
-	write := func(s *Store) { must(0, os.WriteFile(file(s.Name), must(encode(s.Name, s)), 0o600)) }
+	write := func(s *Entry) { must(0, os.WriteFile(file(s.Name), must(encode(s.Name, s)), 0o600)) }
 	write(active("rewritten", 2))
 	must(0, os.Truncate(file("torn"), 10))
 	must(0, os.Remove(file("removed")))
@@ -177,7 +177,7 @@ func TestDirGoesBack(t *testing.T) {
 }
 
 func TestEarlierReleaseReadsHoldAsSuspension(t *testing.T) {
-	for _, held := range []*Store{
+	for _, held := range []*Entry{
 		{Name: "a", State: Active, Lost: 5},
 		{Name: "a", State: Active, WentBack: &WentBack{Seen: active("a", 1), Since: time.Unix(5, 0).UTC()}},
 		{Name: "a", State: Suspended, Lost: 5},

@@ -28,8 +28,8 @@ const KeepDeleted = 24 * time.Hour
 // HostTTL is how long a host at least counts as running after its last Read. Soon after that, AwaitHosts stops waiting for it.
 const HostTTL = 10 * time.Second
 
-// Store is the entry of one store. An entry in a Listing is immutable.
-type Store struct {
+// Entry describes one store. An entry in a Listing is immutable.
+type Entry struct {
 	Name string `json:"name"`
 	// ID is the name with a random suffix. It stays for the store's life, and is the store's folder in the place for backups.
 	ID string `json:"id"`
@@ -72,13 +72,13 @@ type Store struct {
 	// Recovering is set in the state Creating, if the data come from the backup.
 	Recovering bool `json:"recovering,omitempty"`
 
-	// Worn is set if one of the entry's two stored copies is damaged. The entry should be written again.
-	Worn bool `json:"-"`
+	// OneCopyDamaged is set if one of the entry's two stored copies is damaged. The entry should be written again.
+	OneCopyDamaged bool `json:"-"`
 }
 
 // Replacing describes a replacement of a store's data that has begun.
 type Replacing struct {
-	// Location is where the new data are made. It is also in Store.Retired.
+	// Location is where the new data are made. It is also in Entry.Retired.
 	Location string `json:"location"`
 	// Former is the state that the store had before.
 	Former State `json:"former"`
@@ -99,7 +99,7 @@ type Listing struct {
 	// Version rises with each change. It is at least 1. The versions of a directory begin anew when it is opened.
 	Version int64
 	// Stores is keyed by name. An entry that has not changed between two listings of one Catalog is the same pointer.
-	Stores map[string]*Store
+	Stores map[string]*Entry
 }
 
 // Catalog is the stored list of stores. It is safe for concurrent use.
@@ -110,7 +110,7 @@ type Catalog interface {
 	// Update changes one entry durably. The callback gets the current listing while no other host can change it, and the catalog's
 	// time. It returns the new entry, the same pointer for no change, or nil to remove the entry.
 	// After a lost connection the callback is called again, and may find its own change. After an error the outcome is unknown.
-	Update(ctx context.Context, name string, change func(all *Listing, now time.Time) (*Store, error)) (*Listing, error)
+	Update(ctx context.Context, name string, change func(all *Listing, now time.Time) (*Entry, error)) (*Listing, error)
 	// AwaitHosts waits until every other running host has applied a version.
 	AwaitHosts(ctx context.Context, version int64) error
 	// Epoch changes when a Read finds that the database was restarted, promoted or read in from a dump. It may have lost writes then.
@@ -128,7 +128,7 @@ func NewID(name string) string {
 }
 
 // With returns the next listing, in which name has the entry s, or none if s is nil.
-func (l *Listing) With(name string, s *Store) *Listing {
+func (l *Listing) With(name string, s *Entry) *Listing {
 	next := &Listing{Version: l.Version + 1, Stores: maps.Clone(l.Stores)}
 	if next.Stores[name] = s; s == nil {
 		delete(next.Stores, name)

@@ -28,9 +28,9 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func put(t *testing.T, c Catalog, name string, s *Store) *Listing {
+func put(t *testing.T, c Catalog, name string, s *Entry) *Listing {
 	t.Helper()
-	l, err := c.Update(t.Context(), name, func(*Listing, time.Time) (*Store, error) { return s, nil })
+	l, err := c.Update(t.Context(), name, func(*Listing, time.Time) (*Entry, error) { return s, nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,24 +55,24 @@ func TestNewID(t *testing.T) {
 // testContract checks what all catalogs promise. open opens the same catalog at each call.
 func testContract(t *testing.T, open func() Catalog) {
 	c := open()
-	a := &Store{Name: "a", ClientNames: []string{`ü'\{schema}`}, Created: time.Unix(5, 0).UTC(), Replacing: Replacing{"x", Active}}
+	a := &Entry{Name: "a", ClientNames: []string{`ü'\{schema}`}, Created: time.Unix(5, 0).UTC(), Replacing: Replacing{"x", Active}}
 	first := put(t, c, "a", a)
-	put(t, c, "gone", &Store{Name: "gone"})
+	put(t, c, "gone", &Entry{Name: "gone"})
 	second := put(t, c, "gone", nil)
 	if len(first.Stores) != 1 || len(second.Stores) != 1 || second.Version != first.Version+2 || second.Stores["a"] != a {
 		t.Errorf("the listings are %v and %v", first, second)
 	}
 	refusal := errors.New("no")
-	if _, err := c.Update(t.Context(), "a", func(*Listing, time.Time) (*Store, error) { return nil, refusal }); err != refusal {
+	if _, err := c.Update(t.Context(), "a", func(*Listing, time.Time) (*Entry, error) { return nil, refusal }); err != refusal {
 		t.Errorf("a refusal became %v", err)
 	}
 	if put(t, c, "a", a) != second || put(t, c, "none", nil) != second || must(c.Read(t.Context(), 0)) != second {
 		t.Error("the listing changed without a change")
 	}
-	_, err := c.Update(t.Context(), "../b", func(*Listing, time.Time) (*Store, error) { return &Store{Name: "../b"}, nil })
+	_, err := c.Update(t.Context(), "../b", func(*Listing, time.Time) (*Entry, error) { return &Entry{Name: "../b"}, nil })
 	wantError(t, err, "store's name")
 	must(0, c.Close())
-	_, err = c.Update(t.Context(), "a", func(*Listing, time.Time) (*Store, error) { return nil, nil })
+	_, err = c.Update(t.Context(), "a", func(*Listing, time.Time) (*Entry, error) { return nil, nil })
 	wantError(t, err, "closed")
 
 	c = open()
@@ -97,12 +97,12 @@ func TestDir(t *testing.T) {
 }
 
 func TestDamagedEntry(t *testing.T) {
-	want := &Store{Name: "a", State: Active, ClientNames: []string{"red"}}
+	want := &Entry{Name: "a", State: Active, ClientNames: []string{"red"}}
 	good := must(encode("a", want))
 	if got, err := decode("a", good); !reflect.DeepEqual(got, want) {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	want.Worn = true
+	want.OneCopyDamaged = true
 	for i := range good {
 		for bit := range 8 {
 			changed := bytes.Clone(good)
@@ -124,8 +124,8 @@ func TestDamagedEntry(t *testing.T) {
 			t.Fatalf("the first %d bytes: got %+v, %v, want a store that is %s", i, got, err, state)
 		}
 	}
-	for _, data := range [][]byte{bytes.ReplaceAll(good, []byte("store 1"), []byte("store 2")), bytes.ReplaceAll(good, []byte("red"), []byte("reb")), must(encode("b", &Store{Name: "b"}))} {
-		if got, err := decode("a", data); !reflect.DeepEqual(got, &Store{Name: "a", State: Damaged}) {
+	for _, data := range [][]byte{bytes.ReplaceAll(good, []byte("store 1"), []byte("store 2")), bytes.ReplaceAll(good, []byte("red"), []byte("reb")), must(encode("b", &Entry{Name: "b"}))} {
+		if got, err := decode("a", data); !reflect.DeepEqual(got, &Entry{Name: "a", State: Damaged}) {
 			t.Errorf("%q: got %+v, %v, want a damaged store", data, got, err)
 		}
 	}
@@ -151,8 +151,8 @@ func TestPostgres(t *testing.T) {
 	})
 	t.Run("a damaged row ends one store", func(t *testing.T) {
 		c := open(t, direct, "hurt")
-		put(t, c, "a", &Store{Name: "a", State: Active})
-		put(t, c, "b", &Store{Name: "b", State: Active})
+		put(t, c, "a", &Entry{Name: "a", State: Active})
+		put(t, c, "b", &Entry{Name: "b", State: Active})
 		sql("UPDATE hurt.catalog_stores SET entry = '' WHERE name = 'a'")
 		if l := must(open(t, direct, "hurt").Read(t.Context(), 0)); l.Stores["a"].State != Damaged || l.Stores["b"].State != Active {
 			t.Errorf("got %+v and %+v", l.Stores["a"], l.Stores["b"])
@@ -164,8 +164,8 @@ func TestPostgres(t *testing.T) {
 			wg.Go(func() {
 				c := open(t, direct, "together")
 				for range 10 {
-					must(c.Update(t.Context(), "n", func(all *Listing, _ time.Time) (*Store, error) {
-						return &Store{Name: "n", Quota: all.Version}, nil
+					must(c.Update(t.Context(), "n", func(all *Listing, _ time.Time) (*Entry, error) {
+						return &Entry{Name: "n", Quota: all.Version}, nil
 					}))
 				}
 			})
@@ -177,9 +177,9 @@ func TestPostgres(t *testing.T) {
 	})
 	t.Run("hosts wait for each other", func(t *testing.T) {
 		a, b := open(t, direct, "waits"), open(t, direct, "waits")
-		put(t, a, "x", &Store{Name: "x"})
+		put(t, a, "x", &Entry{Name: "x"})
 		before := must(b.Read(t.Context(), 0))
-		version := put(t, a, "y", &Store{Name: "y"}).Version
+		version := put(t, a, "y", &Entry{Name: "y"}).Version
 		ctx, cancel := context.WithTimeout(t.Context(), 3*pause)
 		defer cancel()
 		sql("UPDATE waits.catalog_hosts SET seen = 'infinity'")
@@ -203,9 +203,9 @@ func TestPostgres(t *testing.T) {
 			ALTER TABLE lost.catalog_stores ADD CHECK (lost.durable())`)
 		proxy.CutAt("INSERT INTO", pg.BeforeAnswer)
 		var found []bool
-		must(c.Update(t.Context(), "x", func(all *Listing, _ time.Time) (*Store, error) {
+		must(c.Update(t.Context(), "x", func(all *Listing, _ time.Time) (*Entry, error) {
 			found = append(found, all.Stores["x"] != nil)
-			return &Store{Name: "x"}, nil
+			return &Entry{Name: "x"}, nil
 		}))
 		if fmt.Sprint(found) != "[false true]" {
 			t.Errorf("the callbacks found the entry: %v", found)
@@ -215,9 +215,9 @@ func TestPostgres(t *testing.T) {
 	})
 	t.Run("the database goes back in time", func(t *testing.T) {
 		c := open(t, direct, "back")
-		put(t, c, "x", &Store{Name: "x", Quota: 1})
+		put(t, c, "x", &Entry{Name: "x", Quota: 1})
 		sql("CREATE TABLE back.head AS TABLE back.catalog; CREATE TABLE back.entries AS TABLE back.catalog_stores")
-		newest := put(t, c, "x", &Store{Name: "x", Quota: 2})
+		newest := put(t, c, "x", &Entry{Name: "x", Quota: 2})
 		sql("TRUNCATE back.catalog, back.catalog_stores; INSERT INTO back.catalog TABLE back.head; INSERT INTO back.catalog_stores TABLE back.entries")
 		if l := must(c.Read(t.Context(), 0)); l.Version <= newest.Version || l.Stores["x"].Quota != 1 {
 			t.Errorf("version %d after %d, entry %v", l.Version, newest.Version, l.Stores["x"])

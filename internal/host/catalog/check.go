@@ -43,7 +43,7 @@ func CheckName(name string) error {
 // Check returns an error if s cannot be an entry of all, in place of the entry with the same name.
 // It does not check clients and server names that stay as they are. So a store can still be changed after the host's flags have made
 // its rule overlap another.
-func Check(s *Store, all *Listing, t Trust) error {
+func Check(s *Entry, all *Listing, t Trust) error {
 	if err := CheckName(s.Name); err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func Check(s *Store, all *Listing, t Trust) error {
 	return nil
 }
 
-func checkClients(s *Store, t Trust) error {
+func checkClients(s *Entry, t Trust) error {
 	for i, name := range s.ClientNames {
 		switch {
 		case name == "" || len(name) > maxClientName || !utf8.ValidString(name) || strings.TrimSpace(name) != name ||
@@ -118,7 +118,7 @@ func usableKey(key any) bool {
 }
 
 // checkOverlaps compares the rule of s with that of the administrators, and with those of all other stores.
-func checkOverlaps(s *Store, all *Listing, t Trust) error {
+func checkOverlaps(s *Entry, all *Listing, t Trust) error {
 	host := fromFlags(t.Host)
 	mine := ruleOf(s, host)
 	if err := overlap(mine, &rule{authorities: fromFlags(t.Admin)}); err != nil {
@@ -135,7 +135,7 @@ func checkOverlaps(s *Store, all *Listing, t Trust) error {
 }
 
 // withPurge adds a remedy to an error, if a deleted store is in the way.
-func withPurge(err error, other *Store) error {
+func withPurge(err error, other *Entry) error {
 	if other.State == Deleted {
 		return fmt.Errorf(`%w, or run "keelson store delete --purge %s"`, err, other.Name)
 	}
@@ -182,7 +182,7 @@ func (a *authority) below(parent *authority) bool {
 	return signed(parent.Certificate, a.Certificate)
 }
 
-func checkServer(s *Store, all *Listing, t Trust) error {
+func checkServer(s *Entry, all *Listing, t Trust) error {
 	if len(s.ServerNames) == 0 && s.ServerCert == "" && s.ServerKey == "" {
 		return nil
 	}

@@ -16,34 +16,34 @@ const maxPast = 64
 
 // Exists reports whether an entry is that of a finished store. s may be nil.
 // It is false for no entry, a store that is being created, and what is left of a purged one. None of them has had a client.
-func (s *Store) Exists() bool { return s != nil && s.Location != "" }
+func (s *Entry) Exists() bool { return s != nil && s.Location != "" }
 
 // Settled returns the store's state, apart from a replacement of its data.
-func (s *Store) Settled() State { return cmp.Or(s.Replacing.Former, s.State) }
+func (s *Entry) Settled() State { return cmp.Or(s.Replacing.Former, s.State) }
 
 // Terms returns a hash of the ID, the state and the settings. It is stored in backups, and must never change.
 // It leaves out the server's key, which the certificate determines.
-func (s *Store) Terms() string {
+func (s *Entry) Terms() string {
 	return shortHash(fmt.Sprintf("%+q %+q %d %+q %+q %+q %+q", s.ID, s.Settled(), s.Quota, s.ClientCA, s.ClientNames, s.ServerNames, s.ServerCert))
 }
 
 // Stamp returns a hash of the terms and of the changes that have led to them.
-func (s *Store) Stamp() string {
+func (s *Entry) Stamp() string {
 	return shortHash(fmt.Sprint(s.Past[max(len(s.Past)-1, 0):], s.Terms()))
 }
 
 func shortHash(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
 
-// Traced is a Catalog whose Update keeps Store.Past.
+// Traced is a Catalog whose Update keeps Entry.Past.
 type Traced struct {
 	Catalog
-	// KeepRemnants leaves an entry without data in place of a removed one. It proves the purge, until the caller has backed that up.
-	KeepRemnants bool
+	// KeepTombstones leaves an entry without data in place of a removed one. It proves the purge, until the caller has backed that up.
+	KeepTombstones bool
 }
 
 // Update implements Catalog.
-func (t Traced) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (*Listing, error) {
-	return t.Catalog.Update(ctx, name, func(all *Listing, now time.Time) (*Store, error) {
+func (t Traced) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Entry, error)) (*Listing, error) {
+	return t.Catalog.Update(ctx, name, func(all *Listing, now time.Time) (*Entry, error) {
 		old := all.Stores[name]
 		next, err := change(all, now)
 		if err != nil || old == nil || next == old || old.Recovering && next.Exists() { // a recovered entry brings its own past
@@ -51,10 +51,10 @@ func (t Traced) Update(ctx context.Context, name string, change func(*Listing, t
 		}
 		past := pastAfter(old, next)
 		if next == nil {
-			if !t.KeepRemnants || len(past) == 0 {
+			if !t.KeepTombstones || len(past) == 0 {
 				return nil, nil
 			}
-			next = &Store{Name: name, ID: old.ID, State: Deleted, Reviewed: old.Reviewed}
+			next = &Entry{Name: name, ID: old.ID, State: Deleted, Reviewed: old.Reviewed}
 		}
 		traced := *next
 		traced.Past = past
@@ -63,7 +63,7 @@ func (t Traced) Update(ctx context.Context, name string, change func(*Listing, t
 }
 
 // pastAfter returns the past of the entry that replaces old. next may be nil.
-func pastAfter(old, next *Store) []string {
+func pastAfter(old, next *Entry) []string {
 	past := slices.Clone(old.Past)
 	if w := old.WentBack; w != nil && w.Seen != nil && (next == nil || next.WentBack == nil) {
 		past = append(past, w.Seen.Stamp(), old.Stamp()) // an operator has dealt with the lost changes

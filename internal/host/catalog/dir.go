@@ -74,7 +74,7 @@ func (d *directory) load() error {
 	if err != nil {
 		return err
 	}
-	l := &Listing{Version: 1, Stores: map[string]*Store{}}
+	l := &Listing{Version: 1, Stores: map[string]*Entry{}}
 	for _, name := range names {
 		if l.Stores[name], d.sums[name], err = readEntry(d.file(name), name); err != nil {
 			return fmt.Errorf("the catalog's file %s cannot be used: %w", d.file(name), err)
@@ -97,7 +97,7 @@ func (d *directory) names() (names []string, _ error) {
 
 func (d *directory) file(name string) string { return filepath.Join(d.path, name+entrySuffix) }
 
-func readEntry(path, name string) (s *Store, sum [sha256.Size]byte, _ error) {
+func readEntry(path, name string) (s *Entry, sum [sha256.Size]byte, _ error) {
 	data, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, syscall.EIO) { // a bad sector is damage too
 		return nil, sum, err
@@ -113,7 +113,7 @@ func (d *directory) Read(context.Context, int64) (*Listing, error) {
 
 func (d *directory) Epoch() string { return "" }
 
-func (d *directory) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (*Listing, error) {
+func (d *directory) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Entry, error)) (*Listing, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.lock == nil {
@@ -143,7 +143,7 @@ func (d *directory) Update(ctx context.Context, name string, change func(*Listin
 }
 
 // write replaces or removes an entry's file. The caller must sync the directory.
-func (d *directory) write(name string, s *Store) error {
+func (d *directory) write(name string, s *Entry) error {
 	if s == nil {
 		if err := os.Remove(d.file(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err

@@ -46,7 +46,7 @@ func (d *directory) fillReserve() {
 }
 
 // writeDraft writes the stored form of an entry durably, and returns the file's path.
-func (d *directory) writeDraft(s *Store, body []byte) (path string, err error) {
+func (d *directory) writeDraft(s *Entry, body []byte) (path string, err error) {
 	keep := purgeSpares
 	switch {
 	case s.State == Creating:

@@ -12,7 +12,7 @@ import (
 
 func seedEntry(f *testing.F) []byte {
 	at := time.Unix(1_700_000_000, 5).UTC()
-	data, err := encode("a", &Store{
+	data, err := encode("a", &Entry{
 		Name: "a", ID: "a_1", Location: "a_2", State: Suspended, ClientNames: []string{"client"}, Quota: 1 << 20, Created: at, DeletedAt: at,
 		Retired: []Retired{{Location: "a_3", Since: at, Filling: true}}, Replacing: Replacing{"a_3", Active},
 	})
@@ -40,7 +40,7 @@ func FuzzStored(f *testing.F) {
 			}
 			return
 		}
-		if again, err := encode("a", s); err != nil || !bytes.Equal(again, original) || s.Worn && bytes.Equal(data, original) {
+		if again, err := encode("a", s); err != nil || !bytes.Equal(again, original) || s.OneCopyDamaged && bytes.Equal(data, original) {
 			t.Errorf("got %+v and error %v", s, err)
 		}
 	})
@@ -54,7 +54,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(fmt.Sprintf(`{"name":"a","state":"active","client-ca":%q,"server-names":["a.example"],"server-cert":%q,"server-key":%q}`,
 		root.PEM(), server.PEM(), server.KeyPEM()))
 	trust := Trust{Host: testcert.List(testcert.Root("host")), Admin: testcert.List(testcert.Root("admin"))}
-	others := &Listing{Stores: map[string]*Store{"b": {Name: "b", State: Active, ClientNames: []string{"b"}}}}
+	others := &Listing{Stores: map[string]*Entry{"b": {Name: "b", State: Active, ClientNames: []string{"b"}}}}
 	f.Fuzz(func(t *testing.T, text string) {
 		body := []byte(text + "\n")
 		s, err := decode("a", fmt.Appendf(nil, recordHeader+"\n%s", format, checksum(format, body), body))
@@ -70,7 +70,7 @@ func FuzzEntry(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if twice, err := encode("a", again); err != nil || again.Worn || !bytes.Equal(twice, saved) {
+		if twice, err := encode("a", again); err != nil || again.OneCopyDamaged || !bytes.Equal(twice, saved) {
 			t.Errorf("%s came back as %s, with error %v", saved, twice, err)
 		}
 	})

@@ -157,7 +157,7 @@ func (d *database) load(ctx context.Context, after int64) (*snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &snapshot{listing: &Listing{Stores: make(map[string]*Store, len(rows))}, rows: make(map[string]change, len(rows))}
+	s := &snapshot{listing: &Listing{Stores: make(map[string]*Entry, len(rows))}, rows: make(map[string]change, len(rows))}
 	for _, row := range rows {
 		name, last, value := row[0], change{number(row[2]), row[1]}, row[3]
 		switch {
@@ -204,7 +204,7 @@ func (d *database) Read(ctx context.Context, applied int64) (l *Listing, err err
 	return l, nil
 }
 
-func (d *database) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (l *Listing, err error) {
+func (d *database) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Entry, error)) (l *Listing, err error) {
 	var refusal error
 	sent := false
 	err = d.retry(ctx, patience, func(ctx context.Context) error {
@@ -213,13 +213,13 @@ func (d *database) Update(ctx context.Context, name string, change func(*Listing
 			return err
 		}
 		l = d.listing
-		var s *Store
+		var s *Entry
 		// If an earlier commit got no answer, commit again even without a change. That waits until the earlier one is durable too.
 		if s, refusal = change(l, now); refusal != nil || s == l.Stores[name] && !sent {
 			return nil
 		}
 		sent = true
-		err = d.commit(ctx, d.snapshot, l.Version+1, map[string]*Store{name: s})
+		err = d.commit(ctx, d.snapshot, l.Version+1, map[string]*Entry{name: s})
 		l = d.listing
 		return err
 	})
@@ -233,7 +233,7 @@ func (d *database) Update(ctx context.Context, name string, change func(*Listing
 }
 
 // commit stores the version that follows parent, and ends the transaction that holds the lock. A nil entry is removed.
-func (d *database) commit(ctx context.Context, parent *snapshot, version int64, entries map[string]*Store) error {
+func (d *database) commit(ctx context.Context, parent *snapshot, version int64, entries map[string]*Entry) error {
 	next := &snapshot{&Listing{version, maps.Clone(parent.listing.Stores)}, parent.lineage().child(), maps.Clone(parent.rows)}
 	var sql strings.Builder
 	fmt.Fprintf(&sql, "UPDATE {schema}.catalog SET version = %d, stamp = '%s';", version, next.stamp)

@@ -53,10 +53,10 @@ func (s *snapshot) continues(seen *snapshot) bool {
 }
 
 // holds returns the entries to write because s has lost changes of seen.
-func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Store {
+func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Entry {
 	fork, names := s.lineage().fork(seen.lineage()), maps.Clone(seen.rows)
 	maps.Copy(names, s.rows)
-	held := map[string]*Store{}
+	held := map[string]*Entry{}
 	for name := range names {
 		was, found := seen.listing.Stores[name], s.listing.Stores[name]
 		known := seen.rows[name].version

@@ -22,7 +22,7 @@ func TestReadProvesThePrimary(t *testing.T) {
 	balancer := pg.NewBalancer(t, primary)
 	config.DialFunc = balancer.Dial
 	reader := open()
-	put(t, writer, "a", &Store{Name: "a"})
+	put(t, writer, "a", &Entry{Name: "a"})
 
 	balancer.Divert("split_part") // of headSQL
 	_, err := reader.Read(t.Context(), 0)

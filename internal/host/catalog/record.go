@@ -23,19 +23,19 @@ func errFormat(found int64) error {
 
 // stored is the JSON of an entry. An earlier release knows no holds. So an active store that is held is stored as suspended.
 type stored struct {
-	Store
+	Entry
 	Active bool `json:"active-unless-held,omitempty"`
 }
 
 // encode returns the stored form of an entry.
-func encode(name string, s *Store) ([]byte, error) {
+func encode(name string, s *Entry) ([]byte, error) {
 	if s.Name != name || s.State == Damaged {
 		return nil, fmt.Errorf("the entry of the %s store %q cannot be saved as %q", s.State, s.Name, name)
 	}
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	record := stored{Store: *s, Active: s.State == Active && s.Held()}
+	record := stored{Entry: *s, Active: s.State == Active && s.Held()}
 	if record.Active {
 		record.State = Suspended
 	}
@@ -45,7 +45,7 @@ func encode(name string, s *Store) ([]byte, error) {
 }
 
 // decode reads the stored form of an entry. If neither record is sound, the entry is Damaged. It returns an error only for a later format.
-func decode(name string, data []byte) (*Store, error) {
+func decode(name string, data []byte) (*Entry, error) {
 	// The second record follows the first one's line break, unless that has changed. It is in the middle, unless bytes were added or lost.
 	second := data[bytes.LastIndex(data, []byte("}\nkeelson store "))+1:]
 	second = bytes.TrimPrefix(second, []byte("\n"))
@@ -60,15 +60,15 @@ func decode(name string, data []byte) (*Store, error) {
 				return nil, errFormat(found)
 			}
 			if json.Unmarshal(body, s) == nil && s.Name == name {
-				s.Worn = !bytes.Equal(data[:len(data)/2], data[len(data)/2:])
+				s.OneCopyDamaged = !bytes.Equal(data[:len(data)/2], data[len(data)/2:])
 				if s.Active && s.State == Suspended && s.Held() {
 					s.State = Active
 				}
-				return &s.Store, nil
+				return &s.Entry, nil
 			}
 		}
 	}
-	return &Store{Name: name, State: Damaged}, nil
+	return &Entry{Name: name, State: Damaged}, nil
 }
 
 // checksum covers the format too, so that a changed digit is not taken for a later format.

@@ -30,14 +30,14 @@ type Router struct {
 
 // server is the server certificate of a store. It is parsed at its first use.
 type server struct {
-	store *Store
+	store *Entry
 	pair  func() (tls.Certificate, error)
 }
 
 // Route is where a client's certificate leads.
 type Route struct {
 	// Store is nil for an administrator. It may be in any state.
-	Store *Store
+	Store *Entry
 	// Chains are the verified chains, each from the client's certificate to one of the store's authorities.
 	Chains [][]*x509.Certificate
 }
@@ -65,7 +65,7 @@ func NewRouter(l *Listing, t Trust, previous *Router) *Router {
 	return r
 }
 
-func (s *Store) keyPair() (tls.Certificate, error) {
+func (s *Entry) keyPair() (tls.Certificate, error) {
 	return tls.X509KeyPair([]byte(s.ServerCert), []byte(s.ServerKey))
 }
 

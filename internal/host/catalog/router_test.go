@@ -15,21 +15,21 @@ import (
 type cert = testcert.Cert
 
 // entry returns a store with its own authority, or with the host's if ca is nil.
-func entry(name string, ca *cert, clients ...string) *Store {
-	s := &Store{Name: name, State: Active, ClientNames: clients}
+func entry(name string, ca *cert, clients ...string) *Entry {
+	s := &Entry{Name: name, State: Active, ClientNames: clients}
 	if ca != nil {
 		s.ClientCA = ca.PEM()
 	}
 	return s
 }
 
-func with(s *Store, change func(*Store)) *Store {
+func with(s *Entry, change func(*Entry)) *Entry {
 	change(s)
 	return s
 }
 
-func listing(stores ...*Store) *Listing {
-	l := &Listing{Stores: map[string]*Store{}}
+func listing(stores ...*Entry) *Listing {
+	l := &Listing{Stores: map[string]*Entry{}}
 	for _, s := range stores {
 		l.Stores[s.Name] = s
 	}
@@ -65,46 +65,46 @@ func TestRoute(t *testing.T) {
 	type certs = []*cert
 	for _, c := range []struct {
 		name   string
-		stores []*Store
+		stores []*Entry
 		certs  certs
 		want   string
 	}{
-		{"name", []*Store{red, blue}, certs{host.Client("red")}, "red"},
-		{"other name", []*Store{red, blue}, certs{host.Client("Red")}, "none"},
-		{"no certificate", []*Store{red}, nil, "none"},
-		{"administrator with a store's name", []*Store{red}, certs{admin.Client("red")}, "admin"},
-		{"blue signs red", []*Store{red, blue}, certs{blueCA.Client("red")}, "blue"},
-		{"unknown authority", []*Store{red, blue}, certs{other.Client("red"), other}, "none"},
-		{"expired", []*Store{red}, certs{host.Client("red", testcert.Expired)}, "none"},
-		{"server's certificate", []*Store{red}, certs{host.Server("red")}, "none"},
-		{"signed by a client", []*Store{red}, func() certs { c := host.Client("x"); return certs{c.Client("red"), c} }(), "none"},
-		{"another's certificate appended", []*Store{red, blue}, certs{blueCA.Client("x"), host.Client("red"), admin.Client("a"), admin}, "blue"},
-		{"deleted", []*Store{with(entry("red", nil, "red"), func(s *Store) { s.State = Deleted })}, certs{host.Client("red")}, "red"},
-		{"entry without a rule", []*Store{entry("red", nil)}, certs{host.Client("red")}, "none"},
-		{"own certificate as authority", []*Store{entry("pin", pinned)}, certs{pinned}, "pin"},
-		{"copied subject and key ID", []*Store{red, entry("blue", twin)}, certs{twin.Client("red")}, "blue"},
-		{"victim of that copy", []*Store{red, entry("blue", twin)}, certs{host.Client("red")}, "red"},
-		{"intermediates", []*Store{red}, certs{low.Client("red"), low, middle}, "red"},
-		{"missing intermediate", []*Store{red}, certs{low.Client("red"), low}, "none"},
-		{"intermediate as authority", []*Store{entry("blue", low)}, certs{low.Client("x")}, "blue"},
-		{"blue cross-signs the host", []*Store{red, entry("blue", blueCA)}, certs{host.Client("red")}, "red"},
-		{"client presents that", []*Store{red, blue}, certs{host.Client("red"), blueCA.Authority("host", testcert.Like(host))}, "ambiguous"},
-		{"host cross-signs blue", []*Store{red, blue}, certs{blueCA.Client("red"), host.Authority("blue", testcert.Like(blueCA))}, "ambiguous"},
-		{"blue forges red's intermediate", []*Store{red, entry("blue", forged)}, certs{middle.Client("red"), middle}, "red"},
-		{"the same with a name", []*Store{red, entry("blue", forged, "x")}, certs{middle.Client("red"), middle}, "red"},
-		{"blue below the host", []*Store{red, entry("blue", low)}, certs{low.Client("red"), low, middle}, "ambiguous"},
-		{"blue below the host signs a name that is not its own", []*Store{red, entry("blue", low, "x")}, certs{low.Client("red"), low, middle}, "ambiguous"},
-		{"it hides behind a second certificate", []*Store{red, entry("blue", low, "x")},
+		{"name", []*Entry{red, blue}, certs{host.Client("red")}, "red"},
+		{"other name", []*Entry{red, blue}, certs{host.Client("Red")}, "none"},
+		{"no certificate", []*Entry{red}, nil, "none"},
+		{"administrator with a store's name", []*Entry{red}, certs{admin.Client("red")}, "admin"},
+		{"blue signs red", []*Entry{red, blue}, certs{blueCA.Client("red")}, "blue"},
+		{"unknown authority", []*Entry{red, blue}, certs{other.Client("red"), other}, "none"},
+		{"expired", []*Entry{red}, certs{host.Client("red", testcert.Expired)}, "none"},
+		{"server's certificate", []*Entry{red}, certs{host.Server("red")}, "none"},
+		{"signed by a client", []*Entry{red}, func() certs { c := host.Client("x"); return certs{c.Client("red"), c} }(), "none"},
+		{"another's certificate appended", []*Entry{red, blue}, certs{blueCA.Client("x"), host.Client("red"), admin.Client("a"), admin}, "blue"},
+		{"deleted", []*Entry{with(entry("red", nil, "red"), func(s *Entry) { s.State = Deleted })}, certs{host.Client("red")}, "red"},
+		{"entry without a rule", []*Entry{entry("red", nil)}, certs{host.Client("red")}, "none"},
+		{"own certificate as authority", []*Entry{entry("pin", pinned)}, certs{pinned}, "pin"},
+		{"copied subject and key ID", []*Entry{red, entry("blue", twin)}, certs{twin.Client("red")}, "blue"},
+		{"victim of that copy", []*Entry{red, entry("blue", twin)}, certs{host.Client("red")}, "red"},
+		{"intermediates", []*Entry{red}, certs{low.Client("red"), low, middle}, "red"},
+		{"missing intermediate", []*Entry{red}, certs{low.Client("red"), low}, "none"},
+		{"intermediate as authority", []*Entry{entry("blue", low)}, certs{low.Client("x")}, "blue"},
+		{"blue cross-signs the host", []*Entry{red, entry("blue", blueCA)}, certs{host.Client("red")}, "red"},
+		{"client presents that", []*Entry{red, blue}, certs{host.Client("red"), blueCA.Authority("host", testcert.Like(host))}, "ambiguous"},
+		{"host cross-signs blue", []*Entry{red, blue}, certs{blueCA.Client("red"), host.Authority("blue", testcert.Like(blueCA))}, "ambiguous"},
+		{"blue forges red's intermediate", []*Entry{red, entry("blue", forged)}, certs{middle.Client("red"), middle}, "red"},
+		{"the same with a name", []*Entry{red, entry("blue", forged, "x")}, certs{middle.Client("red"), middle}, "red"},
+		{"blue below the host", []*Entry{red, entry("blue", low)}, certs{low.Client("red"), low, middle}, "ambiguous"},
+		{"blue below the host signs a name that is not its own", []*Entry{red, entry("blue", low, "x")}, certs{low.Client("red"), low, middle}, "ambiguous"},
+		{"it hides behind a second certificate", []*Entry{red, entry("blue", low, "x")},
 			certs{low.Client("red"), middle.Authority("low", testcert.Like(low)), middle}, "ambiguous"},
-		{"blue below the administrators", []*Store{entry("blue", adminLow, "x")}, certs{adminLow.Client("root"), adminLow}, "ambiguous"},
-		{"blue has the administrators' authority", []*Store{entry("blue", admin)}, certs{admin.Client("root")}, "ambiguous"},
-		{"host's authority as --client-ca", []*Store{red, entry("blue", host, "blue")}, certs{host.Client("blue")}, "blue"},
-		{"rules have come to overlap", []*Store{red, entry("blue", host)}, certs{host.Client("red")}, "ambiguous"},
-		{"one key in two certificates", []*Store{red, entry("blue", testcert.Root("host", testcert.Like(host)))}, certs{host.Client("red")}, "ambiguous"},
-		{"expired copy of the key", []*Store{red, entry("blue", testcert.Root("host", testcert.Like(host), testcert.Expired), "blue")}, certs{host.Client("blue")}, "none"},
-		{"rotation", []*Store{with(entry("blue", blueCA), func(s *Store) { s.ClientCA += other.PEM() })},
+		{"blue below the administrators", []*Entry{entry("blue", adminLow, "x")}, certs{adminLow.Client("root"), adminLow}, "ambiguous"},
+		{"blue has the administrators' authority", []*Entry{entry("blue", admin)}, certs{admin.Client("root")}, "ambiguous"},
+		{"host's authority as --client-ca", []*Entry{red, entry("blue", host, "blue")}, certs{host.Client("blue")}, "blue"},
+		{"rules have come to overlap", []*Entry{red, entry("blue", host)}, certs{host.Client("red")}, "ambiguous"},
+		{"one key in two certificates", []*Entry{red, entry("blue", testcert.Root("host", testcert.Like(host)))}, certs{host.Client("red")}, "ambiguous"},
+		{"expired copy of the key", []*Entry{red, entry("blue", testcert.Root("host", testcert.Like(host), testcert.Expired), "blue")}, certs{host.Client("blue")}, "none"},
+		{"rotation", []*Entry{with(entry("blue", blueCA), func(s *Entry) { s.ClientCA += other.PEM() })},
 			certs{other.Client("x"), blueCA.Authority("other", testcert.Like(other))}, "blue"},
-		{"too many certificates", []*Store{red}, certs{host.Client("red"), low, low, low, low, low, low, low, low, low, low}, "none"},
+		{"too many certificates", []*Entry{red}, certs{host.Client("red"), low, low, low, low, low, low, low, low, low, low}, "none"},
 	} {
 		r := NewRouter(listing(c.stores...), Trust{Host: testcert.List(host), Admin: testcert.List(admin)}, nil)
 		if got := reach(t, r, c.certs...); got != c.want {
@@ -155,7 +155,7 @@ func TestManyAuthoritiesWithOneSubject(t *testing.T) {
 	check("none s8 late")
 }
 
-func serving(s *Store, c *cert, names ...string) *Store {
+func serving(s *Entry, c *cert, names ...string) *Entry {
 	s.ServerCert, s.ServerKey, s.ServerNames = c.PEM(), c.KeyPEM(), names
 	return s
 }
@@ -179,15 +179,15 @@ func TestCheck(t *testing.T) {
 	gone := testcert.Root("gone")
 	trust := Trust{Host: testcert.List(host), Admin: testcert.List(admin), Server: host.Server("*.host.example").Certificate}
 	all := listing(entry("red", nil, "red"), serving(entry("blue", blue), blue.Server("blue.example"), "blue.example"),
-		entry("low", top.Authority("low")), with(entry("gone", gone), func(s *Store) { s.State = Deleted }), entry("legacy", admin))
-	server := func(name string) *Store { return serving(entry("x", free), free.Server(name), name) }
-	plus := func(s *Store, text string) *Store { return with(s, func(s *Store) { s.ClientCA += text }) }
+		entry("low", top.Authority("low")), with(entry("gone", gone), func(s *Entry) { s.State = Deleted }), entry("legacy", admin))
+	server := func(name string) *Entry { return serving(entry("x", free), free.Server(name), name) }
+	plus := func(s *Entry, text string) *Entry { return with(s, func(s *Entry) { s.ClientCA += text }) }
 	lattice, err := mldsa.GenerateKey(mldsa.MLDSA65())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		store *Store
+		store *Entry
 		want  string
 	}{
 		{entry("x", nil, "x"), ""},
@@ -197,13 +197,13 @@ func TestCheck(t *testing.T) {
 		{entry("x", top.Authority("sibling")), ""},
 		{entry("x", testcert.Root("blue", func(c *cert) { c.SubjectKeyId = blue.SubjectKeyId })), ""},
 		{entry("red", nil, "red", "more"), ""},
-		{with(entry("legacy", admin), func(s *Store) { s.Quota = 1 }), ""},
+		{with(entry("legacy", admin), func(s *Entry) { s.Quota = 1 }), ""},
 		{server("x.example"), ""},
 		{entry("X", free), "store's name"},
 		{entry("a_b", free), "store's name"},
 		{entry("../a", free), "store's name"},
 		{entry(strings.Repeat("a", MaxName+1), free), "1 to 36"},
-		{with(entry("x", free), func(s *Store) { s.Quota = -1 }), "negative"},
+		{with(entry("x", free), func(s *Entry) { s.Quota = -1 }), "negative"},
 		{entry("x", nil), "no clients"},
 		{entry("x", nil, ""), "common name"},
 		{entry("x", nil, "a\x1b"), "control"},
@@ -234,8 +234,8 @@ func TestCheck(t *testing.T) {
 		{serving(entry("x", free), free.Server("a.example"), "b.example"), "not valid for"},
 		{serving(entry("x", free), free.Server("a.example")), "all three"},
 		{serving(entry("x", free), free.Server("a.example", func(c *cert) { c.ExtKeyUsage[0] = x509.ExtKeyUsageClientAuth }), "a.example"), "serverAuth"},
-		{with(server("a.example"), func(s *Store) { s.ServerKey = free.KeyPEM() }), "does not match"},
-		{with(server("a.example"), func(s *Store) { s.ServerCert += s.ServerKey }), "private key"},
+		{with(server("a.example"), func(s *Entry) { s.ServerKey = free.KeyPEM() }), "does not match"},
+		{with(server("a.example"), func(s *Entry) { s.ServerCert += s.ServerKey }), "private key"},
 	} {
 		if err := Check(c.store, all, trust); (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s %q: got %v, want %q", c.store.Name, c.store.ClientNames, err, c.want)

@@ -8,7 +8,7 @@ import (
 // WentBack holds a store out of service, because the stored catalog has lost a change of its entry (C5).
 type WentBack struct {
 	// Seen is the entry that a host had seen last. It is nil if the store had been purged.
-	Seen *Store `json:"seen,omitempty"`
+	Seen *Entry `json:"seen,omitempty"`
 	// Missing says that the catalog had lost the whole store. Its entry was then written again, but its data may be gone.
 	Missing bool `json:"missing,omitempty"`
 	// Edited says that an operator has changed the store since.
@@ -17,13 +17,13 @@ type WentBack struct {
 }
 
 // Held reports whether the store admits nobody, whatever its state, until an operator has decided.
-func (s *Store) Held() bool { return s.WentBack != nil || s.Lost > 0 }
+func (s *Entry) Held() bool { return s.WentBack != nil || s.Lost > 0 }
 
 // Serves reports whether the store admits its clients.
-func (s *Store) Serves() bool { return s.State == Active && !s.Held() }
+func (s *Entry) Serves() bool { return s.State == Active && !s.Held() }
 
 // LostLocation returns the location to which a lost restore had moved the store, or "".
-func (s *Store) LostLocation() string {
+func (s *Entry) LostLocation() string {
 	if w := s.WentBack; w != nil && w.Seen != nil && w.Seen.ID == s.ID && w.Seen.Location != s.Location {
 		return w.Seen.Location
 	}
@@ -31,7 +31,7 @@ func (s *Store) LostLocation() string {
 }
 
 // Alike reports whether two entries give the same clients the same data, on the same terms.
-func Alike(a, b *Store) bool {
+func Alike(a, b *Entry) bool {
 	return a.ID == b.ID && a.Location == b.Location && a.State == b.State && a.Quota == b.Quota &&
 		a.ClientCA == b.ClientCA && slices.Equal(a.ClientNames, b.ClientNames) &&
 		a.ServerCert == b.ServerCert && a.ServerKey == b.ServerKey && slices.Equal(a.ServerNames, b.ServerNames)
@@ -39,7 +39,7 @@ func Alike(a, b *Store) bool {
 
 // reconcile returns the entry to store if the catalog has gone back from seen to found. Either may be nil.
 // It returns found if nothing is lost that matters, or if nothing can be told.
-func reconcile(seen, found *Store, now time.Time) *Store {
+func reconcile(seen, found *Entry, now time.Time) *Entry {
 	switch {
 	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !seen.Exists() && !found.Exists():
 		return found
@@ -49,7 +49,7 @@ func reconcile(seen, found *Store, now time.Time) *Store {
 		return putBack(seen, found, now)
 	}
 	next := *found
-	next.Worn = false
+	next.OneCopyDamaged = false
 	switch {
 	case !seen.Exists():
 		next.WentBack = &WentBack{Since: now}
@@ -69,7 +69,7 @@ func reconcile(seen, found *Store, now time.Time) *Store {
 }
 
 // undoneBy reports whether an entry is the lost one, as when the old primary is brought back. w may be nil.
-func (w *WentBack) undoneBy(found *Store) bool {
+func (w *WentBack) undoneBy(found *Entry) bool {
 	if w == nil || w.Edited {
 		return false
 	}
@@ -80,9 +80,9 @@ func (w *WentBack) undoneBy(found *Store) bool {
 }
 
 // putBack returns the held entry of a store that the catalog has lost. It keeps the store's name, clients and backup from being given away.
-func putBack(seen, found *Store, now time.Time) *Store {
+func putBack(seen, found *Entry, now time.Time) *Entry {
 	next := *seen
-	next.Worn, next.Retired, next.WentBack = false, slices.Clone(seen.Retired), &WentBack{Seen: bare(seen), Missing: true, Since: now}
+	next.OneCopyDamaged, next.Retired, next.WentBack = false, slices.Clone(seen.Retired), &WentBack{Seen: bare(seen), Missing: true, Since: now}
 	if seen.WentBack != nil {
 		next.WentBack.Seen, next.WentBack.Edited = seen.WentBack.Seen, seen.WentBack.Edited
 	}
@@ -97,8 +97,8 @@ func putBack(seen, found *Store, now time.Time) *Store {
 }
 
 // bare returns an entry without its own hold, so that holds never nest.
-func bare(s *Store) *Store {
+func bare(s *Entry) *Entry {
 	next := *s
-	next.WentBack, next.Retired, next.Worn = nil, nil, false
+	next.WentBack, next.Retired, next.OneCopyDamaged = nil, nil, false
 	return &next
 }

@@ -39,7 +39,7 @@ type Backup struct {
 
 // content is the JSON of a record. That of a purge is empty.
 type content struct {
-	Entry     *catalog.Store `json:"entry,omitempty"`
+	Entry     *catalog.Entry `json:"entry,omitempty"`
 	SealedKey []byte         `json:"sealed-server-key,omitempty"`
 }
 
@@ -73,7 +73,7 @@ func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, e
 }
 
 // Save makes an entry the head of its history, if it is not yet. e is nil if the catalog has no entry. Mind rule CB3.
-func (b *Backup) Save(ctx context.Context, h History, e *catalog.Store) error {
+func (b *Backup) Save(ctx context.Context, h History, e *catalog.Entry) error {
 	if !h.LeadsTo(e) {
 		return ErrNewer
 	}
@@ -81,7 +81,7 @@ func (b *Backup) Save(ctx context.Context, h History, e *catalog.Store) error {
 }
 
 // Overrule is like Save, for an operator who has given up the changes that the entry lacks.
-func (b *Backup) Overrule(ctx context.Context, h History, e *catalog.Store) (err error) {
+func (b *Backup) Overrule(ctx context.Context, h History, e *catalog.Entry) (err error) {
 	r, needed := h.next(e, b.seal())
 	if !needed {
 		return nil
@@ -103,8 +103,8 @@ func (b *Backup) Overrule(ctx context.Context, h History, e *catalog.Store) (err
 }
 
 // portable returns the fields that mean something on another machine, and are not secret. The location only says that the store exists.
-func portable(e *catalog.Store) *catalog.Store {
-	return &catalog.Store{
+func portable(e *catalog.Entry) *catalog.Entry {
+	return &catalog.Entry{
 		Name: e.Name, ID: e.ID, Location: e.ID, State: e.Settled(), Created: e.Created, Past: e.Past, Quota: e.Quota,
 		ClientCA: e.ClientCA, ClientNames: e.ClientNames, ServerNames: e.ServerNames, ServerCert: e.ServerCert,
 	}
@@ -129,7 +129,7 @@ func (b *Backup) encrypt(key string) ([]byte, error) {
 }
 
 // Read returns the entry of a store that is present. With ErrForked and ErrSealed it also returns the best entry that it has.
-func (b *Backup) Read(ctx context.Context, h History, identities []age.Identity) (*catalog.Store, error) {
+func (b *Backup) Read(ctx context.Context, h History, identities []age.Identity) (*catalog.Entry, error) {
 	var heads []content
 	for _, r := range h.heads() {
 		if r.stamp == purged {

@@ -12,18 +12,18 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 )
 
-var first = &catalog.Store{
+var first = &catalog.Entry{
 	Name: "red", ID: "red_a", Location: "red_b", State: catalog.Active, ClientNames: []string{"rød"}, ServerCert: "cert", ServerKey: "key",
 }
 
-func child(e *catalog.Store, quota int64) *catalog.Store {
+func child(e *catalog.Entry, quota int64) *catalog.Entry {
 	next := *e
 	next.Quota, next.Past = quota, append(slices.Clone(e.Past), e.Stamp())
 	return &next
 }
 
 // save saves entries as hosts would that have all listed the backup before. It returns the new history.
-func save(t *testing.T, b *Backup, h History, entries ...*catalog.Store) History {
+func save(t *testing.T, b *Backup, h History, entries ...*catalog.Entry) History {
 	t.Helper()
 	for _, e := range entries {
 		if err := b.Save(t.Context(), h, e); err != nil {

@@ -91,7 +91,7 @@ func (h History) Purged(id string) bool {
 func (h History) Newest() string { return h[0].String() }
 
 // LeadsTo reports whether an entry follows all heads (CB2). e may be nil.
-func (h History) LeadsTo(e *catalog.Store) bool {
+func (h History) LeadsTo(e *catalog.Entry) bool {
 	for _, head := range h.heads() {
 		switch {
 		case head.stamp == purged:
@@ -107,7 +107,7 @@ func (h History) LeadsTo(e *catalog.Store) bool {
 }
 
 // next returns the record that would make an entry the head. It returns false if the entry is the head already. e may be nil.
-func (h History) next(e *catalog.Store, seal string) (record, bool) {
+func (h History) next(e *catalog.Entry, seal string) (record, bool) {
 	if !e.Exists() {
 		if h.Present() == "" {
 			return record{}, false

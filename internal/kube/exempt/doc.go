@@ -2,7 +2,7 @@
 //
 //   - A put of an object into a keyspace.Reserve that has room. Only the reserve's own keys count, so no other key can use it up.
 //   - A put of compact_rev_key, with a value of the size of a revision. Otherwise the API server stops compacting.
-//   - An update that grows a key by at most maxExcused, if the object is being deleted or has one of the cleanupKinds.
+//   - An update that grows a key by at most maxGrowth, if the object is being deleted or has one of the cleanupKinds.
 //     A kubeobject.Dense object passes unread. It cannot grow far, because a large value is never dense.
 //   - An update that grows an encrypted object by at most maxOpaque, because its fields cannot be read. These updates stop when the
 //     scope exceeds its limit by more than a hundredth.

@@ -10,7 +10,7 @@ import (
 
 const (
 	maxRevision = len("9223372036854775807")
-	maxExcused  = 4 << 10
+	maxGrowth   = 4 << 10
 	maxOpaque   = 1000
 	// minObject turns the bytes of a reserve into a number of keys.
 	minObject = 200
@@ -51,7 +51,7 @@ type Scope struct {
 }
 
 // Passes reports whether the put may exceed the limits of a scope.
-func (p *Put) Passes(s Scope) bool { return p.excused(s) || p.reserved(s) }
+func (p *Put) Passes(s Scope) bool { return p.passesWithoutReserve(s) || p.reserved(s) }
 
 // MayHideDeletion reports whether the put might have passed without its encryption.
 func (p *Put) MayHideDeletion() bool { return p.smallUpdate() && p.object().Form == kubeobject.Opaque }
@@ -64,10 +64,10 @@ func (p *Put) object() *kubeobject.Object {
 	return p.opened
 }
 
-func (p *Put) smallUpdate() bool { return p.Adds.within(Use{Bytes: maxExcused}) }
+func (p *Put) smallUpdate() bool { return p.Adds.within(Use{Bytes: maxGrowth}) }
 
-// excused reports whether the put passes without a reserve.
-func (p *Put) excused(s Scope) bool {
+// passesWithoutReserve reports whether the put passes without a reserve.
+func (p *Put) passesWithoutReserve(s Scope) bool {
 	switch {
 	case p.Key == keyspace.CompactRevKey && len(p.Value) <= maxRevision:
 		return true

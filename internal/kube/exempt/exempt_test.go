@@ -27,11 +27,11 @@ func TestLimits(t *testing.T) {
 		adds, excess, taken Use
 		passes              bool
 	}{
-		"a lease":                     {value: ofKind("Lease"), adds: Use{0, maxExcused}, passes: true},
+		"a lease":                     {value: ofKind("Lease"), adds: Use{0, maxGrowth}, passes: true},
 		"a job":                       {value: ofKind("Job"), passes: true},
 		"a volume":                    {value: ofKind("PersistentVolume"), passes: true},
 		"a pod":                       {value: ofKind("Pod")},
-		"a lease that grows too much": {value: ofKind("Lease"), adds: Use{0, maxExcused + 1}},
+		"a lease that grows too much": {value: ofKind("Lease"), adds: Use{0, maxGrowth + 1}},
 		"a new lease":                 {value: ofKind("Lease"), adds: Use{1, 1}},
 
 		"the longest revision": {key: "compact_rev_key", value: strings.Repeat("9", maxRevision), adds: Use{1, 1}, passes: true},
@@ -56,8 +56,8 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// FuzzExcused checks that only a value that may be a Kubernetes object passes a full quota. The commit loop reads these values.
-func FuzzExcused(f *testing.F) {
+// FuzzPasses checks that only a value that may be a Kubernetes object passes a full quota. The commit loop reads these values.
+func FuzzPasses(f *testing.F) {
 	f.Add([]byte(ofKind("Lease")))
 	f.Add([]byte(ofKind("Pod") + field(2, field(1, field(1, "web")+"\x38\x05"+field(9, "\x08\x01")))))
 	f.Add([]byte(`{"metadata":{"deletionTimestamp":"2026-11-26T18:00:00Z"}}`))

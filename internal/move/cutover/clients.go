@@ -35,8 +35,8 @@ type Clients struct {
 
 func (c Clients) found() bool { return c.Writes > 0 || c.Streams > 0 }
 
-// sighting is the result of one look.
-type sighting struct {
+// observation is the result of one look.
+type observation struct {
 	*standbypb.SurveyResponse
 	clients Clients
 	// doubtful counts the writes that may be the standby's or not.
@@ -107,12 +107,12 @@ func (ss *servers) window() (window time.Duration, youngest *server) {
 }
 
 // look asks the source first. The servers' lists then have each write of theirs that the source has shown.
-func (r *run) look(ctx context.Context, inCharge *server, request *standbypb.SurveyRequest) (sighting, error) {
+func (r *run) look(ctx context.Context, inCharge *server, request *standbypb.SurveyRequest) (observation, error) {
 	bounded, cancel := context.WithTimeout(ctx, r.servers.timeout)
 	defer cancel()
 	survey, err := inCharge.Survey(bounded, request)
 	if err != nil {
-		return sighting{}, err
+		return observation{}, err
 	}
 	passed := make([]*standbypb.PassedResponse, len(r.servers.all))
 	r.servers.each(ctx, func(ctx context.Context, i int, s *server) {
@@ -125,7 +125,7 @@ func (r *run) look(ctx context.Context, inCharge *server, request *standbypb.Sur
 }
 
 // compare subtracts what the servers have passed on from what the source has seen. An element of passed may be nil.
-func compare(survey *standbypb.SurveyResponse, passed []*standbypb.PassedResponse) sighting {
+func compare(survey *standbypb.SurveyResponse, passed []*standbypb.PassedResponse) observation {
 	ours, unknown, streams := map[int64]bool{}, int64(0), survey.Streams
 	for _, p := range passed {
 		for _, revision := range p.GetRevisions() {
@@ -142,7 +142,7 @@ func compare(survey *standbypb.SurveyResponse, passed []*standbypb.PassedRespons
 			newest = w.Key
 		}
 	}
-	seen := sighting{SurveyResponse: survey, clients: Clients{Streams: max(streams, 0)}, doubtful: min(others, unknown)}
+	seen := observation{SurveyResponse: survey, clients: Clients{Streams: max(streams, 0)}, doubtful: min(others, unknown)}
 	if others > unknown {
 		seen.clients.Writes, seen.clients.Key = others-unknown, string(newest)
 	}

@@ -17,7 +17,7 @@ const (
 	// Fixtures has the certificates of --auto-tls and --peer-auto-tls.
 	Fixtures = "fixtures"
 	// These belong to "keelson host": the list of stores, their data directories, and what the host knows of unloaded stores.
-	Catalog, Stores, Receipts, Findings, AdminSocket = "catalog", "stores", "backed-up", "conditions-v1.json", "admin.sock"
+	Catalog, Stores, BackedUp, Findings, AdminSocket = "catalog", "stores", "backed-up", "conditions-v1.json", "admin.sock"
 )
 
 // AsideSuffix is added to the names of the directories that a former member sets aside.

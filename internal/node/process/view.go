@@ -68,7 +68,7 @@ func (p *Process) ownDescription() *picture.Self {
 // describe answers another machine, or a command that has a machine's key.
 func (p *Process) describe(ctx context.Context, q pki.Question) pki.Description {
 	if q.Newcomer != nil {
-		return pki.Description{View: picture.View{Observer: p.given.Name, Others: []picture.Sighting{look.At(ctx, p.given.Machine, *q.Newcomer)}}.Encode()}
+		return pki.Description{View: picture.View{Observer: p.given.Name, Others: []picture.Observation{look.At(ctx, p.given.Machine, *q.Newcomer)}}.Encode()}
 	}
 	self := p.ownDescription()
 	if self.Spare {
@@ -89,7 +89,7 @@ func (p *Process) describe(ctx context.Context, q pki.Question) pki.Description 
 func (p *Process) view(ctx context.Context) []byte {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
-	var others []picture.Sighting
+	var others []picture.Observation
 	if p.keeper != nil {
 		others = p.lookAtRecorded(ctx)
 	} else if c, ok := p.group.(*cluster.Cluster); ok {
@@ -109,7 +109,7 @@ func (p *Process) refusesAsTooOld(name string) bool {
 	return ok && slices.ContainsFunc(c.Members(), func(m *pb.Member) bool { return m.Name == name && c.TooOld(m.ID) })
 }
 
-func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
+func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Observation) {
 	began, machines := time.Now(), p.keeper.Others()
 	for i, r := range look.Recorded(ctx, p.given.Machine, p.keeper, machines, pki.Question{}) {
 		if !r.Runs { // a firewall that keeps this server out may still let the other machine call
@@ -117,7 +117,7 @@ func (p *Process) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
 		} else if last := p.keeper.LastCall(machines[i]); time.Since(last.At) < callTime {
 			r.CallsFrom = last.From
 		}
-		all = append(all, r.Sighting)
+		all = append(all, r.Observation)
 	}
 	return all
 }
@@ -137,22 +137,22 @@ func (p *Process) awaitCall(ctx context.Context, m trust.Machine, began time.Tim
 }
 
 // lookAtMembers is for a cluster without a record. It dials only the members that are missing, and asks the spares of --peers.
-func (p *Process) lookAtMembers(ctx context.Context, c *cluster.Cluster) []picture.Sighting {
+func (p *Process) lookAtMembers(ctx context.Context, c *cluster.Cluster) []picture.Observation {
 	contacts, dialing := c.Contacts()
 	contacts = slices.CompactFunc(contacts, func(a, b cluster.Contact) bool { return a.ID == b.ID })
-	all := make([]picture.Sighting, len(contacts))
+	all := make([]picture.Observation, len(contacts))
 	var looking sync.WaitGroup
 	for i, to := range contacts {
 		if all[i].Name = to.Name; c.ActiveSince(to.ID).IsZero() {
 			looking.Go(func() { all[i].Peer = look.Port(ctx, p.given.Machine, to.URL) })
 		}
 	}
-	var spares []picture.Sighting
+	var spares []picture.Observation
 	flags := p.memberFlags()
 	if peers, wanted := flags.Peers(), c.WantedMembers(); wanted > 0 && len(peers) > wanted {
 		for _, a := range cluster.Survey(ctx, dialing, peers[wanted:]) {
 			if a.State.GetPhase() == peerspb.State_EMPTY {
-				spares = append(spares, picture.Sighting{Name: a.Name, Runs: true, Self: &picture.Self{Spare: true, Waits: "it is a spare"}})
+				spares = append(spares, picture.Observation{Name: a.Name, Runs: true, Self: &picture.Self{Spare: true, Waits: "it is a spare"}})
 			}
 		}
 	}

@@ -65,8 +65,8 @@ func dial(ctx context.Context, from machine.Machine, network, address string) pi
 }
 
 // At tries both ports of a machine.
-func At(ctx context.Context, from machine.Machine, m trust.Machine) picture.Sighting {
-	s := picture.Sighting{Name: m.Name, Recorded: true, Leaving: m.State == trust.Leaving, ClientURL: m.ClientURL}
+func At(ctx context.Context, from machine.Machine, m trust.Machine) picture.Observation {
+	s := picture.Observation{Name: m.Name, Recorded: true, Leaving: m.State == trust.Leaving, ClientURL: m.ClientURL}
 	var peer sync.WaitGroup
 	peer.Go(func() { s.Peer = Port(ctx, from, m.PeerURL) })
 	s.Client = Port(ctx, from, m.ClientURL)
@@ -99,9 +99,9 @@ type Asker interface {
 	Describe(ctx context.Context, m trust.Machine, q pki.Question) (pki.Description, error)
 }
 
-// Result is a sighting, with the overview if one was asked for and given.
+// Result is an observation, with the overview if one was asked for and given.
 type Result struct {
-	picture.Sighting
+	picture.Observation
 	Overview []byte
 }
 
@@ -113,7 +113,7 @@ func Recorded(ctx context.Context, from machine.Machine, asker Asker, all []trus
 		r := &results[i]
 		looking.Go(func() {
 			var ports sync.WaitGroup
-			ports.Go(func() { r.Sighting = At(ctx, from, m) })
+			ports.Go(func() { r.Observation = At(ctx, from, m) })
 			d, err := asker.Describe(ctx, m, q)
 			ports.Wait()
 			r.take(d, err)

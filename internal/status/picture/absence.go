@@ -110,7 +110,7 @@ func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 	if len(plan) == 0 || plan[0].Steps[0].Action != remedy.ActionStart || m.Stopped != nil {
 		return plan
 	}
-	i := slices.IndexFunc(m.Seen, func(s Sighting) bool { return s.forMachines().fails() })
+	i := slices.IndexFunc(m.Seen, func(s Observation) bool { return s.forMachines().fails() })
 	if i < 0 {
 		return plan
 	}

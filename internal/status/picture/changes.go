@@ -21,7 +21,7 @@ func Joining(member *View, addresses []string) (peer, client *health.Entry) {
 	newcomer.Self = &Self{Addresses: addresses}
 	find := func(port Port) *health.Entry {
 		j := &judge{Picture: p, causes: map[string]condition.Name{}}
-		if j.judgePort(newcomer, func(Sighting) Port { return port }); len(j.Findings) == 0 {
+		if j.judgePort(newcomer, func(Observation) Port { return port }); len(j.Findings) == 0 {
 			return nil
 		}
 		return &j.Findings[0]

@@ -17,7 +17,7 @@ func (j *judge) judgeDatabase(m *Machine) {
 		return m.Self.Database
 	}
 	misses := func(observer, other *Machine) bool { // Connected is unset in a command's view too, which has its machine's name
-		return other.anySighting(func(s Sighting) bool { return s.by == observer.Name && !s.AwaySince.IsZero() })
+		return other.anyObservation(func(s Observation) bool { return s.by == observer.Name && !s.AwaySince.IsZero() })
 	}
 	var others []*Machine
 	for _, other := range j.Machines {

@@ -32,7 +32,7 @@ type judge struct {
 	Verdict
 	// causes has a finding for each machine whose trouble is explained.
 	causes map[string]condition.Name
-	// cutOff has the machines whose own connections fail, so that their sightings say nothing about the others.
+	// cutOff has the machines whose own connections fail, so that their observations say nothing about the others.
 	cutOff []string
 }
 
@@ -137,7 +137,7 @@ func (j *judge) opensStopped(w remedy.Way) bool {
 			return true
 		}
 		m := j.Named(s.Machines[0])
-		return m.Stopped == nil && !(m.Recorded() && m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Refused }))
+		return m.Stopped == nil && !(m.Recorded() && m.anyObservation(func(s Observation) bool { return s.forMachines().Reach == Refused }))
 	})
 }
 
@@ -189,7 +189,7 @@ func (j *judge) stepsFor(finding condition.Name, start remedy.Step) (steps []rem
 	var stopped, hanging []string
 	for _, name := range start.Machines {
 		switch m, cause := j.Named(name), j.causes[name]; {
-		case m != nil && m.anySighting(func(s Sighting) bool { return s.TooOld }):
+		case m != nil && m.anyObservation(func(s Observation) bool { return s.TooOld }):
 			steps = append(steps, remedy.Upgrade().On(name).Noting("It "+release.ErrTooOld.Error()))
 		case cause != "" && cause != finding && cause != condition.MemberAway: // member_away says only that it is missing
 			if !slices.ContainsFunc(steps, func(s remedy.Step) bool { return s.Target == string(cause) }) {

@@ -24,15 +24,15 @@ func (j *judge) judgePorts(m *Machine) {
 	}
 	// A server binds its peer port late in its start.
 	starting := m.Overview == nil && (m.Self == nil || m.Self.Waits != "" && !m.Self.Spare)
-	j.judgePort(m, func(s Sighting) Port {
+	j.judgePort(m, func(s Observation) Port {
 		if s.Connected || starting && s.Peer.Reach == Refused && !s.Runs { // the observer itself reports a connection that is the last
 			return Port{}
 		}
 		return s.Peer
 	})
 	// A firewall may admit only the clients to the client port. So one connection from another machine is enough.
-	reached := m.Overview != nil && m.Error == "" && !m.Local || m.anySighting(func(s Sighting) bool { return s.Client.Reach == Open })
-	j.judgePort(m, func(s Sighting) Port {
+	reached := m.Overview != nil && m.Error == "" && !m.Local || m.anyObservation(func(s Observation) bool { return s.Client.Reach == Open })
+	j.judgePort(m, func(s Observation) Port {
 		if listens := m.Self != nil && m.Self.Waits == ""; reached || !listens && (m.Self != nil || m.ID == 0 || s.Client.Reach == Refused) {
 			return Port{}
 		}
@@ -40,7 +40,7 @@ func (j *judge) judgePorts(m *Machine) {
 	})
 }
 
-func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
+func (j *judge) judgePort(m *Machine, of func(Observation) Port) {
 	var failed Port
 	var from []string
 	for _, s := range m.Seen {
@@ -58,7 +58,7 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 		plan[0].Steps[0].Note = "The firewall of " + from[0] + " may block them too"
 	}
 	host, number, _ := net.SplitHostPort(failed.Address)
-	isPeerPort := m.anySighting(func(s Sighting) bool { return s.Peer.Address == failed.Address })
+	isPeerPort := m.anyObservation(func(s Observation) bool { return s.Peer.Address == failed.Address })
 	if m.Self != nil && isPeerPort && len(m.Self.PeerPorts) > 0 && !slices.Contains(m.Self.PeerPorts, number) {
 		text += ". " + m.Name + " listens for members on port " + remedy.List(m.Self.PeerPorts)
 		listen := remedy.Correct("the setting listen-peer-urls").On(m.Name).Noting("It must have the port " + number)
@@ -85,8 +85,8 @@ func (j *judge) judgePort(m *Machine, of func(Sighting) Port) {
 // noteSlowness is for a machine that keeps its old connections and accepts new ones, but has answered nobody on those. It is no
 // finding, because the machine may only be busy.
 func (j *judge) noteSlowness(m *Machine) {
-	opens := m.anySighting(func(s Sighting) bool { return s.Recorded && s.forMachines().Reach == Open })
-	if m.State() == Runs && m.Self == nil && m.Error != "" && opens && !m.anySighting(func(s Sighting) bool { return s.Runs }) {
+	opens := m.anyObservation(func(s Observation) bool { return s.Recorded && s.forMachines().Reach == Open })
+	if m.State() == Runs && m.Self == nil && m.Error != "" && opens && !m.anyObservation(func(s Observation) bool { return s.Runs }) {
 		j.Notes = append(j.Notes, m.Name+" accepts new connections, but has not responded on them. If that machine is very busy, ask again later. "+
 			"Otherwise the network drops large packets: lower the MTU on "+m.Name+", or fix the router or the tunnel in between.")
 	}

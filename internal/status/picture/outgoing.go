@@ -24,14 +24,14 @@ func (p Port) unresolved() bool { return p.Reach == NoName || p.Reach == NoDNS }
 // missedBy returns the machines that an observer cannot reach. It returns nothing if the observer reaches any.
 func (j *judge) missedBy(observer *Machine) (all []missed) {
 	for _, m := range j.Machines {
-		i := slices.IndexFunc(m.Seen, func(s Sighting) bool {
+		i := slices.IndexFunc(m.Seen, func(s Observation) bool {
 			return s.by == observer.Name && (s.Peer.fails() && s.Peer.Reach != Foreign || s.Peer.Reach == NoDNS && !s.Connected)
 		})
 		switch {
 		case m == observer:
 		case i >= 0:
 			all = append(all, missed{m, m.Seen[i].Peer, m.Seen[i].Client})
-		case m.anySighting(func(s Sighting) bool { return s.by == observer.Name && (s.Connected || s.Peer.Reach == Open) }):
+		case m.anyObservation(func(s Observation) bool { return s.by == observer.Name && (s.Connected || s.Peer.Reach == Open) }):
 			return nil
 		}
 	}
@@ -42,7 +42,7 @@ func (j *judge) missedBy(observer *Machine) (all []missed) {
 func (j *judge) judgeOutgoing(m *Machine) {
 	all := j.missedBy(m)
 	reached := slices.DeleteFunc(slices.Clone(all), func(x missed) bool {
-		return !x.anySighting(func(s Sighting) bool {
+		return !x.anyObservation(func(s Observation) bool {
 			return s.by != m.Name && s.by != x.Name && (s.Peer.Reach == Open || s.Connected && s.Peer.Reach == "")
 		})
 	})
@@ -75,7 +75,7 @@ func (j *judge) judgeOutgoing(m *Machine) {
 // machines, it gets a way for this one's firewall.
 func (j *judge) suspectOutgoing(m *Machine, all []missed) {
 	elsewhere := func(x missed) bool {
-		return x.port.unresolved() || x.anySighting(func(s Sighting) bool { return s.by != m.Name })
+		return x.port.unresolved() || x.anyObservation(func(s Observation) bool { return s.by != m.Name })
 	}
 	if len(all) < 2 || slices.ContainsFunc(all, elsewhere) {
 		return
@@ -113,8 +113,8 @@ func (j *judge) suspectOutgoing(m *Machine, all []missed) {
 func (j *judge) blameDNS() {
 	var all []missed
 	for _, m := range j.Machines {
-		i := slices.IndexFunc(m.Seen, func(s Sighting) bool { return s.forMachines().unresolved() })
-		tried := m.anySighting(func(s Sighting) bool {
+		i := slices.IndexFunc(m.Seen, func(s Observation) bool { return s.forMachines().unresolved() })
+		tried := m.anyObservation(func(s Observation) bool {
 			return s.by != m.Name && s.forMachines().Reach != "" && !s.forMachines().unresolved()
 		})
 		if i >= 0 && !tried && m.State() <= Down && m.Stopped == nil {

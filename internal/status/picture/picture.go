@@ -97,8 +97,8 @@ type Machine struct {
 	// Overview is nil unless the machine has answered the command. Self is nil if no source has it.
 	Overview *usagepb.OverviewResponse
 	Self     *Self
-	// Seen has the sightings of the machine by the others.
-	Seen []Sighting
+	// Seen has the observations of the machine by the others.
+	Seen []Observation
 	// Local is set for the command's own machine. Stopped is set if the command has seen there that the server does not run.
 	Local   bool
 	Stopped *Here
@@ -135,7 +135,7 @@ func Compose(e Evidence) *Picture {
 	}
 	for _, h := range e.Histories {
 		m := p.find(h.Name, "")
-		m.Seen = append(m.Seen, Sighting{Name: h.Name, Peer: h.Port, Runs: h.State != nil})
+		m.Seen = append(m.Seen, Observation{Name: h.Name, Peer: h.Port, Runs: h.State != nil})
 	}
 	p.addHere(e)
 	for _, m := range p.Machines {
@@ -229,15 +229,19 @@ func (p *Picture) addHere(e Evidence) {
 	}
 }
 
-func (m *Machine) anySighting(holds func(Sighting) bool) bool {
+func (m *Machine) anyObservation(holds func(Observation) bool) bool {
 	return slices.ContainsFunc(m.Seen, holds)
 }
 
 // Recorded reports whether keelson init or keelson join has recorded the machine.
-func (m *Machine) Recorded() bool { return m.anySighting(func(s Sighting) bool { return s.Recorded }) }
+func (m *Machine) Recorded() bool {
+	return m.anyObservation(func(s Observation) bool { return s.Recorded })
+}
 
 // Leaving reports whether the machine's eviction has begun.
-func (m *Machine) Leaving() bool { return m.anySighting(func(s Sighting) bool { return s.Leaving }) }
+func (m *Machine) Leaving() bool {
+	return m.anyObservation(func(s Observation) bool { return s.Leaving })
+}
 
 // State implements rule PU2.
 func (m *Machine) State() State {
@@ -246,20 +250,20 @@ func (m *Machine) State() State {
 		return Answers
 	case m.Stopped != nil:
 		return Down
-	case m.Self != nil, m.anySighting(func(s Sighting) bool { return s.Runs }):
+	case m.Self != nil, m.anyObservation(func(s Observation) bool { return s.Runs }):
 		return Runs
-	case m.anySighting(func(s Sighting) bool { return s.Connected && s.forMachines().Reach != Refused }): // a killed server seems connected for a moment
+	case m.anyObservation(func(s Observation) bool { return s.Connected && s.forMachines().Reach != Refused }): // a killed server seems connected for a moment
 		return Runs
-	case m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Open }):
+	case m.anyObservation(func(s Observation) bool { return s.forMachines().Reach == Open }):
 		return Hangs
-	case m.anySighting(func(s Sighting) bool { return s.forMachines().fails() }):
+	case m.anyObservation(func(s Observation) bool { return s.forMachines().fails() }):
 		return Down
 	}
 	return Unknown
 }
 
 // forMachines returns the port at which the other machines call.
-func (s Sighting) forMachines() Port { return cmp.Or(s.Peer, s.Client) }
+func (s Observation) forMachines() Port { return cmp.Or(s.Peer, s.Client) }
 
 // awaySince returns the earliest time at which another machine missed this one, by the command's clock. It is zero if that is unknown.
 func (p *Picture) awaySince(m *Machine) (since time.Time) {

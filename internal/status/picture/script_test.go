@@ -248,7 +248,7 @@ func (w *world) viewOf(observer *node) View {
 		if n == observer {
 			continue
 		}
-		s := Sighting{Name: n.name, Recorded: !n.pod, Leaving: n.leaving, ClientURL: "https://" + n.ip + ":2379", Client: n.port("2379")}
+		s := Observation{Name: n.name, Recorded: !n.pod, Leaving: n.leaving, ClientURL: "https://" + n.ip + ":2379", Client: n.port("2379")}
 		if !w.shared {
 			s.Peer = n.port("2380")
 		}

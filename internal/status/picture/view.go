@@ -17,8 +17,8 @@ type View struct {
 	// Observer is the name of the machine.
 	Observer string `json:"observer"`
 	// Self is nil in the view of a command.
-	Self   *Self      `json:"self,omitempty"`
-	Others []Sighting `json:"others,omitempty"`
+	Self   *Self         `json:"self,omitempty"`
+	Others []Observation `json:"others,omitempty"`
 }
 
 // Self is what a running server says about itself. The overview has the rest, if the server serves.
@@ -72,8 +72,8 @@ type NoBackup struct {
 	Place string `json:"place,omitempty"`
 }
 
-// Sighting is what an observer has found out about another machine.
-type Sighting struct {
+// Observation is what an observer has found out about another machine.
+type Observation struct {
 	Name string `json:"name"`
 	// Recorded is set for a machine in the record of keelson init and keelson join. Leaving is set if its eviction has begun.
 	Recorded bool `json:"recorded,omitempty"`

@@ -49,7 +49,7 @@ func AsMachine(ctx context.Context, e *picture.Evidence, dir *pki.Dir, within ti
 	defer cancel()
 	e.Own = &picture.View{Observer: dir.Self().Name}
 	for _, r := range look.Recorded(ctx, dir.System(), dir, dir.Machines(), pki.Question{ProveMS: within.Milliseconds()}) {
-		e.Own.Others = append(e.Own.Others, r.Sighting)
+		e.Own.Others = append(e.Own.Others, r.Observation)
 		if o := new(usagepb.OverviewResponse); len(r.Overview) > 0 && proto.Unmarshal(r.Overview, o) == nil {
 			e.Overviews = append(e.Overviews, o)
 		}

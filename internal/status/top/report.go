@@ -14,7 +14,7 @@ type Report struct {
 	// Restricted is set if the user is not root. The report then has only what the user may read, and Store has only the alarms.
 	Restricted bool     `json:"restricted"`
 	Servers    []Server `json:"servers"`
-	Store      Store    `json:"store"`
+	Store      Summary  `json:"store"`
 	// Findings lists what is wrong, the most urgent first. It is empty for a healthy store.
 	Findings []Finding `json:"findings"`
 	// Notes say what the report lacks, such as the counts of a server that did not answer. Every view must show them.
@@ -43,8 +43,8 @@ type Server struct {
 	Error    Name   `json:"error,omitempty"` // why the report lacks this server's counts
 }
 
-// Store is the head of a report.
-type Store struct {
+// Summary is the head of a report.
+type Summary struct {
 	Revision int64 `json:"revision"`
 	// Bytes is the size that counts against the quota, on the fullest server. BytesInUse leaves out the file's free space.
 	Bytes      int64 `json:"bytes"`

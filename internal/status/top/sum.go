@@ -15,7 +15,7 @@ func addUp(answers []*answer, servers []Server, prefix Name) *Report {
 	first := answers[0]
 	r := &Report{
 		Time: time.UnixMilli(first.who().GetNowUnixMs()).UTC(), Prefix: prefix, Servers: servers, Restricted: first.who().GetRestricted(),
-		Store: storeOf(answers), Clients: clientsOf(answers),
+		Store: summaryOf(answers), Clients: clientsOf(answers),
 		Notes: []string{}, Writes: []Writes{}, HotKeys: []HotKey{}, Managers: []Manager{},
 	}
 	r.addWrites(first.activity)
@@ -35,8 +35,8 @@ func addUp(answers []*answer, servers []Server, prefix Name) *Report {
 	return r
 }
 
-func storeOf(answers []*answer) Store {
-	s := Store{Alarms: []string{}}
+func summaryOf(answers []*answer) Summary {
+	s := Summary{Alarms: []string{}}
 	for _, a := range answers[0].overview.GetAlarms() {
 		s.Alarms = append(s.Alarms, Name(a.GetType()).String())
 	}

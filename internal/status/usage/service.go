@@ -29,8 +29,8 @@ const (
 	countTimeout = 30 * time.Second
 )
 
-// Store is the part of sqllog.Store that the service reads.
-type Store interface {
+// IndexReader is the part of sqllog.Store that the service reads.
+type IndexReader interface {
 	Index() *mvcc.Index
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
 	RetentionStats() sqllog.Kept
@@ -38,7 +38,7 @@ type Store interface {
 
 // Options configures a Service. The functions are required, unless they say otherwise.
 type Options struct {
-	Store    Store
+	Store    IndexReader
 	Counters *Counters
 	// Cluster and Member are the IDs of the store and of this server.
 	Cluster, Member uint64
