@@ -35,7 +35,7 @@ type Clients struct {
 
 func (c Clients) found() bool { return c.Writes > 0 || c.Streams > 0 }
 
-// observation is the result of one look.
+// observation is the result of one search for direct clients.
 type observation struct {
 	*standbypb.SurveyResponse
 	clients Clients
@@ -85,7 +85,8 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 		result.refuse(fmt.Sprintf("Taking over %s would pause writes for about %v. Allow that with --max-pause", units.Count(seen.Leases, "lease"), lookup))
 	}
 	if seen.clients.found() || len(result.Absent) > 0 {
-		if result.ClientsIgnored = r.opts.IgnoreClients; !result.ClientsIgnored {
+		result.ClientsIgnored = r.opts.IgnoreClients
+		if !result.ClientsIgnored {
 			result.Outcome = Refused
 		}
 	}
@@ -120,8 +121,7 @@ func (r *run) look(ctx context.Context, inCharge *server, request *standbypb.Sur
 			passed[i], s.err = s.Passed(ctx, new(standbypb.PassedRequest))
 		}
 	})
-	seen := compare(survey, passed)
-	return seen, nil
+	return compare(survey, passed), nil
 }
 
 // compare subtracts what the servers have passed on from what the source has seen. An element of passed may be nil.

@@ -26,9 +26,11 @@ type Options struct {
 	Dialer *etcdclient.Dialer
 	// DryRun ends the run after the proof.
 	DryRun bool
-	// AcceptLoss takes the store over without the source. There is no search for clients and no proof then.
+	// AcceptLoss takes the store over without the source. There is no search for clients and no proof then. The standby's conditions and
+	// settings do not count either, because the source serves nobody.
 	AcceptLoss bool
-	// IgnoreClients goes on although clients use the source directly, or although that cannot be ruled out.
+	// IgnoreClients goes on although clients use the source directly, or although a server that cannot be asked leaves that open. It
+	// overrides no other refusal.
 	IgnoreClients bool
 	// MaxPause is the time after which the servers give the attempt up. 0 means DefaultMaxPause.
 	MaxPause time.Duration
@@ -106,7 +108,8 @@ func (r *run) check(ctx context.Context) error {
 	})
 }
 
-// judgeStandby refuses a standby that would not take over well (CO5), or would treat clients worse than the source's members (CO6).
+// judgeStandby refuses a standby that would not take over well, or would treat clients worse than the source's members do. The source stays
+// fenced after a cutover, so clients that fail then have no way back.
 func (r *run) judgeStandby(ctx context.Context, source []*standbypb.Settings) error {
 	unfit, err := r.servers.unfit(ctx)
 	worse, uncompared := compareSettings(source, r.servers.all)
@@ -154,6 +157,8 @@ func (r *run) checkLoss(ctx context.Context, inCharge *server) error {
 	if err != nil {
 		return err
 	}
+	// The server in charge may be the only one that is cut off from the source. The writes that another server still passes on would be
+	// lost.
 	follows := func(s *server) bool { return s.state != nil && s.state.SourceTrouble == "" && state.Diverged == "" }
 	if len(survey.Obstacles) > 0 {
 		r.result.refuse(survey.Obstacles...)
@@ -196,7 +201,8 @@ func (r *run) cut(ctx context.Context) {
 // settleTime is how long the source must stay the owner after a failed call. The server may not have begun the attempt yet.
 const settleTime = 2 * time.Second
 
-// findOutcome asks the servers who owns the store, after Cutover has failed with cause (CO4).
+// findOutcome asks the servers who owns the store, after Cutover has failed with cause. The attempt goes on without its caller, so the
+// error says nothing about that. Without a server's word the outcome is Unknown: after a wrong guess the operator would stop the owner.
 func (r *run) findOutcome(ctx context.Context, cause error) {
 	r.progress("finding out who owns the store")
 	ctx, cancel := context.WithTimeout(ctx, r.opts.MaxPause+r.servers.timeout+settleTime)

@@ -18,7 +18,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/survey"
 )
 
-// tolerated has the warnings and critical conditions that do not stand against a cutover. All others do, also those of a later version (CO5).
+// tolerated has the warnings and critical conditions that do not stand against a cutover. All others do, so a condition of a later version
+// cannot pass unnoticed.
 var tolerated = []condition.Name{
 	// The survey judges the source and the copy. A cutover is also the remedy for a source that is full.
 	condition.SourceUnusable, condition.SourceChanged, condition.StandbyBehind,

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 )
 
-// setting is a flag on which clients depend (CO6).
+// setting is a flag on which clients depend. If the standby is stricter than the source, requests that work today fail after the cutover.
 type setting struct {
 	flag string
 	// better says what the source does better, and is followed by "than the standby".

@@ -98,7 +98,8 @@ func settingsForClients(o *store.Options) *standbypb.Settings {
 	}
 }
 
-// noteSourceTerm implements rule B7 for a source with this store's cluster ID, which the same peer URLs and token give it.
+// noteSourceTerm raises this store's term to the source's, if both have the same cluster ID. The same peer URLs and token give them that
+// ID. Otherwise a client would see the Raft term of one cluster fall.
 func noteSourceTerm(s *store.Store, h *pb.ResponseHeader) {
 	if member, ok := s.Group.(store.Replicated); ok && h.GetClusterId() == s.ClusterID() {
 		member.RaiseTerm(h.GetRaftTerm())

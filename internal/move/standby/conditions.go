@@ -111,7 +111,8 @@ func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	return behind
 }
 
-// checkOldSource asks all endpoints, because a forgotten client gets old data from any member that runs (ST9).
+// checkOldSource warns of an old source that still runs after the cutover. That is all that --standby-of does for an owner. It asks all
+// endpoints, because a forgotten client gets old data from any member that runs.
 func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) (found []condition.Condition) {
 	retire := remedy.Do(s.retireSource()...)
 	found = make([]condition.Condition, len(s.source.endpoints))

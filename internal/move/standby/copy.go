@@ -33,12 +33,14 @@ func (s *Standby) copyAndFollow(ctx context.Context, l *link) (caughtUp bool, _ 
 	if err := s.copySnapshot(ctx, l); err != nil {
 		return false, err
 	}
+	// A member that lags may send a snapshot from before the watch began. The changes in between would be in neither of them.
 	if s.store.Index().Rev < h.Revision {
 		return false, errOlderSnapshot
 	}
 	goal := s.source.last().revision
 	err = s.applySpool(ctx, f)
-	if caughtUp = s.store.Index().Rev >= goal; !caughtUp && errors.Is(err, errBehind) {
+	caughtUp = s.store.Index().Rev >= goal
+	if !caughtUp && errors.Is(err, errBehind) {
 		err = errTooSlow
 	}
 	return caughtUp, err
@@ -54,11 +56,14 @@ func (s *Standby) applySpool(ctx context.Context, f *feed) error {
 		l, err := s.source.connected(s.record().Source)
 		if l != nil {
 			err = s.apply(ctx, l, f, s.store.Index())
-			if status.Code(err) != codes.Unavailable && l.inUse.Err() == nil {
+			sourceFailed := status.Code(err) == codes.Unavailable || l.inUse.Err() != nil
+			if !sourceFailed {
 				return err
 			}
 		}
-		if !f.spool.rewind() || !wait.Sleep(ctx, tick) || s.record().Diverged != "" {
+		// Responses that were read may not have been committed, so the next attempt reads the spool from its start.
+		spoolOpen := f.spool.rewind()
+		if !spoolOpen || !wait.Sleep(ctx, tick) || s.record().Diverged != "" {
 			return err
 		}
 	}
@@ -85,14 +90,19 @@ func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 		return err
 	}
 	m, record := f.Meta(), ix.Standby()
+	mayCopy := record.Diverged == "" && (record.Phase == mvcc.Copying || record.Phase == mvcc.Following)
 	switch {
-	case record.Diverged != "" || record.Phase != mvcc.Copying && record.Phase != mvcc.Following:
+	case !mayCopy:
+		// Another server has stopped the copy, or begun a cutover, during the download.
 		return mvcc.ErrOutdated
 	case m.Compact > ix.Rev:
+		// The snapshot's history begins after the copy ends, so the keys in between must come from its base.
 		err = s.copyBase(ctx, f, ix)
 	case record.Phase == mvcc.Copying && ix.Rev > 1:
+		// An interrupted copy has left a part of a newer base. This snapshot's history cannot make that whole.
 		err = errOlderSnapshot
-	case record.Phase == mvcc.Copying: // the source's history begins with the empty store
+	case record.Phase == mvcc.Copying:
+		// The source has never compacted, so its history begins with the empty store, and there is no base.
 		err = s.commit(ctx, &mvcc.Mirror{Expect: record, After: ix.Rev, Leases: leasesOf(m), Next: following(record)})
 	}
 	if err == nil {
@@ -104,6 +114,7 @@ func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 	return err
 }
 
+// following returns a record in the phase Following.
 func following(record mvcc.Standby) *mvcc.Standby {
 	record.Phase, record.Whole, record.PauseMs = mvcc.Following, 0, 0
 	return &record
@@ -116,7 +127,7 @@ func leasesOf(m *etcdfile.Meta) (leases []mvcc.Lease) {
 	return leases
 }
 
-// changesOf yields the rows of a snapshot in the revisions after from, up to and including to. A marker has no key.
+// changesOf yields the rows of a snapshot whose revisions are in (after, upTo]. The marker of a raised revision has no key.
 func changesOf(f *etcdfile.File, after, upTo int64) iter.Seq2[mvcc.Event, error] {
 	return func(yield func(mvcc.Event, error) bool) {
 		for row, err := range f.Rows() {
@@ -141,8 +152,9 @@ func changesOf(f *etcdfile.File, after, upTo int64) iter.Seq2[mvcc.Event, error]
 	}
 }
 
-// copyBase writes the keys that have changed since the copy's revision. Its last request deletes the keys that the source no longer has,
-// compacts, and so makes the new copy whole. Until then the old copy can be read at its revision (ST2).
+// copyBase writes the keys that have changed since the copy's revision. That takes many requests, and the source may be lost between any
+// two. So only the last request deletes the keys that the source no longer has, compacts, and makes the new copy whole. Until then the old
+// copy can be read at its revision, and an operator can still take over with it.
 func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) error {
 	compact := f.Meta().Compact
 	gone, err := compareBase(ctx, f, ix)
@@ -154,6 +166,7 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 			"copied_revision", whole, "compact_revision", compact, "keys_deleted", len(gone))
 	}
 	record := ix.Standby()
+	// The phase Copying is recorded before the first key. So after a crash nobody takes the mix of two states for a whole copy.
 	copying := record
 	copying.Phase, copying.Whole = mvcc.Copying, wholeRevision(ix)
 	if err := s.commit(ctx, &mvcc.Mirror{Expect: record, After: ix.Rev, Leases: leasesOf(f.Meta()), Next: &copying}); err != nil {
@@ -183,6 +196,7 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 	if err := w.flush(ctx); err != nil {
 		return err
 	}
+	// The keys that are left in gone were deleted in the history that the source has compacted.
 	sub := int32(0)
 	if len(last) > 0 {
 		sub = last[len(last)-1].Sub + 1
@@ -198,7 +212,8 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 	return s.commit(ctx, m)
 }
 
-// compareBase returns the keys of the copy that the base lacks. It fails if the base cannot have come from the copy.
+// compareBase returns the keys of the copy that the base lacks. It fails if the base cannot have come from the copy, as after a restore of
+// the source. The copy may then have the only trace of acknowledged writes, and must not be replaced.
 func compareBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) (gone map[string]bool, _ error) {
 	if ix.Rev == 1 {
 		return nil, nil
@@ -213,12 +228,17 @@ func compareBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) (gone ma
 			return nil, errors.Join(err, ctx.Err())
 		}
 		v := ix.Get(c.Key, ix.Rev)
-		precedes := v != nil && v.Create == c.Create && v.Count < c.Count // the copy has an earlier version of the same key
+		isMarker, newer := c.Key == "", c.Main > ix.Rev
+		// A version that is no newer than the copy must be the copy's own.
+		rewritten := !newer && !sameVersion(v, &c)
+		// A later version of a key that was created before the last whole copy must descend from the copy's version.
+		descends := v != nil && v.Create == c.Create && v.Count < c.Count
+		unrelated := newer && c.Create <= whole && !descends
 		switch {
-		case c.Key == "" && whole > 0 && c.Main > ix.Rev:
+		case isMarker && newer && whole > 0:
 			return nil, diverged("the source has raised its revision to %d, as a restore does, and the copy has revision %d", c.Main, whole)
-		case c.Key == "" || c.Tombstone():
-		case c.Main <= ix.Rev && !sameVersion(v, &c), c.Main > ix.Rev && c.Create <= whole && !precedes:
+		case isMarker, c.Tombstone():
+		case rewritten, unrelated:
 			return nil, diverged("the source has diverged from the copy: the key %.200q differs", c.Key)
 		default:
 			delete(gone, c.Key)
@@ -227,7 +247,8 @@ func compareBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) (gone ma
 	return gone, nil
 }
 
-// copyHistory writes the changes of a snapshot that follow the copy.
+// copyHistory writes the changes of a snapshot that follow the copy. The evaluator refuses a gap in the revisions, and a version that does
+// not follow the one before. Both mean that the source has another history than the copy.
 func (s *Standby) copyHistory(ctx context.Context, f *etcdfile.File) (err error) {
 	ix := s.store.Index()
 	w := s.newWriter(ix, nil)

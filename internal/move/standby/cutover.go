@@ -18,13 +18,21 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// cutover makes one attempt. The caller holds s.cutting.
+// cutover makes one attempt to take the store over from its source. The caller holds s.cutting.
+//
+// The order of the steps keeps the two sides from both taking writes, wherever this server crashes:
+//
+//  1. It records Cutting. So the other servers know of the fence before it exists, and undo the attempt if this server stops.
+//  2. It fences the source, and proves the fence at each voter.
+//  3. It waits until the copy has the source's last revision.
+//  4. It records Owner. That is a compare-and-swap, so it fails if another server has given the attempt up and may have lifted the fence.
 func (s *Standby) cutover(ctx context.Context, maxPause time.Duration) (*standbypb.CutoverResponse, error) {
 	x := s.inspect(ctx, s.store.Index())
 	defer x.release()
 	if len(x.obstacles) > 0 {
 		return nil, status.Error(codes.FailedPrecondition, strings.Join(x.obstacles, " "))
 	}
+	// The watch cannot show every way in which the source may differ, so no cutover goes without a recent comparison of all keys.
 	if at := s.proved.Load(); at == nil || time.Since(*at) > proofLasts {
 		if _, err := s.prove(ctx); err != nil {
 			return nil, refused(err)
@@ -39,7 +47,7 @@ func (s *Standby) cutover(ctx context.Context, maxPause time.Duration) (*standby
 	// From here on the attempt ends in one of two ways, also if the operator's command is killed.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxPause+2*s.opts.Timeout)
 	defer cancel()
-	if err := s.swap(ctx, record, cutting); err != nil {
+	if err := s.opts.Swap(ctx, record, cutting); err != nil {
 		return nil, err
 	}
 	began := time.Now()
@@ -62,7 +70,8 @@ func (s *Standby) cutover(ctx context.Context, maxPause time.Duration) (*standby
 	return resp, nil
 }
 
-// settle gives an attempt up. It returns nil if that comes too late, because the store has become the owner.
+// settle gives an attempt up. It returns nil if that comes too late, because the store has become the owner. A commit that has timed out
+// may still take effect, so only the record tells the outcome.
 func (s *Standby) settle(ctx context.Context, cutting mvcc.Standby, why error) error {
 	s.giveUp(ctx, cutting, why)
 	ix, err := s.store.Linearizable(ctx)
@@ -78,12 +87,15 @@ func (s *Standby) settle(ctx context.Context, cutting mvcc.Standby, why error) e
 	return status.Error(codes.Aborted, why.Error())
 }
 
-// takeOver fences the source, and returns the request that makes this store the owner (ST5 and ST6).
+// takeOver fences the source, and returns the request that makes this store the owner. That request has the source's last revision, its
+// compact revision, its leases and its quotas.
 func (s *Standby) takeOver(ctx context.Context, voters []member, cutting mvcc.Standby) (*mvcc.Mirror, error) {
 	leader := voters[0]
 	if err := setFence(ctx, leader.conn, pb.AlarmRequest_ACTIVATE, cutting.Fence()); err != nil {
 		return nil, fmt.Errorf("fence the source: %w", err)
 	}
+	// A listed alarm does not show that each member has applied it. A member that still took writes would acknowledge what the copy never
+	// gets.
 	var probes errgroup.Group
 	for _, m := range voters {
 		probes.Go(func() error {
@@ -108,6 +120,7 @@ func (s *Standby) takeOver(ctx context.Context, voters []member, cutting mvcc.St
 		m.Leases, err = allLeases(ctx, leader.conn)
 		return step("take over the leases", err)
 	})
+	// Two standbys may have fenced the source at once, and must not both take over. A user may have been added since the inspection.
 	g.Go(func() error { return step("check the source", refuseAlarms(ctx, leader.conn, cutting)) })
 	g.Go(func() error { return step("check the source", refuseUsers(ctx, leader.conn)) })
 	if leader.about.Product == productKeelson {
@@ -119,6 +132,7 @@ func (s *Standby) takeOver(ctx context.Context, voters []member, cutting mvcc.St
 	return m, g.Wait()
 }
 
+// step adds the name of a step to an error. It returns nil for nil.
 func step(name string, err error) error {
 	if err == nil {
 		return nil
@@ -126,7 +140,8 @@ func step(name string, err error) error {
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// allLeases looks up the known leases too, because an ID may have been granted again with another TTL.
+// allLeases looks up the known leases too, because an ID may have been granted again with another TTL. Each lease gets its whole TTL, as
+// after a change of the leader. So no lease ends early, although the fenced source still acknowledges renewals.
 func allLeases(ctx context.Context, conn *etcdclient.Conn) ([]mvcc.Lease, error) {
 	ids, err := listLeases(ctx, conn)
 	if err != nil {

@@ -140,7 +140,7 @@ func authOr(err error) error {
 
 // plain returns an error without gRPC's wrapping and code, on one line. It keeps a refusal.
 func plain(err error) error {
-	if _, refused := errors.AsType[refusal](err); err == nil || refused {
+	if err == nil || isRefusal(err) {
 		return err
 	}
 	return errors.New(strings.ReplaceAll(rpctext.Plain(err.Error()), "\n", "; "))

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// setFence raises or lifts the fence with a mark. A fence is the alarm CORRUPT, whose member ID names a standby and one of its attempts.
 func setFence(ctx context.Context, conn *etcdclient.Conn, action pb.AlarmRequest_AlarmAction, mark uint64) error {
 	_, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_CORRUPT, MemberID: mark})
 	return err
@@ -46,7 +47,8 @@ const (
 	errCorrupt     refusal = "the source has the alarm CORRUPT, so its members may have different data"
 )
 
-// foreign returns an error if there is a CORRUPT alarm that is no fence of the record's attempts (ST5).
+// foreign returns an error if there is a CORRUPT alarm that is no fence of the record's attempts. Such a source must get no calls, because
+// another store may have taken writes since, and its reads would be stale.
 func (a alarms) foreign(record mvcc.Standby) (err error) {
 	for _, mark := range a.corrupt {
 		switch attempt, own := record.AttemptOf(mark); {
@@ -55,12 +57,14 @@ func (a alarms) foreign(record mvcc.Standby) (err error) {
 		case !own:
 			err = errCorrupt
 		case attempt > record.Attempt, record.Diverged != "":
+			// The log has lost its end, or the copy has stopped. The attempt may have succeeded without a trace in this record.
 			err = errLostAttempt
 		}
 	}
 	return err
 }
 
+// refuseAlarms is like alarms.foreign, for the alarms that the source has now.
 func refuseAlarms(ctx context.Context, conn *etcdclient.Conn, record mvcc.Standby) error {
 	a, err := alarmsAt(ctx, conn)
 	return cmp.Or(err, a.foreign(record))
@@ -88,6 +92,7 @@ func takesWrites(ctx context.Context, conn *etcdclient.Conn) (bool, error) {
 	return err == nil, err
 }
 
+// proveFence returns nil only if a member refuses a write because of a fence.
 func proveFence(ctx context.Context, conn *etcdclient.Conn) error {
 	writable, err := takesWrites(ctx, conn)
 	if writable {
@@ -99,8 +104,9 @@ func proveFence(ctx context.Context, conn *etcdclient.Conn) error {
 // overdueAfter is how long beyond its pause an attempt is left to its own server.
 const overdueAfter = 500 * time.Millisecond
 
-// undoAttempts gives up an attempt whose server has stopped, and lifts the fences of attempts that were given up (ST5). The search for
-// fences never ends, because a request to raise one may arrive at any later time.
+// undoAttempts gives up an attempt whose server has stopped, and lifts the fences of attempts that were given up. Without it a crash during
+// a cutover would leave both sides refusing writes. Every server runs it. The search for fences never ends, because a delayed request to
+// raise one may arrive at any later time.
 func (s *Standby) undoAttempts(ctx context.Context) {
 	var searched, since time.Time
 	var last, cleared mvcc.Standby
@@ -110,25 +116,32 @@ func (s *Standby) undoAttempts(ctx context.Context) {
 		if record != last {
 			last, since = record, time.Now()
 		}
+		// A diverged record in the phase Cutting may have lost its cutover, as after a recovery. Its fence must stay.
+		running := record.Phase == mvcc.Cutting && record.Diverged == ""
+		overdue := time.Since(since) > time.Duration(record.PauseMs)*time.Millisecond+overdueAfter
 		switch {
-		case record.Phase != mvcc.Cutting || record.Diverged != "":
-		case time.Since(since) > time.Duration(record.PauseMs)*time.Millisecond+overdueAfter:
+		case !running:
+		case overdue:
 			s.giveUp(ctx, record, errors.New("it has outlasted its pause"))
-		case s.opts.InCharge() && s.cutting.TryLock():
+		case s.opts.InCharge() && s.cutting.TryLock(): // the lock is free, so the server in charge does not make this attempt
 			s.giveUp(ctx, record, errors.New("its server has stopped, or is no longer in charge"))
 			s.cutting.Unlock()
 		}
-		if record.Attempt > 0 && record.Phase != mvcc.Cutting && (record != cleared || time.Since(searched) >= pollEvery) {
-			if s.liftFences(ctx, record) == nil {
+		mayHaveFences := record.Attempt > 0 && record.Phase != mvcc.Cutting
+		searchDue := record != cleared || time.Since(searched) >= pollEvery
+		if mayHaveFences && searchDue {
+			if err := s.liftFences(ctx, record); err == nil {
 				searched, cleared = time.Now(), record
 			}
 		}
 	}
 }
 
-// giveUp ends an attempt, unless it has ended. After a failure undoAttempts tries again.
+// giveUp ends an attempt, unless it has ended. It only records Following, and the fence is lifted after that. In the other order the
+// attempt's server could still record Owner while the source takes writes again. After a failure undoAttempts tries again.
 func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
-	if s.trySwap(ctx, cutting, *following(cutting)) {
+	recorded := s.trySwap(ctx, cutting, *following(cutting))
+	if recorded {
 		s.opts.Logger.Warn("a cutover attempt was aborted, and the source still owns the store", "attempt", cutting.Attempt, "why", why)
 	}
 }
@@ -153,45 +166,62 @@ func (s *Standby) liftFences(ctx context.Context, record mvcc.Standby) error {
 	return err
 }
 
+// liftAt lifts those fences at one endpoint.
 func (s *Standby) liftAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	copied := s.store.Index().Rev
 	a, err := alarmsAt(ctx, e.conn)
-	for _, mark := range a.corrupt {
-		if attempt, own := record.AttemptOf(mark); own && attempt <= record.Attempt {
-			// A store that is ahead of its source has been the owner, and a repair has lost that record.
-			if h, err := revisionOf(ctx, e.conn); err != nil || h.Revision < copied {
-				return cmp.Or(err, error(errLostAttempt))
-			}
-			if err := setFence(ctx, e.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
-				return err
-			}
-			s.opts.Logger.Info("the standby has lifted a fence of its source", "attempt", attempt)
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	for _, mark := range a.corrupt {
+		// A fence that the record does not know belongs to another standby, or to a later attempt that may have succeeded.
+		attempt, own := record.AttemptOf(mark)
+		if !own || attempt > record.Attempt {
+			continue
+		}
+		h, err := revisionOf(ctx, e.conn)
+		if err != nil {
+			return err
+		}
+		// A store that is ahead of its source has been the owner, and a repair has lost that record.
+		if h.Revision < copied {
+			return errLostAttempt
+		}
+		if err := setFence(ctx, e.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
+			return err
+		}
+		s.opts.Logger.Info("the standby has lifted a fence of its source", "attempt", attempt)
+	}
+	return nil
 }
 
-// fenceLostSource fences the source once, after a cutover without it (ST8). A later fence might stop an etcd that has been given
-// another job.
+// fenceLostSource fences the source after a cutover without it, as soon as it responds again. Otherwise a client that has stayed there
+// would write to a second store. It does so only once, because a later fence might stop an etcd that has been given another job.
 func (s *Standby) fenceLostSource(ctx context.Context) {
 	for record := s.record(); record.Unfenced && ctx.Err() == nil; record = s.record() {
 		for _, e := range s.source.endpoints {
 			// A store that is fenced itself has been moved again, perhaps back to the old address.
-			if !s.store.Index().Fenced() && s.fenceAt(ctx, e, record) == nil {
-				fenced := record
-				fenced.Unfenced = false
-				if s.trySwap(ctx, record, fenced) {
-					s.opts.Logger.Warn("the old source responds again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
-				}
+			if s.store.Index().Fenced() {
 				break
 			}
+			if err := s.fenceAt(ctx, e, record); err != nil {
+				continue
+			}
+			fenced := record
+			fenced.Unfenced = false
+			recorded := s.trySwap(ctx, record, fenced)
+			if recorded {
+				s.opts.Logger.Warn("the old source responds again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
+			}
+			break
 		}
 		wait.Sleep(ctx, pollEvery)
 	}
 }
 
+// fenceAt fences the cluster at an endpoint, but only if that is still the record's source.
 func (s *Standby) fenceAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()

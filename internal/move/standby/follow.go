@@ -21,7 +21,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// divergence says why the source does not continue the copy (ST2).
+// divergence says why the source does not continue the copy. The copy then stays as it is, because it may have writes that the source has
+// lost.
 type divergence string
 
 func (d divergence) Error() string { return string(d) }
@@ -37,7 +38,8 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 	failed := 0                                                     // the copies in a row that have not caught up
 	for ; ctx.Err() == nil; wait.Sleep(ctx, tick) {
 		l, _ := s.source.state()
-		if !s.opts.InCharge() || l == nil || s.record().Diverged != "" {
+		mayCopy := s.opts.InCharge() && l != nil && s.record().Diverged == ""
+		if !mayCopy {
 			s.failure.Store(nil)
 			continue
 		}
@@ -52,7 +54,7 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 			failed = 0
 		}
 		if d, ok := errors.AsType[divergence](err); ok {
-			err = s.stopForGood(turn, d)
+			err = s.recordDivergence(turn, d)
 		}
 		cancelled := turn.Err() != nil || l.inUse.Err() != nil && isCanceled(err) // the source's own condition says why
 		if err != nil && !errors.Is(err, errBehind) && !cancelled {
@@ -88,15 +90,16 @@ func (s *Standby) noteFailure(err error) {
 	s.failure.Store(f)
 }
 
-// stopForGood records a divergence. It leaves an attempt alone, which cannot succeed now and so is given up first.
-func (s *Standby) stopForGood(ctx context.Context, why divergence) error {
+// recordDivergence stops the copy for good, at all servers. It also records how far the source has got, because clients may have seen those
+// revisions. It leaves an attempt alone, which cannot succeed now and so is given up first.
+func (s *Standby) recordDivergence(ctx context.Context, why divergence) error {
 	record := s.record()
 	if record.Phase == mvcc.Cutting || !record.Active() {
 		return why
 	}
 	next := record
 	next.Diverged, next.Seen = string(why), s.highestSeen(ctx)
-	if err := s.swap(ctx, record, next); err != nil {
+	if err := s.opts.Swap(ctx, record, next); err != nil {
 		return err
 	}
 	s.opts.Logger.Error("the standby keeps its copy, and no longer follows its source", "why", why)
@@ -133,7 +136,8 @@ func (s *Standby) apply(ctx context.Context, l *link, f *feed, ix *mvcc.Index) e
 	return g.Wait()
 }
 
-// checkContinues compares what a watch cannot show: the source must still have the copy's revision, with as many keys.
+// checkContinues compares what a watch cannot show: the source must still have the copy's revision, with as many keys. A source that was
+// restored while no watch ran could otherwise continue the copy with another history.
 func checkContinues(ctx context.Context, l *link, ix *mvcc.Index) error {
 	record := ix.Standby()
 	h, err := revisionOf(ctx, l.conn)
@@ -147,11 +151,8 @@ func checkContinues(ctx context.Context, l *link, ix *mvcc.Index) error {
 	case record.Phase == mvcc.Copying:
 		return errBehind
 	}
-	all, err := pb.NewKVClient(l.conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true, Revision: ix.Rev})
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCCompacted):
-		return errBehind
-	case err == nil && all.Count != ix.Keys():
+	all, err := countKeys(ctx, l.conn, ix.Rev)
+	if err == nil && all.Count != ix.Keys() {
 		return diverged("at revision %d the source has %d keys, and the copy has %d", ix.Rev, all.Count, ix.Keys())
 	}
 	return err
@@ -165,29 +166,19 @@ func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, f 
 		if err != nil {
 			return err
 		}
-		events := slices.DeleteFunc(r.Events, func(e *mvccpb.Event) bool { return e.Kv.GetModRevision() < ix.Rev }) // the snapshot had them
-		known := 0
-		for known < len(events) && events[known].Kv.GetModRevision() <= ix.Rev {
-			known++
-		}
-		err = s.checkKnown(ctx, ix, events[:known])
-		for i, sub := known, int32(0); i < len(events) && err == nil; i, sub = i+1, sub+1 {
-			if i > 0 && events[i].Kv.GetModRevision() != events[i-1].Kv.GetModRevision() {
-				sub = 0
-			}
-			err = w.add(ctx, changeOf(events[i].Kv, sub))
-		}
-		if err == nil && (f.idle() || r.Created) {
+		newWatch := r.Created
+		err = s.addEvents(ctx, w, ix, r.Events)
+		if err == nil && (f.idle() || newWatch) {
 			err = w.flush(ctx)
 		}
-		if err == nil && r.Created { // a new watch begins, so the source may have changed
+		if err == nil && newWatch { // the source may have gone back between the two watches
 			ix = s.store.Index()
 			if err = checkContinues(ctx, l, ix); errors.Is(err, errBehind) {
 				err = nil // the spool has what the source has compacted
 			}
 		}
 		if errors.Is(err, mvcc.ErrUnfit) {
-			// Some versions of etcd drop the deletions at the compact revision from a watch that is behind.
+			// Some versions of etcd drop the deletions at the compact revision from a watch that is behind. That gap is no divergence.
 			if compacted, failed := isCompacted(ctx, l.conn, s.store.Index().Rev); failed != nil || compacted {
 				return errors.Join(failed, errBehind)
 			}
@@ -197,6 +188,30 @@ func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, f 
 			return err
 		}
 	}
+}
+
+// addEvents gives the writer the events that follow the copy ix. It compares those of the copy's last revision with the copy.
+func (s *Standby) addEvents(ctx context.Context, w *writer, ix *mvcc.Index, events []*mvccpb.Event) error {
+	events = slices.DeleteFunc(events, func(e *mvccpb.Event) bool { return e.Kv.GetModRevision() < ix.Rev }) // the snapshot had them
+	known := 0
+	for known < len(events) && events[known].Kv.GetModRevision() <= ix.Rev {
+		known++
+	}
+	if err := s.checkKnown(ctx, ix, events[:known]); err != nil {
+		return err
+	}
+	var revision int64
+	var sub int32
+	for _, e := range events[known:] {
+		if e.Kv.GetModRevision() != revision {
+			revision, sub = e.Kv.GetModRevision(), 0
+		}
+		if err := w.add(ctx, changeOf(e.Kv, sub)); err != nil {
+			return err
+		}
+		sub++
+	}
+	return nil
 }
 
 // changeOf converts a key of the source. A deleted key has the version 0.

@@ -41,8 +41,8 @@ func listLeases(ctx context.Context, conn *etcdclient.Conn) (ids []int64, err er
 // leasesRechecked is how many of the known leases each round looks up again, because an ID may have been granted with another TTL.
 const leasesRechecked = 1000
 
-// followLeases adds the leases that have had no key yet, and drops those that have ended. That serves only a cutover without the source:
-// any other looks all leases up again (ST6).
+// followLeases adds the leases that have had no key yet, and drops those that have ended. That serves only a cutover without the source,
+// which would otherwise lose the former and revive the latter. Any other cutover looks all leases up again.
 func (s *Standby) followLeases(ctx context.Context, conn *etcdclient.Conn) error {
 	ids, err := listLeases(ctx, conn)
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// acceptLoss makes the store the owner of its last whole copy (ST8). The caller holds s.cutting.
+// acceptLoss takes over from a source that is lost, with the last copy that was finished. A copy that was still loading could lack keys.
+// The caller holds s.cutting.
 func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.CutoverResponse, error) {
 	record := ix.Standby()
 	if err := s.mayAcceptLoss(ctx, ix); err != nil {
@@ -25,6 +26,8 @@ func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.Cu
 		}
 		record = s.record()
 	}
+	// Clients have seen revisions of the source that the copy lacks. If the owner used those again for other writes, a client's cache would
+	// stay wrong unnoticed. So the revision is raised above them, and all clients list again.
 	kept := s.store.Index().Rev
 	raise := headroom.First(headroom.Restored, max(kept, seen), s.opts.Machine.Now()) - kept
 	// The fence needs an attempt of its own. A server with an older record may still lift those of the earlier attempts.
@@ -63,6 +66,7 @@ func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 		})
 	}
 	wg.Wait()
+	// A source that still takes writes would become a second owner, unless the new owner can fence it.
 	for _, err := range verdicts {
 		switch {
 		case errors.Is(err, errOtherOwner):
@@ -81,7 +85,7 @@ func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 func (s *Standby) returnToWhole(ctx context.Context, record mvcc.Standby, seen int64) error {
 	stopped := record
 	stopped.Diverged, stopped.Seen = "keelson cutover --accept-loss has begun, and must be run again", seen
-	if err := s.swap(ctx, record, stopped); err != nil {
+	if err := s.opts.Swap(ctx, record, stopped); err != nil {
 		return err
 	}
 	ix := s.store.Index()

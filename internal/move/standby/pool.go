@@ -12,7 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// pool has the connections on which the clients' calls go to one endpoint (ST10). It is safe for concurrent use.
+// pool has the connections on which the clients' calls go to one endpoint. It opens another connection whenever the others are at the
+// source's limit of streams. Otherwise open watches would keep all later calls waiting. It is safe for concurrent use.
 //
 // A connection is checked once, when it opens. So one that has broken gets no more calls, although gRPC would connect it again.
 type pool struct {

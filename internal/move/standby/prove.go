@@ -41,12 +41,13 @@ func (s *Standby) prove(ctx context.Context) (*standbypb.ProveResponse, error) {
 	s.proved.Store(running)
 	resp, err := s.compare(ctx, conn)
 	if d, ok := errors.AsType[divergence](err); ok {
-		return nil, errors.Join(d, s.stopForGood(ctx, d))
+		return nil, errors.Join(d, s.recordDivergence(ctx, d))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("compare the copy with the source: %w", plain(err))
 	}
-	s.proved.CompareAndSwap(running, new(time.Now())) // a new watch has made the proof void
+	// A watch that has begun meanwhile has reset s.proved. The source may have gone back before that watch, so this proof does not count.
+	s.proved.CompareAndSwap(running, new(time.Now()))
 	return resp, nil
 }
 

@@ -61,29 +61,36 @@ func repeatable(req any) bool {
 
 var errNoFlag = errors.New("the store is a standby, but this server has no --standby-of")
 
-// errAgain means that a call has had no effect that matters, and that its way must be chosen again.
+// errAgain means that a call has had no effect that matters, and that its upstream must be chosen again.
 var errAgain = status.Error(codes.Unavailable, "keelson: the standby has changed its way to the source")
 
-// way is how one call of a client reaches the source.
-type way struct {
+// upstream is the connection by which one call of a client reaches the source.
+type upstream struct {
 	conn  *pooled
 	about Description
 	// inUse is that of the link.
 	inUse context.Context
 }
 
-func (s *source) way(ctx context.Context, cluster uint64) (way, error) {
+func (s *source) upstream(ctx context.Context, cluster uint64) (upstream, error) {
 	l, err := s.connected(cluster)
 	if err != nil {
-		return way{}, err
+		return upstream{}, err
 	}
 	conn, err := l.clients.take(ctx, cluster)
-	return way{conn, l.about, l.inUse}, err
+	return upstream{conn, l.about, l.inUse}, err
 }
 
-// route calls send with a way to the source, until the result is final (ST3 and ST4). It returns false if this store is the owner.
-// send must see to it that the way's connection is released.
-func (s *Standby) route(ctx context.Context, send func(way) error) (passed bool, err error) {
+// route calls send with a connection to the source, until the result is final. It returns false if this store is the owner. send must see
+// to it that the connection is released.
+//
+// Each round reads the record linearizably. A server with an old record would send a read to the fenced source after the owner has taken
+// writes, and return stale data. If the store is not the owner yet, the call began before the cutover, and the source's response is true
+// for a moment during the call.
+//
+// A write that the fence refuses has had no effect, so route holds it until the attempt has ended, and then repeats it. A write with any
+// other error may have taken effect, and is never repeated.
+func (s *Standby) route(ctx context.Context, send func(upstream) error) (passed bool, err error) {
 	// A held call that hears nothing looks at the log again, and so fails if the standby has lost its quorum.
 	const retryAfter, lookAgain = 25 * time.Millisecond, time.Second
 	began := time.Now()
@@ -101,13 +108,17 @@ func (s *Standby) route(ctx context.Context, send func(way) error) (passed bool,
 		if s.source == nil {
 			return true, unavailable(errNoFlag)
 		}
-		w, err := s.source.way(ctx, record.Source)
+		w, err := s.source.upstream(ctx, record.Source)
 		if err != nil {
 			err = unavailable(err)
-		} else if err = send(w); !errors.Is(err, errAgain) && !isFenced(err) {
-			return true, err
+		} else {
+			err = send(w)
+			if withoutEffect := errors.Is(err, errAgain) || isFenced(err); !withoutEffect {
+				return true, err
+			}
 		}
-		if isFenced(err) && record.Phase == mvcc.Cutting && time.Since(began) < longestPause {
+		heldByCutover := isFenced(err) && record.Phase == mvcc.Cutting
+		if heldByCutover && time.Since(began) < longestPause {
 			deadline, delay = time.Now().Add(s.opts.Timeout), lookAgain
 		}
 		if time.Now().After(deadline) {
@@ -140,7 +151,7 @@ func (s *Standby) Unary(ctx context.Context, method string, req any) (_ any, pas
 	if resp == nil {
 		return nil, false, nil
 	}
-	passed, err = s.route(ctx, func(w way) error {
+	passed, err = s.route(ctx, func(w upstream) error {
 		defer w.conn.release()
 		if !repeatable(req) {
 			done := s.passed.begin()
@@ -151,7 +162,7 @@ func (s *Standby) Unary(ctx context.Context, method string, req any) (_ any, pas
 		// The source may never answer: it holds the renewal of an expired lease until the fence is lifted.
 		whileUsed, stop := until(outgoing(ctx), w.inUse)
 		defer stop()
-		call, stop := s.untilOwned(whileUsed)
+		call, stop := until(whileUsed, s.owned)
 		defer stop()
 		err := invoke(call, w.conn, method, req, resp)
 		if err != nil && call.Err() != nil && ctx.Err() == nil {
@@ -195,19 +206,20 @@ func open(ctx context.Context, conn grpc.ClientConnInterface, method string, req
 
 // Stream implements etcdv3.Relay.
 func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.ResponseHeader)) (passed bool, err error) {
-	var pass func(way) error
+	var pass func(upstream) error
 	switch method {
 	case pb.Watch_Watch_FullMethodName:
-		pass = func(w way) error { return s.passWatch(ss, w, relabel) }
+		pass = func(w upstream) error { return s.passWatch(ss, w, relabel) }
 	case pb.KV_RangeStream_FullMethodName:
-		pass = func(w way) error { return passRangeStream(ss, w, relabel) }
+		pass = func(w upstream) error { return passRangeStream(ss, w, relabel) }
 	case historypb.History_Changes_FullMethodName:
 		if s.Serves() != nil || s.record().Diverged != "" {
 			return false, nil // the history helps to decide about a source that is lost or has changed
 		}
 	case pb.Maintenance_Snapshot_FullMethodName:
 		err := s.Serves()
-		if (etcdclient.AcceptsOld(ss.Context()) || err != nil && !isRefusal(err)) && wholeRevision(s.store.Index()) > 0 {
+		sourceLost := err != nil && !isRefusal(err)
+		if (sourceLost || etcdclient.AcceptsOld(ss.Context())) && wholeRevision(s.store.Index()) > 0 {
 			return false, nil // the copy may be all that is left. etcd needs no quorum for a snapshot either
 		}
 	case historypb.History_Rewound_FullMethodName:
@@ -215,8 +227,8 @@ func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.R
 		return false, nil
 	}
 	// A stream that has begun is never repeated, whatever its error is.
-	var w way
-	if passed, err = s.route(ss.Context(), func(chosen way) error { w = chosen; return nil }); !passed || err != nil {
+	var w upstream
+	if passed, err = s.route(ss.Context(), func(chosen upstream) error { w = chosen; return nil }); !passed || err != nil {
 		return passed, err
 	}
 	defer w.conn.release()
@@ -234,7 +246,7 @@ func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.R
 	return true, status.Errorf(codes.FailedPrecondition, "keelson: the standby's copy is not up to date: %v", plain(err))
 }
 
-func passRangeStream(ss grpc.ServerStream, w way, relabel func(*pb.ResponseHeader)) error {
+func passRangeStream(ss grpc.ServerStream, w upstream, relabel func(*pb.ResponseHeader)) error {
 	req := new(pb.RangeRequest)
 	if err := ss.RecvMsg(req); err != nil {
 		return err

@@ -28,8 +28,8 @@ const allWatches = -1
 // passWatch passes on a watch stream, until the cutover or a change of the endpoint.
 //
 // A client knows only the revision of a watch's last event. If that is compacted, the client could not resume, and would list again.
-// So the stream's last response is the progress of all its watches (ST7).
-func (s *Standby) passWatch(client grpc.ServerStream, w way, relabel func(*pb.ResponseHeader)) error {
+// So the stream's last response is the progress of all its watches.
+func (s *Standby) passWatch(client grpc.ServerStream, w upstream, relabel func(*pb.ResponseHeader)) error {
 	s.passed.streams.Add(1)
 	defer s.passed.streams.Add(-1)
 	ctx, stop := until(outgoing(client.Context()), w.inUse)

@@ -11,8 +11,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements ST11. A log that has lost the commit of a cutover looks like one whose server has stopped before that commit.
-// So the source must remember the difference.
+// Postgres may lose the commit that records Owner, as in a failover. The log then looks like one whose server has stopped before that
+// commit. A server would give the attempt up, and lift the fence, although the store has taken writes as the owner. So the source must
+// remember the difference. It does by a second fence, the seal, which has the number of the next attempt. No server lifts a fence that
+// its record does not know.
 
 // sealed returns the record whose fence is the seal of an attempt.
 func sealed(cutting mvcc.Standby) mvcc.Standby {
@@ -21,7 +23,8 @@ func sealed(cutting mvcc.Standby) mvcc.Standby {
 	return next
 }
 
-// recordOwner commits the request of takeOver. The pause limits everything that can still be taken back.
+// recordOwner commits the request of takeOver. The pause limits everything that can still be taken back. A seal is taken back only if the
+// commit certainly has not happened. After any other failure the source stays fenced, and an operator decides.
 func (s *Standby) recordOwner(ctx, paused context.Context, source *etcdclient.Conn, m *mvcc.Mirror) error {
 	if !s.opts.MayLoseCommits {
 		return step("record the cutover", s.commit(paused, m))
@@ -29,7 +32,8 @@ func (s *Standby) recordOwner(ctx, paused context.Context, source *etcdclient.Co
 	seal := sealed(m.Expect)
 	// Once the record counts the seal as an attempt, undoAttempts lifts it whenever it arrives.
 	takeBack := func() {
-		if !s.trySwap(ctx, m.Expect, seal) {
+		recorded := s.trySwap(ctx, m.Expect, seal)
+		if !recorded { // another server may have given the attempt up
 			s.trySwap(ctx, *following(m.Expect), seal)
 		}
 	}
@@ -56,7 +60,7 @@ func (s *Standby) judgeAlarms(ctx context.Context, a alarms) error {
 		switch {
 		case !errors.Is(err, errLostAttempt):
 			return err
-		case record.Phase == mvcc.Owner:
+		case record.Phase == mvcc.Owner: // the attempt has succeeded, and its seal stays
 			return nil
 		case record.Phase != mvcc.Cutting || record.Diverged != "":
 			return err

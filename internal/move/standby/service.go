@@ -28,8 +28,8 @@ func refused(err error) error { return status.Error(codes.FailedPrecondition, pl
 func (s service) State(ctx context.Context, _ *standbypb.StateRequest) (_ *standbypb.StateResponse, err error) {
 	ix, active := s.store.Index(), s.Active()
 	if active {
-		if ix, err = s.store.Linearizable(ctx); err != nil {
-			return nil, status.Errorf(codes.Unavailable, "keelson: the standby cannot read its own state: %v", err)
+		if ix, err = s.currentIndex(ctx); err != nil {
+			return nil, err
 		}
 	}
 	record := ix.Standby()
@@ -66,12 +66,21 @@ func (s service) Passed(ctx context.Context, _ *standbypb.PassedRequest) (*stand
 	return s.passed.report(ctx), nil
 }
 
+// currentIndex reads the index linearizably. A server that is cut off must not report a phase that the others have left.
+func (s service) currentIndex(ctx context.Context) (*mvcc.Index, error) {
+	ix, err := s.store.Linearizable(ctx)
+	if err != nil {
+		return nil, status.Errorf(codes.Unavailable, "keelson: the standby cannot read its own state: %v", err)
+	}
+	return ix, nil
+}
+
 // admit returns the current index if this server is in charge of a standby.
 func (s service) admit(ctx context.Context, needsSource bool) (*mvcc.Index, error) {
-	ix, err := s.store.Linearizable(ctx)
+	ix, err := s.currentIndex(ctx)
 	switch {
 	case err != nil:
-		return nil, status.Errorf(codes.Unavailable, "keelson: the standby cannot read its own state: %v", err)
+		return nil, err
 	case ix.Standby().Phase == mvcc.Owner:
 		return nil, refused(errors.New("the store has taken over already"))
 	case !s.Active():

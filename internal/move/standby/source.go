@@ -11,6 +11,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/connectivity"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -49,7 +50,7 @@ type source struct {
 
 type endpoint struct {
 	url string
-	// conn has only the standby's own calls (ST10).
+	// conn has only the standby's own calls, so that the clients' streams cannot hold up the copy or a fence.
 	conn    *etcdclient.Conn
 	clients *pool
 }
@@ -204,6 +205,15 @@ func revisionOf(ctx context.Context, conn *etcdclient.Conn) (*pb.ResponseHeader,
 	return resp.GetHeader(), authOr(err)
 }
 
+// countKeys returns the number of all keys at a revision. The error is errBehind if the source has compacted that revision.
+func countKeys(ctx context.Context, conn *etcdclient.Conn, revision int64) (*pb.RangeResponse, error) {
+	resp, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true, Revision: revision})
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return nil, errBehind
+	}
+	return resp, err
+}
+
 // probeKey is read, and never written.
 var probeKey = []byte("keelson-standby-probe")
 
@@ -241,7 +251,8 @@ func (s *Standby) watchSource(ctx context.Context) {
 	}
 }
 
-// poll takes a sample.
+// poll takes a sample of the source's revision. It fails if another cluster responds at the endpoint, or if another store has fenced the
+// source.
 func (s *Standby) poll(ctx context.Context, l *link, cluster uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -305,7 +316,8 @@ func (s *source) replace(ctx context.Context, old *link, cluster uint64) (*link,
 func (s *source) note(l *link, trouble error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isRefusal(trouble) || trouble != nil && s.current == nil {
+	stillUnusable := trouble != nil && s.current == nil
+	if isRefusal(trouble) || stillUnusable {
 		l = nil
 	}
 	if l != s.current {

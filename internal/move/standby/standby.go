@@ -41,7 +41,7 @@ type Options struct {
 	Timeout time.Duration
 	// Relaxed is set if this store may lose acknowledged writes. Another standby then refuses it as a source.
 	Relaxed bool
-	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence (ST11).
+	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence: see recordOwner.
 	MayLoseCommits bool
 	// StartOver returns the steps that restart all servers without data.
 	StartOver func() []remedy.Step
@@ -62,9 +62,9 @@ type Standby struct {
 	owned     context.Context
 	noteOwned context.CancelFunc
 	// recorded is signalled when the record changes, and advanced after each commit.
-	recorded, advanced beacon
+	recorded, advanced notifier
 
-	passed ledger
+	passed relayLog
 	// failure is why this server, which is in charge, cannot keep the copy up to date.
 	failure atomic.Pointer[failure]
 	// copying is set while this server copies a snapshot.
@@ -73,9 +73,11 @@ type Standby struct {
 	nextDownload time.Duration
 	// cutting is locked while this server makes an attempt.
 	cutting wait.Mutex
-	proved  atomic.Pointer[time.Time]
+	// proved is when the last comparison of all keys ended. It is nil if the source may have changed its history since.
+	proved atomic.Pointer[time.Time]
 }
 
+// failure is a run of failed attempts to copy. since is the time of the first one.
 type failure struct {
 	err   error
 	plan  remedy.Plan
@@ -96,7 +98,7 @@ var errHasData = errors.New("--standby-of needs an empty store, but this one has
 	"To copy the source, start with an empty data directory or database. " +
 	"To serve this data instead, stop the source for good, and remove --standby-of")
 
-// refuseData implements ST1.
+// refuseData keeps a store with data of its own from becoming a standby. The copy would mix two histories under the same revisions.
 func (s *Standby) refuseData(ix *mvcc.Index) error {
 	if s.source != nil && ix.Standby().Phase == 0 && !ix.Empty() {
 		return errHasData
@@ -181,7 +183,7 @@ func (s *Standby) standBy(ctx context.Context) error {
 	if err := s.source.unusable; err != nil {
 		return fmt.Errorf("--standby-of: %w", err)
 	}
-	ctx, stop := s.untilOwned(ctx)
+	ctx, stop := until(ctx, s.owned)
 	defer stop()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(contain.Task(ctx, func() error { return s.claimStore(ctx) }))
@@ -191,8 +193,9 @@ func (s *Standby) standBy(ctx context.Context) error {
 	return g.Wait()
 }
 
-// claimStore writes the first record as soon as the source answers. Every server tries, because one without --standby-of would serve
-// the empty store as its own. It fails if that has happened (ST1).
+// claimStore writes the first record as soon as the source answers. From then on the evaluator refuses the clients' requests at every
+// server. Every server tries, because one without --standby-of would serve the empty store as its own. claimStore fails if such a server
+// has taken a write.
 func (s *Standby) claimStore(ctx context.Context) error {
 	for ix := s.store.Index(); ix.Standby().Phase == 0; ix = s.store.Index() {
 		if err := s.refuseData(ix); err != nil {
@@ -215,10 +218,6 @@ func (s *Standby) Close() {
 	}
 }
 
-func (s *Standby) untilOwned(ctx context.Context) (context.Context, func()) {
-	return until(ctx, s.owned)
-}
-
 // until returns a context that ends with either of the two.
 func until(ctx, other context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -235,24 +234,21 @@ func (s *Standby) commit(ctx context.Context, m *mvcc.Mirror) error {
 	return err
 }
 
-func (s *Standby) swap(ctx context.Context, old, next mvcc.Standby) error {
-	return s.opts.Swap(ctx, old, next)
-}
-
-// trySwap is for a caller that tries again. It reports whether the record is known to be replaced.
+// trySwap writes next as the record, unless the record differs from old. It is for a caller that tries again. It reports whether the record
+// is known to be replaced: after false the swap may still take effect.
 func (s *Standby) trySwap(ctx context.Context, old, next mvcc.Standby) bool {
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeout)
 	defer cancel()
-	return s.swap(ctx, old, next) == nil
+	return s.opts.Swap(ctx, old, next) == nil
 }
 
-// beacon wakes the goroutines that wait for an event. It costs next to nothing while none does. The zero value is ready.
-type beacon struct {
+// notifier wakes the goroutines that wait for an event. It costs next to nothing while none does. The zero value is ready.
+type notifier struct {
 	waiting atomic.Pointer[chan struct{}]
 }
 
 // next returns a channel that the next signal closes.
-func (b *beacon) next() <-chan struct{} {
+func (b *notifier) next() <-chan struct{} {
 	for {
 		if c := b.waiting.Load(); c != nil {
 			return *c
@@ -261,7 +257,7 @@ func (b *beacon) next() <-chan struct{} {
 	}
 }
 
-func (b *beacon) signal() {
+func (b *notifier) signal() {
 	if c := b.waiting.Swap(nil); c != nil {
 		close(*c)
 	}

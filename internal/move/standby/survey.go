@@ -18,8 +18,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// site is the source just before a cutover.
-type site struct {
+// inspection is what the standby has found out about the source just before a cutover.
+type inspection struct {
 	link    *link
 	members []member
 	release func()
@@ -27,7 +27,7 @@ type site struct {
 	obstacles []string
 }
 
-func (x *site) object(format string, args ...any) {
+func (x *inspection) object(format string, args ...any) {
 	x.obstacles = append(x.obstacles, fmt.Sprintf(format, args...))
 }
 
@@ -35,8 +35,8 @@ func (x *site) object(format string, args ...any) {
 const catchUpTime = 3 * time.Second
 
 // inspect looks for obstacles. The caller must call release.
-func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
-	x := &site{release: func() {}}
+func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *inspection {
+	x := &inspection{release: func() {}}
 	record := ix.Standby()
 	l, trouble := s.source.state()
 	x.link = l
@@ -58,7 +58,7 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 	return x
 }
 
-func (s *Standby) inspectRoom(ctx context.Context, x *site, ix *mvcc.Index) {
+func (s *Standby) inspectRoom(ctx context.Context, x *inspection, ix *mvcc.Index) {
 	switch size, quota, err := s.opts.Room(ctx); {
 	case err != nil:
 		x.object("The standby cannot measure its database: %v.", plain(err))
@@ -70,7 +70,7 @@ func (s *Standby) inspectRoom(ctx context.Context, x *site, ix *mvcc.Index) {
 	}
 }
 
-func (s *Standby) inspectSource(ctx context.Context, x *site, l *link, record mvcc.Standby) {
+func (s *Standby) inspectSource(ctx context.Context, x *inspection, l *link, record mvcc.Standby) {
 	members, release, err := s.source.members(ctx, l)
 	if err != nil {
 		x.object("The standby cannot %v.", err)
@@ -186,7 +186,7 @@ func (s *Standby) writesAfter(ctx context.Context, revision int64) (writes []*st
 		for _, e := range events {
 			listed := len(writes) > 0 && writes[len(writes)-1].Revision == e.Main
 			if !listed && (!e.Tombstone() || e.Prev().Lease == 0) {
-				writes = append(writes, &standbypb.Write{Revision: e.Main, Key: []byte(fmt.Sprintf("%.200s", e.Key))})
+				writes = append(writes, &standbypb.Write{Revision: e.Main, Key: fmt.Appendf(nil, "%.200s", e.Key)})
 			}
 		}
 		return true

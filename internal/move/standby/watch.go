@@ -70,24 +70,20 @@ func (s *Standby) watch(ctx context.Context, f *feed, l *link) error {
 
 // formOfLarge chooses the form for a large response that begins at a revision. tooLarge is gRPC's error for that response.
 func formOfLarge(ctx context.Context, l *link, from int64, tooLarge error) (form, error) {
-	count := func(revision int64) (*pb.RangeResponse, error) {
-		resp, err := pb.NewKVClient(l.conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true, Revision: revision})
-		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			err = errBehind
-		}
-		return resp, err
-	}
 	// The response includes the changes of its first revision, unless a compaction has just dropped the state before them.
-	before, err := count(max(from-1, 1))
+	before, err := countKeys(ctx, l.conn, max(from-1, 1))
 	if errors.Is(err, errBehind) {
-		before, err = count(from)
+		before, err = countKeys(ctx, l.conn, from)
 	}
 	if err != nil {
 		return form{}, err
 	}
-	after, err := count(min(from+etcdBatch, before.GetHeader().GetRevision()))
+	after, err := countKeys(ctx, l.conn, min(from+etcdBatch, before.GetHeader().GetRevision()))
 	bytes, _, _ := sizesIn(tooLarge.Error())
-	if added := after.GetCount() - before.Count; -added >= manyKeys || added >= manyKeys && bytes/added < smallEvent {
+	added := after.GetCount() - before.Count
+	manyDeleted := -added >= manyKeys
+	manySmall := added >= manyKeys && bytes/added < smallEvent
+	if manyDeleted || manySmall {
 		return ofAnySize, err
 	}
 	return inFragments, err

@@ -39,7 +39,8 @@ func (s *Standby) newWriter(ix *mvcc.Index, conn *etcdclient.Conn) *writer {
 	return w
 }
 
-// add takes the next change. It may commit the earlier revisions.
+// add takes the next change. It may commit the earlier revisions. It never splits a revision, because a crash between the two requests
+// would leave half of a transaction in the copy.
 func (w *writer) add(ctx context.Context, c mvcc.Event) error {
 	if n := len(w.next.Changes); w.bytes >= w.limit && c.Main != w.next.Changes[n-1].Main {
 		if err := w.flush(ctx); err != nil {

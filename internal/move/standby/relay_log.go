@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 )
 
-// ledger remembers what this server has passed on. Whatever else the source has seen comes from a client that uses it directly.
-type ledger struct {
+// relayLog remembers what this server has passed on. Whatever else the source has seen comes from a client that uses it directly.
+type relayLog struct {
 	streams atomic.Int64
 
 	mu sync.Mutex
@@ -28,7 +28,7 @@ type ledger struct {
 }
 
 // begin notes a write. The result takes its outcome.
-func (l *ledger) begin() (done func(resp any, err error)) {
+func (l *relayLog) begin() (done func(resp any, err error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.begun++
@@ -51,7 +51,7 @@ func (l *ledger) begin() (done func(resp any, err error)) {
 	}
 }
 
-func (l *ledger) forgetOld() {
+func (l *relayLog) forgetOld() {
 	for len(l.writes) > 0 && time.Since(l.writes[0].at) > memory {
 		l.writes = l.writes[1:]
 	}
@@ -81,7 +81,7 @@ func changesKeys(r *pb.TxnResponse) bool {
 }
 
 // report first waits for the writes that are open now. Those that take too long count as unknown.
-func (l *ledger) report(ctx context.Context) *standbypb.PassedResponse {
+func (l *relayLog) report(ctx context.Context) *standbypb.PassedResponse {
 	const patience, poll = 2 * time.Second, 5 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
