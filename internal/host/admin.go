@@ -40,11 +40,12 @@ func (h *Host) Make(ctx context.Context, s *catalog.Entry) error {
 func (h *Host) Resumed(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := h.rules.Load().listing.Stores[name]
+	s := h.Listing().Stores[name]
 	backedUp := h.settings.backup.enabled
 	if backedUp && s != nil && s.Serves() && h.tenants[name] == nil && h.life.Err() == nil {
 		h.startTenant(s)
 	}
+	// A store that does not serve gets no client at all, so a visit must upload its data.
 	if h.settings.backup.continuous != 0 && s.Exists() && !s.Serves() && h.pendingBackups[s.Location] == nil {
 		h.pendingBackups[s.Location] = &pendingBackup{name: name, due: time.Now()}
 	}
@@ -52,10 +53,11 @@ func (h *Host) Resumed(name string) {
 
 // Drop implements admin.Host. The store's backups stay.
 func (h *Host) Drop(ctx context.Context, location string) error {
-	_ = h.backedUp.remove(location) // a leftover does no harm (HO5)
+	_ = h.backedUp.remove(location) // a leftover does no harm, because no location is used again
 	if h.database != nil {
 		return h.database.Drop(ctx, location)
 	}
+	// An empty or a forged location would remove the data of all stores, or a directory outside of them.
 	if !filepath.IsLocal(location) || filepath.Base(location) != location || location == "." {
 		return fmt.Errorf("%q is not a store's location", location)
 	}

@@ -24,7 +24,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file implements rule HO16.
+// The backup has each entry of the catalog, so that the stores of a lost host can be recovered with their settings. A host that starts empty
+// or from an old copy must not overwrite those entries. It reports the condition newer_catalog instead, and an operator decides.
 
 const (
 	// compareInterval is how often an unchanged catalog is compared with its backup.
@@ -58,7 +59,8 @@ type catalogSaver struct {
 func (h *Host) openSaver() error {
 	plain := h.catalog
 	backedUp := h.settings.backup.enabled
-	if h.catalog = (catalog.Traced{Catalog: plain, KeepTombstones: backedUp}); !backedUp {
+	h.catalog = catalog.Traced{Catalog: plain, KeepTombstones: backedUp}
+	if !backedUp {
 		return nil
 	}
 	place, err := h.hosting.Backups("")
@@ -85,7 +87,8 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
 		tried = h.Listing()
-		if err = h.saver.save(ctx, tried); err != nil && !errors.Is(err, context.Canceled) && reasons.Due(err.Error()) {
+		err = h.saver.save(ctx, tried)
+		if err != nil && !errors.Is(err, context.Canceled) && reasons.Due(err.Error()) {
 			h.logger.Error("the backup of the catalog has failed", "error", err)
 		}
 	}
@@ -113,7 +116,8 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 	return nil
 }
 
-// listBackup lists the backup, and then reads the catalog (CB3).
+// listBackup lists the backup, and then reads the catalog. In the other order, an entry that another host has saved in between would look
+// like a change that the catalog has lost.
 func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
 	histories, err := s.List(ctx)
 	if err != nil {
@@ -168,7 +172,8 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	return failure
 }
 
-// removeTombstones removes the entries that only prove a purge, once the backup has that.
+// removeTombstones removes the entries that only prove a purge, once the backup has that. Before that, a missing entry would look like a
+// store that this host has lost.
 func (s *catalogSaver) removeTombstones(ctx context.Context) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
@@ -246,7 +251,9 @@ func (s *catalogSaver) overrule(ctx context.Context, name string) (bool, error) 
 		return false, err
 	}
 	e := all.Stores[name]
-	if histories[name].LeadsTo(e) || e != nil && (e.State == catalog.Creating || e.State == catalog.Damaged) {
+	// An unfinished or a damaged entry has no location, so it would be saved as a purge.
+	unusable := e != nil && (e.State == catalog.Creating || e.State == catalog.Damaged)
+	if unusable || histories[name].LeadsTo(e) {
 		return false, nil
 	}
 	if err := s.Overrule(ctx, histories[name], e); err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file implements rule HO17.
+// The host has one list of conditions for itself, and one for each store. A fault of the disk or the database is only in the host's list,
+// so that it is not reported once for each of a thousand stores.
 
 // itself stands for the host where the name of a store is expected.
 const itself = ""

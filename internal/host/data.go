@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
+	"filippo.io/age"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -24,10 +27,11 @@ import (
 
 // This file has what the calls of keelson.v1.StoreData share. Their rules:
 //
-//   - HD1. What can be checked is checked before the store is suspended. What may have changed since is checked again afterwards.
-//   - HD2. The old data are only read, and a restore works without them.
-//   - HD3. A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's
-//     own backup.
+//   - What can be checked is checked before the store is suspended, so that a wrong command causes no outage. What may have changed since
+//     is checked again afterwards.
+//   - The old data are only read, and a restore works without them.
+//   - A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's own
+//     backup. So no client sees one revision with two contents.
 
 // maxReplacing is how many stores get new data at a time on one host. The other calls wait, and their stores serve meanwhile.
 const maxReplacing = 2
@@ -98,7 +102,19 @@ func (r *replacement) note(format string, args ...any) {
 	r.resp.Notes = append(r.resp.Notes, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\ufffd"))
 }
 
-// replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (HD1).
+// identitiesWith returns the keys that may open a backup: those of a request's --backup-identity-file, and then the host's.
+func (h *Host) identitiesWith(file string) ([]age.Identity, error) {
+	if file == "" {
+		return slices.Clone(h.keys), nil
+	}
+	given, err := agekeys.ParseIdentities([]byte(file))
+	if err != nil {
+		return nil, fmt.Errorf("--backup-identity-file: %w", err)
+	}
+	return append(given, h.keys...), nil
+}
+
+// replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those.
 func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Target) error) error {
 	select {
 	case r.replacing <- struct{}{}:
@@ -145,7 +161,7 @@ func (r *replacement) readOldData(ctx context.Context) (ix *mvcc.Index, err erro
 	return ix, err
 }
 
-// lostWrites reports whether the entry or the old data record a loss of writes. Call old first.
+// lostWrites reports whether the entry or the old data record a loss of writes. Call checkOld first.
 func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 0 }
 
 // checkOld reads the present data. It refuses data that another program has open. Unless they may be replaced, it also refuses data
@@ -155,7 +171,9 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	if !r.entry.Exists() {
 		return nil // the store is being recovered
 	}
-	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.hasPendingBackup(r.entry.Location)
+	// This host itself may hold the lock: for a client, or for a visit that uploads a pending backup.
+	mayBeVisited := r.entry.Replacing.Location == "" && r.hasPendingBackup(r.entry.Location)
+	mayRun := r.entry.State == catalog.Active || mayBeVisited
 	ix, err := r.readOldData(ctx)
 	switch locked := errors.Is(err, drivers.ErrLocked); {
 	case ctx.Err() != nil:
@@ -180,7 +198,7 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	return nil
 }
 
-// seen returns the highest revision that the store's clients may have seen (HD3), and the points of its data and backups.
+// seen returns the highest revision that the store's clients may have seen, and the points of its data and backups.
 // Call checkOld first.
 func (r *replacement) seen(ctx context.Context) (reached int64, points []lineage.Point) {
 	reached, points = max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry)), r.lineage.Points()

@@ -107,6 +107,7 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 		return err
 	}
 	return r.replace(ctx, func(ctx context.Context, into restore.Target) error {
+		// Clients could write until the store was suspended. It may have keys now, and a higher revision.
 		if err := r.checkOld(ctx, header.Replace); err != nil {
 			return err
 		}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -73,12 +72,9 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 	if r.saver == nil {
 		return nil, errors.New("the host keeps no backups: start it with the backup flags of the lost host")
 	}
-	if r.request.Identities != "" {
-		if r.identities, err = agekeys.ParseIdentities([]byte(r.request.Identities)); err != nil {
-			return nil, fmt.Errorf("--backup-identity-file: %w", err)
-		}
+	if r.identities, err = r.identitiesWith(r.request.Identities); err != nil {
+		return nil, err
 	}
-	r.identities = append(r.identities, r.keys...)
 	if r.histories, r.listing, err = r.saver.listBackup(ctx); err != nil {
 		return nil, err
 	}
@@ -99,7 +95,8 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 	default:
 		names = slices.Sorted(maps.Keys(r.histories))
 	}
-	if r.request.DryRun || !slices.ContainsFunc(names, func(name string) bool { return lacks(r.histories[name], r.listing.Stores[name]) }) {
+	anyMissing := slices.ContainsFunc(names, func(name string) bool { return lacks(r.histories[name], r.listing.Stores[name]) })
+	if r.request.DryRun || !anyMissing {
 		return names, nil
 	}
 	return names, r.watch(ctx)
@@ -154,6 +151,7 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 		if err := b.fill(ctx, r.hosting.RestoreTarget(tenantOf(next))); err != nil {
 			return recoveryRemedy(err)
 		}
+		// The old host may have come back during the restore. Its newer writes would then be missing here.
 		return r.confirm(ctx, saved.Name, saved.ID)
 	}
 	request, err := b.choose(ctx)
@@ -162,6 +160,8 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	}
 	switch {
 	case r.request.AcceptLoss && (errors.Is(err, archive.ErrNoBackup) || errors.Is(err, archive.ErrSeveralStores)):
+		// Only the settings can be recovered. The empty store stays suspended, because its clients would take it for the truth, and
+		// delete what it lacks.
 		fill = r.Make
 		err = nil
 		if saved.State == catalog.Active {

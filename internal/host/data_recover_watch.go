@@ -34,7 +34,8 @@ func (h *Host) keepMarking(ctx context.Context) error {
 	quiet, report := archive.QuietTime(h.settings.backup.continuous), audit.MarkReporter(h.own.checks, h.saver.name)
 	for pause := pollInterval; wait.Sleep(ctx, pause); {
 		var err error
-		if pause = pollInterval; h.saver.hasAll.Load() {
+		pause = pollInterval
+		if h.saver.hasAll.Load() {
 			err = archive.PutMark(ctx, h.saver.Place, archive.WholeHost, archive.Mark{Tag: rand.Uint64(), Quiet: quiet})
 			pause = quiet / 2
 		}
@@ -89,7 +90,7 @@ func (r *recovery) listFolders(ctx context.Context) map[string]folderState {
 			return nil
 		})
 	}
-	_ = g.Wait() // each sighting has its own error, which fails only that store
+	_ = g.Wait() // each folder has its own error, which fails only that store
 	return all
 }
 
@@ -115,7 +116,8 @@ func (r *recovery) watch(ctx context.Context) (err error) {
 	for name, history := range histories {
 		a, b := r.watched[name], later[name]
 		grown := a.err == nil && b.err == nil && !slices.Equal(a.extents, b.extents)
-		if lacks(history, listing.Stores[name]) && (grown || !slices.Equal(history, r.histories[name])) {
+		entryChanged := !slices.Equal(history, r.histories[name])
+		if lacks(history, listing.Stores[name]) && (grown || entryChanged) {
 			return stillWritten(name)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -45,12 +44,9 @@ func (r *backupRestore) check(ctx context.Context) (err error) {
 	if f := r.request.Folder; strings.ContainsAny(f, `/\`) || strings.HasPrefix(f, ".") {
 		return fmt.Errorf("--backup-folder %.80q is not the name of a folder: give only the last part of the path, such as %s", f, r.entry.ID)
 	}
-	if r.request.Identities != "" {
-		if r.identities, err = agekeys.ParseIdentities([]byte(r.request.Identities)); err != nil {
-			return fmt.Errorf("--backup-identity-file: %w", err)
-		}
+	if r.identities, err = r.identitiesWith(r.request.Identities); err != nil {
+		return err
 	}
-	r.identities = append(r.identities, r.keys...)
 	return r.carryOut(ctx, restore.Preview)
 }
 

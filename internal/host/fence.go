@@ -16,7 +16,8 @@ var errOutOfDate = status.Error(codes.Unavailable, "keelson: this host cannot re
 
 var errWithdrawn = status.Error(codes.Unavailable, "keelson: the store was suspended, deleted or restored, so the outcome is unknown: connect again")
 
-// fence implements rule HO9 for one loaded store.
+// fence guards the calls of one loaded store on Postgres. The other hosts stop waiting for a host that is cut off or paused, and may then
+// restore the store into a new location. A write that this host acknowledged after that would go to the old data, and be lost.
 type fence struct {
 	*Host
 	name, location string
@@ -45,7 +46,7 @@ func (f fence) check(ctx context.Context) error {
 	if err := f.awaitCatalog(ctx); err != nil {
 		return err
 	}
-	if s := f.rules.Load().listing.Stores[f.name]; s == nil || !s.Serves() || s.Location != f.location {
+	if s := f.Listing().Stores[f.name]; s == nil || !s.Serves() || s.Location != f.location {
 		return errWithdrawn
 	}
 	return nil

@@ -21,7 +21,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// finding is what a store knew about its troubles when it last ran (HO18). It is immutable.
+// finding is what a store knew about its troubles when it last ran. Without it an unload or a restart would end a condition whose cause is
+// still there. It is immutable.
 type finding struct {
 	Conditions []storedCondition `json:"conditions"`
 	// Compacted is the store's compact revision. It is set only with no_compaction.

@@ -64,7 +64,8 @@ func (h *Host) readCatalog(ctx context.Context) error {
 	return nil
 }
 
-// outOfDate reports whether the other hosts may have stopped waiting for this one (HO4).
+// outOfDate reports whether the other hosts may have stopped waiting for this one. It must then admit no connection, because
+// a store may have been suspended or restored without its knowledge.
 func (h *Host) outOfDate() bool {
 	return h.database != nil && time.Since(*h.readAt.Load()) > catalog.HostTTL
 }
@@ -113,7 +114,8 @@ func (h *Host) Apply(ctx context.Context, listing *catalog.Listing) error {
 	return nil
 }
 
-// install implements rule HO4. It does not wait for the stores that it stops. An older listing changes nothing.
+// install puts a listing into effect. It closes the connections that the listing would not admit, so that a client whose access was
+// withdrawn cannot keep using an open one. It does not wait for the stores that it stops. An older listing changes nothing.
 func (h *Host) install(listing *catalog.Listing) {
 	h.applying.Lock()
 	defer h.applying.Unlock()
@@ -129,10 +131,9 @@ func (h *Host) install(listing *catalog.Listing) {
 		previous = old.router
 	}
 	next := &rules{listing: listing, trust: h.trust, router: catalog.NewRouter(listing, h.trust.Trust, previous)}
-	stopping, dueForComparison := h.switchRules(old, next)
-	for c, t := range dueForComparison {
-		// An open connection outlives its certificate, as in etcd.
-		if route, err := next.routeAt(c.state, c.since); err != nil || (route.Store == nil) != (t == nil) || t != nil && route.Store.ID != t.entry.ID {
+	stopping, doubtful := h.switchRules(old, next)
+	for c, t := range doubtful {
+		if !next.stillLeads(c, t) {
 			c.hangUp()
 		}
 	}
@@ -141,8 +142,20 @@ func (h *Host) install(listing *catalog.Listing) {
 	}
 }
 
+// stillLeads reports whether the rules lead an open connection to the same store as before. t is nil for an administrator's connection.
+func (r *rules) stillLeads(c *connection, t *tenant) bool {
+	route, err := r.routeAt(c.state, c.since) // an open connection outlives its certificate, as in etcd
+	switch {
+	case err != nil:
+		return false
+	case t == nil:
+		return route.Store == nil
+	}
+	return route.Store != nil && route.Store.ID == t.entry.ID
+}
+
 // switchRules installs new rules. It returns the tenants that must end, and the connections that the new rules may refuse.
-func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparison map[*connection]*tenant) {
+func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*connection]*tenant) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.rules.Store(next)
@@ -151,10 +164,10 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparis
 	}
 	changed := func(name string) bool { return old.listing.Stores[name] != next.listing.Stores[name] }
 	maps.DeleteFunc(h.failures, func(name string, _ *failure) bool { return changed(name) })
-	dueForComparison = map[*connection]*tenant{}
+	doubtful = map[*connection]*tenant{}
 	doubt := func(conns map[*connection]struct{}, t *tenant) {
 		for c := range conns {
-			dueForComparison[c] = t
+			doubtful[c] = t
 		}
 	}
 	if old.trust != next.trust {
@@ -165,6 +178,7 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparis
 		switch {
 		case !changed(name):
 		case now == nil || !now.Serves() || !t.entry.Serves() || now.Location != t.entry.Location:
+			// The loaded data must take no more writes, or the store was loaded only for a visit.
 			t.disconnectAndUnload()
 			stopping = append(stopping, t)
 			continue
@@ -172,11 +186,12 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparis
 			t.unload() // the clients connect again, and load it with the new quota
 			stopping = append(stopping, t)
 		}
-		if old.trust != next.trust || was != now && (was == nil || was.ClientCA != now.ClientCA || !slices.Equal(was.ClientNames, now.ClientNames)) {
+		clientsChanged := was != now && (was == nil || was.ClientCA != now.ClientCA || !slices.Equal(was.ClientNames, now.ClientNames))
+		if clientsChanged || old.trust != next.trust {
 			doubt(t.conns, t)
 		}
 	}
-	return stopping, dueForComparison
+	return stopping, doubtful
 }
 
 // firstSweepDelay is the time from the start to the first sweep.

@@ -14,7 +14,7 @@ import (
 )
 
 // healService passes an administrator's calls of keelson.v1.Heal on to the store that their metadata name. They can read no value, and
-// change no sound one.
+// change no intact one.
 type healService struct {
 	healpb.UnimplementedHealServer
 	host *Host
@@ -30,7 +30,7 @@ func (s healService) Damaged(ctx context.Context, r *healpb.DamagedRequest) (res
 
 func (s healService) Offer(ctx context.Context, r *healpb.OfferRequest) (resp *healpb.OfferResponse, err error) {
 	err = s.call(ctx, func(ctx context.Context, store healpb.HealClient) error {
-		// A store that was loaded again takes each value for sound until it has read its note. Damaged waits for that.
+		// A store that was loaded again takes each value for intact until it has read its note. Damaged waits for that.
 		if _, err = store.Damaged(ctx, new(healpb.DamagedRequest)); err == nil {
 			resp, err = store.Offer(ctx, r)
 		}

@@ -23,7 +23,9 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements rules HO13 and HO14.
+// Postgres may lose acknowledged writes in a failover. A loaded store notices that itself, but an unloaded one would come back with the
+// older data, and give out the same revisions again. So the host remembers what it has served, compares that with the database, and holds
+// a store that has lost writes until an operator decides.
 
 // servedState is what this host has served from a location that it has unloaded since.
 type servedState struct {
@@ -84,6 +86,7 @@ func (h *Host) compareAll(ctx context.Context) (first error) {
 			continue
 		}
 		h.mu.Lock()
+		// The store may have run during the comparison. Its newer state must then be compared anew.
 		if h.lastServed[location] == m {
 			m.epoch = epoch
 			m.lost = 0
@@ -98,11 +101,12 @@ func (h *Host) compareAll(ctx context.Context) (first error) {
 func (h *Host) dueForComparison(epoch string) map[string]servedState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	stores := h.rules.Load().listing.Stores
+	stores := h.Listing().Stores
 	due := map[string]servedState{}
 	for location, m := range h.lastServed {
 		switch e, t := stores[m.name], h.tenants[m.name]; {
 		case e != nil && e.LostLocation() == location:
+			// The catalog has lost the restore that led here. So all that was served from this location is lost too.
 			if m.seen.Revision > e.Lost {
 				m.lost = m.seen.Revision
 				h.lastServed[location] = m
@@ -139,7 +143,8 @@ func (h *Host) compare(ctx context.Context, location string, m servedState) (err
 // Listing implements admin.Host.
 func (h *Host) Listing() *catalog.Listing { return h.rules.Load().listing }
 
-// Raise implements admin.Host.
+// Raise implements admin.Host. The new revision is above all that clients may have seen, so that they list again, and no cache keeps a lost
+// write.
 func (h *Host) Raise(ctx context.Context, s *catalog.Entry) (int64, error) {
 	t := tenantOf(s)
 	seen := h.lostRevision(ctx, s)

@@ -17,7 +17,8 @@ const (
 	overdraft = 2
 )
 
-// guardMemory implements rule HO11, until ctx ends.
+// guardMemory runs until ctx ends. While the memory is tight, it closes the connections of each store whose clients hold too much of it.
+// Otherwise one store's large requests or unread responses could get the whole host killed.
 func (h *Host) guardMemory(ctx context.Context) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	for wait.Sleep(ctx, memoryCheck) {

@@ -11,7 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file implements rule HO15.
+// Only a loaded store uploads to its continuous backup. If its last upload fails, or the host crashes, an idle store would never catch up.
+// So the host keeps track of such stores, and loads them without a client until the upload succeeds.
 
 // visitBackoff is the pause between two visits to a store.
 var visitBackoff = wait.Backoff{First: time.Second, Max: 2 * time.Minute}
@@ -61,6 +62,7 @@ func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *proce
 	if h.settings.backup.continuous == 0 {
 		return p.Run(ctx)
 	}
+	// The marker goes before the first write, so that the start after a crash finds none.
 	if err := h.backedUp.remove(t.Location); err != nil {
 		h.logger.Error("after a crash the host would not know that this store's backup is behind; check --data-dir", "store", t.Name, "error", err)
 	}
@@ -127,7 +129,9 @@ func (h *Host) beginVisit() *tenant {
 			if time.Since(d.due) > visitBackoff.Max { // a new store needs a while to appear in the listing
 				delete(h.pendingBackups, location)
 			}
-		case e.Held(), e.Replacing.Location != "", t != nil && t.stopping, time.Now().Before(d.due):
+		case e.Held(): // its upload would bury the lost writes that the backup may still have
+		case e.Replacing.Location != "": // a restore reads the old data and the backup
+		case t != nil && t.stopping, time.Now().Before(d.due):
 		case next == nil || d.due.Before(next.due):
 			next = d
 		}

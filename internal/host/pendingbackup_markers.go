@@ -13,12 +13,14 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// markers is a folder with a file for each location whose continuous backup has all that this host has served (HO15).
-// The file has the store's last revision as a decimal number. Releases up to d69cb284 leave it empty, and ignore its content.
+// backedUpMarkers is a folder with a marker file for each location whose continuous backup has all that this host has served. The file has
+// the store's last revision as a decimal number. Releases up to d69cb284 leave it empty, and ignore its content.
+//
 // A lost marker costs only a check. So a crash, a full disk and a new data directory all err on the safe side.
 type backedUpMarkers string
 
-// openBackedUpMarkers returns the backed-up markers for a place, and removes those for other places. The place "" has none.
+// openBackedUpMarkers returns the markers for a backup's place. It removes those for other places, which would be out of date if the host
+// returned to one. The place "" has none.
 func openBackedUpMarkers(dataDir, place string) (backedUpMarkers, error) {
 	root := filepath.Join(dataDir, datadir.BackedUp)
 	own := fmt.Sprintf("v1-%.8x", sha256.Sum256([]byte(place)))
@@ -42,6 +44,7 @@ func (m backedUpMarkers) has(location string) bool {
 	return err == nil
 }
 
+// write needs no sync and ignores errors, because a missing marker is safe.
 func (m backedUpMarkers) write(location string, revision int64) {
 	if os.MkdirAll(string(m), 0o700) == nil {
 		_ = os.WriteFile(m.file(location), strconv.AppendInt(nil, revision, 10), 0o600)
@@ -55,7 +58,7 @@ func (m backedUpMarkers) revision(location string) int64 {
 	return revision
 }
 
-// remove removes a backed-up marker durably.
+// remove removes a marker durably. One that came back after a power failure would hide writes that the backup lacks.
 func (m backedUpMarkers) remove(location string) error {
 	if !m.has(location) {
 		return nil

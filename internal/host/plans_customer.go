@@ -14,11 +14,9 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has the plans for a store's customer, who has the store's commands, and must learn nothing about the host (HO19).
+// This file has the plans for a store's customer, who has the store's commands, and must learn nothing about the host.
 
-const (
-	theProvider = "the provider of this store"
-)
+const theProvider = "the provider of this store"
 
 // customersPlan is for a condition whose kind is ForCustomer. The store's own plan may name the host's flags and its backup.
 func customersPlan(c condition.Condition) remedy.Plan {

@@ -17,7 +17,7 @@ import (
 )
 
 // This file has the plans for the provider, who has the host's commands but no certificate of a store. A store's own plan is translated
-// by its steps and by the condition's reason (HO19).
+// by its steps and by the condition's reason, and never by its words.
 
 const (
 	theCustomer = "the store's customer"

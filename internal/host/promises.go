@@ -18,7 +18,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/health"
 )
 
-// This file implements rule HO20.
+// A question for the promises loads no healthy store, because a thousand loads would disturb the host. The host looks at an idle store's
+// files and backup from outside, and loads the store only if one of them is amiss.
 
 // parallelProofs is how many stores gather their evidence at a time. They mostly wait for the backup's destination.
 const parallelProofs = 32
@@ -175,7 +176,7 @@ func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Entry) condition.
 	}
 }
 
-// promisesForCustomer counts the conditions that the host has added. The answer to a passive question has no details (HO19).
+// promisesForCustomer counts the conditions that the host has added. The answer to a passive question has no details.
 func promisesForCustomer(o *usagepb.OverviewResponse) {
 	if len(o.Promises) == 0 {
 		return

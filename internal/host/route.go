@@ -99,7 +99,7 @@ var (
 )
 
 // registerConn registers a connection with the tenant of a store, and starts that tenant if needed. The tenant is nil for an administrator.
-// Apply sees every connection that was admitted by earlier rules, because both hold h.mu (HO4).
+// Apply sees every connection that was admitted by earlier rules, because both hold h.mu. So none slips past a suspension.
 func (h *Host) registerConn(r *rules, s *catalog.Entry, c *connection) (*tenant, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -138,7 +138,8 @@ func (h *Host) unregisterConn(t *tenant, c *connection) {
 		delete(h.adminConns, c)
 		return
 	}
-	if delete(t.conns, c); len(t.conns) == 0 && !t.stopping {
+	delete(t.conns, c)
+	if len(t.conns) == 0 && !t.stopping {
 		t.idle.Reset(h.settings.idleTime)
 	}
 }

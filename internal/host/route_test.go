@@ -11,7 +11,7 @@ import (
 )
 
 // The rules change after they have admitted a connection, and before it is registered. The change cannot close that connection, so
-// the host must route it again (HO4).
+// the host must route it again.
 func TestOutdatedRulesAdmitNobody(t *testing.T) {
 	f, ctx := newFixture(t), t.Context()
 	for _, c := range []struct {

@@ -23,7 +23,7 @@ type events struct {
 	panicked func()
 }
 
-// serve runs a store until ctx ends or the store fails. It implements rule HO8.
+// serve runs a store until ctx ends or the store fails. A panic in one of its goroutines ends only this store, and not the host.
 func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 	select {
 	case h.loading <- struct{}{}:

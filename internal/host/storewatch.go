@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file carries a store's conditions from one load to the next (HO18).
+// This file carries a store's conditions from one load to the next, so that an unload does not end one whose cause is still there.
 
 const (
 	// signsInterval is the time between two looks at a loaded store's memory. The store checks itself more rarely.
@@ -90,7 +90,7 @@ func (w *storeWatch) hasCompacted() bool {
 
 // hasBackedUp reports whether no backup of either kind is still due.
 func (w *storeWatch) hasBackedUp() bool {
-	return w.hasListedBackup() && !w.owesSnapshot() || w.relieved()
+	return w.hasListedBackup() && !w.owesSnapshot() || w.otherHostBacksUp()
 }
 
 // owesSnapshot reports whether a scheduled backup has failed, or has been due since the load.
@@ -102,11 +102,11 @@ func (w *storeWatch) owesSnapshot() bool {
 func (w *storeWatch) hasAwaitedRival() bool {
 	interval := w.host.settings.backup.continuous
 	waited := time.Since(w.began) > min(max(rivalIntervals*interval, minRivalTime), maxRivalTime)
-	return interval == 0 || waited && w.hasListedBackup() || w.relieved()
+	return interval == 0 || waited && w.hasListedBackup() || w.otherHostBacksUp()
 }
 
-// relieved reports whether another host writes the backups, and so reports on them.
-func (w *storeWatch) relieved() bool {
+// otherHostBacksUp reports whether another host writes the backups, and so reports on them.
+func (w *storeWatch) otherHostBacksUp() bool {
 	s := w.hosted.Store()
 	return s.HasLeader() && !s.Group.InCharge() && time.Since(w.began) > chargeTime
 }
@@ -116,12 +116,12 @@ func (w *storeWatch) hasListedBackup() bool {
 		return true
 	}
 	covered, _ := w.hosted.Backups().Covers(w.end)
-	return covered || w.relieved()
+	return covered || w.otherHostBacksUp()
 }
 
 func (w *storeWatch) hasListedSnapshots() bool {
 	state := w.hosted.Backups().Scheduled()
-	return state == nil || state.LastUnixMs > 0 && time.Since(w.began) > chargeTime || w.relieved()
+	return state == nil || state.LastUnixMs > 0 && time.Since(w.began) > chargeTime || w.otherHostBacksUp()
 }
 
 // conditions returns what the store reports, and what it has inherited.
@@ -170,10 +170,15 @@ func (w *storeWatch) settled() bool {
 // begin anew, and might never finish.
 func (w *storeWatch) mustStay() bool {
 	all := w.conditions()
-	if slices.ContainsFunc(all, hasOnlyCopy) || hasCondition(all, condition.DamagedValue) && w.hosted.Healing() {
+	switch {
+	case slices.ContainsFunc(all, hasOnlyCopy): // the files are gone, and an unload would drop the data in memory
 		return true
+	case hasCondition(all, condition.DamagedValue) && w.hosted.Healing():
+		return true
+	case w.hosted.Backups().Failing(): // waiting would keep every store loaded while the destination is down
+		return false
 	}
-	return !w.hosted.Backups().Failing() && (hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && !w.hasBackedUp())
+	return hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && !w.hasBackedUp()
 }
 
 // check makes the store look for its conditions now. It reports whether that has worked.
@@ -200,7 +205,7 @@ func (w *storeWatch) audit(ctx context.Context) bool {
 		return true
 	}
 	state := w.hosted.Conditions().Ask(ctx, condition.Question{Effort: condition.Full, Within: ownCheckInterval})[condition.Restore].State
-	return state != "" && state != condition.NotKnown || w.relieved()
+	return state != "" && state != condition.NotKnown || w.otherHostBacksUp()
 }
 
 // signs are the troubles that can be seen without a query.

@@ -13,7 +13,7 @@ import (
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 
-// The stores have one key for JWTs, and the same users (HO7).
+// The stores have one key for JWTs, and the same users. A token must still be valid in one store only.
 func TestTokenIsValidInOneStore(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "jwt.key")
 	if err := os.WriteFile(key, []byte("a secret for all stores"), 0o600); err != nil {

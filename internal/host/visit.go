@@ -27,7 +27,8 @@ func (h *Host) visit(ctx context.Context, name string) (t *tenant, leave func(),
 	leave = func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if t.visitors--; t.unwanted && t.isLoaded() { // a slow load goes on until its idle time is over
+		t.visitors--
+		if t.unwanted && t.isLoaded() { // a slow load goes on until its idle time is over
 			t.unloadIfIdle()
 		} else if t.unwanted && !t.stopping {
 			t.idle.Reset(h.settings.idleTime)

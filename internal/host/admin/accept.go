@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 	"strings"
 	"time"
 
@@ -101,7 +100,13 @@ func lostChanges(e *catalog.Entry) (list []string) {
 func (s *Service) NoteLoss(ctx context.Context, name, location string, revision int64) error {
 	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		e := all.Stores[name]
-		if e == nil || location != e.Location && location != e.LostLocation() || revision <= e.Lost || revision < e.Raised {
+		if e == nil {
+			return nil, nil
+		}
+		leftLocation := location != e.Location && location != e.LostLocation()
+		known := revision <= e.Lost
+		alreadyAccepted := revision < e.Raised // this report comes from a host that has noticed the loss late
+		if leftLocation || known || alreadyAccepted {
 			return e, nil
 		}
 		e = edited(e)
@@ -111,13 +116,10 @@ func (s *Service) NoteLoss(ctx context.Context, name, location string, revision 
 	return err
 }
 
-// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (AD5).
+// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held. In the other order the
+// store would serve, and give out revisions again that its clients have seen.
 func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreAcceptResponse, error) {
-	all, err := s.catalog.Read(ctx, 0)
-	if err != nil {
-		return nil, unavailable(err)
-	}
-	held, err := find(all, r.Name)
+	held, all, err := s.read(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -137,10 +139,13 @@ func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb
 	}
 	defer s.host.Resumed(r.Name)
 	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Entry, _ *catalog.Listing, now time.Time) (*catalog.Entry, error) {
+		// The operator has accepted only what was known when the call began, and the raise covers only that.
+		moved := e.Location != held.Location
+		lostMore := e.Lost > held.Lost && e.Lost >= raised
 		switch {
 		case !e.Held() && e.Raised >= raised:
 			return e, nil
-		case e.Location != held.Location || e.Lost > held.Lost && e.Lost >= raised || !sameHold(e.WentBack, held.WentBack):
+		case moved, lostMore, !sameHold(e.WentBack, held.WentBack):
 			return nil, status.Errorf(codes.Aborted, `the store %q has changed meanwhile: see "keelson store show %[1]s", and try again`, r.Name)
 		}
 		return accepted(e, raised, now), nil
@@ -155,12 +160,12 @@ func sameHold(a, b *catalog.WentBack) bool {
 	return a == b || a != nil && b != nil && a.Since.Equal(b.Since)
 }
 
-// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (AD6).
+// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore. Otherwise the
+// next sweep would drop data that the operator has had no time to get back.
 func accepted(e *catalog.Entry, raised int64, now time.Time) *catalog.Entry {
 	e = edited(e)
 	if w := e.WentBack; w != nil {
-		if w.Seen != nil && w.Seen.Location != e.Location &&
-			!slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == w.Seen.Location }) {
+		if w.Seen != nil && w.Seen.Location != e.Location && !e.HasRetired(w.Seen.Location) {
 			e.Retired = append(e.Retired, catalog.Retired{Location: w.Seen.Location})
 		}
 		for i := range e.Retired {

@@ -22,7 +22,7 @@ func (s *Service) change(ctx context.Context, name, message string, fn func(*cat
 	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		e, err := find(all, name)
 		if err != nil {
-			if after != nil && tombstone(after) {
+			if after != nil && tombstone(after) { // the callback runs again after a lost connection, and finds its own purge
 				return all.Stores[name], nil
 			}
 			return nil, err
@@ -32,6 +32,7 @@ func (s *Service) change(ctx context.Context, name, message string, fn func(*cat
 		}
 		next, err := fn(e, all, now)
 		if err == nil && next != e {
+			// A change by an operator keeps the hold from ending by itself when the lost entry comes back.
 			if next.WentBack != nil {
 				hold := *next.WentBack
 				hold.Edited, next.WentBack = true, &hold
@@ -82,7 +83,7 @@ func (s *Service) Suspend(ctx context.Context, r *adminpb.StoreRequest) (*adminp
 		case e.State != catalog.Suspended:
 			return nil, wrongState(e)
 		case e.Replacing.Former == catalog.Active:
-			next.Replacing.Former = catalog.Suspended
+			next.Replacing.Former = catalog.Suspended // otherwise the end of the replacement would resume the store
 		default:
 			return e, nil
 		}
@@ -114,14 +115,16 @@ func (s *Service) Delete(ctx context.Context, r *adminpb.StoreDeleteRequest) (*a
 	message := "deleted a store"
 	if r.Purge {
 		message = "purged a store"
-		// Finish a purge that was interrupted.
-		if all, err := s.catalog.Read(ctx, 0); err == nil && all.Stores[r.Name] != nil && tombstone(all.Stores[r.Name]) && len(all.Stores[r.Name].Retired) > 0 {
-			return new(adminpb.StoreChangeResponse), s.dropDue(ctx, all, r.Name)
+		// A purge that was interrupted has left a tombstone that still lists data.
+		if all, err := s.catalog.Read(ctx, 0); err == nil {
+			if e := all.Stores[r.Name]; e != nil && tombstone(e) && len(e.Retired) > 0 {
+				return new(adminpb.StoreChangeResponse), s.dropDue(ctx, all, r.Name)
+			}
 		}
 	}
 	resp, err := s.change(ctx, r.Name, message, func(e *catalog.Entry, _ *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		switch {
-		case r.Purge || e.State == catalog.Creating:
+		case r.Purge, e.State == catalog.Creating: // an unfinished store has had no client, so nothing is worth keeping
 			return purged(e), nil
 		case e.State == catalog.Deleted:
 			return e, nil

@@ -32,11 +32,10 @@ func (s *Service) Create(ctx context.Context, r *adminpb.StoreCreateRequest) (*a
 	e, made := l.Stores[r.Name], false
 	if e.State == catalog.Creating {
 		if l, err = s.fillNew(ctx, e, location, state); err != nil {
-			if l, err = s.abandon(ctx, r.Name, location, err); err != nil {
-				return nil, err
-			}
+			return nil, err
 		}
-		if e = l.Stores[r.Name]; e.Location == location {
+		e = l.Stores[r.Name]
+		if e.Location == location {
 			made = true
 			s.log(ctx, "created a store", r.Name, "id", e.ID, "changes", strings.Join(differences(new(catalog.Entry), e), "; "))
 		} else {
@@ -56,7 +55,8 @@ func (s *Service) reserve(want *catalog.Entry, all *catalog.Listing, now time.Ti
 	switch {
 	case e == nil || tombstone(e):
 		next := edited(want)
-		if next.Created = now; e != nil {
+		next.Created = now
+		if e != nil { // the tombstone's data must still be dropped
 			next.Retired, next.Reviewed = e.Retired, e.Reviewed
 		}
 		// Check skips what an existing entry already has, and a tombstone has no clients.
@@ -77,18 +77,40 @@ func (s *Service) reserve(want *catalog.Entry, all *catalog.Listing, now time.Ti
 	return e, nil
 }
 
+// fillAndSwitch calls fill to make data at next.Location, and then changes the store's entry by switchTo. The entry must list that location
+// as being filled. After a failure the new data are dropped.
+func (s *Service) fillAndSwitch(ctx context.Context, next *catalog.Entry, fill filler, switchTo edit) (*catalog.Listing, error) {
+	name, location := next.Name, next.Location
+	if err := fill(ctx, next); err != nil {
+		return s.abandon(ctx, name, location, err)
+	}
+	l, err := s.update(ctx, name, switchTo)
+	if err != nil {
+		return s.abandon(ctx, name, location, err)
+	}
+	return l, nil
+}
+
+// filler makes durable data at next.Location.
+type filler = func(ctx context.Context, next *catalog.Entry) error
+
 // fillNew makes the data of a new store. It returns a listing in which the store is finished, perhaps by another call.
 func (s *Service) fillNew(ctx context.Context, reserved *catalog.Entry, location string, state catalog.State) (*catalog.Listing, error) {
-	if err := s.host.Make(ctx, at(reserved, location)); err != nil {
-		return nil, fmt.Errorf("making the data of the store %q: %w", reserved.Name, err)
+	makeEmpty := func(ctx context.Context, next *catalog.Entry) error {
+		if err := s.host.Make(ctx, next); err != nil {
+			return fmt.Errorf("making the data of the store %q: %w", next.Name, err)
+		}
+		return nil
 	}
-	return s.update(ctx, reserved.Name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
-		switch e := all.Stores[reserved.Name]; {
-		case e == nil || e.ID != reserved.ID || e.State == catalog.Deleted || e.State == catalog.Creating && !filling(e, location):
+	return s.fillAndSwitch(ctx, at(reserved, location), makeEmpty, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
+		e := all.Stores[reserved.Name]
+		deleted := e == nil || e.ID != reserved.ID || e.State == catalog.Deleted
+		switch {
+		case deleted, e.State == catalog.Creating && !filling(e, location): // a sweep may have dropped the location
 			return nil, status.Errorf(codes.Aborted, "the store %q was deleted while it was being created", reserved.Name)
 		case e.State == catalog.Creating:
 			return switched(e, location, state, now), nil
-		default:
+		default: // another call has finished the store
 			return e, nil
 		}
 	})
@@ -99,7 +121,7 @@ func (s *Service) fillNew(ctx context.Context, reserved *catalog.Entry, location
 //
 // After an error the store has its old data, unless the error says that the change is saved or its outcome unknown. After a crash the
 // store stays suspended until it is resumed or replaced again. Replace fails if one of these happens while it runs.
-func (s *Service) Replace(ctx context.Context, name string, fill func(ctx context.Context, next *catalog.Entry) error) error {
+func (s *Service) Replace(ctx context.Context, name string, fill filler) error {
 	location := catalog.NewID(name)
 	l, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		e, err := find(all, name)
@@ -121,23 +143,23 @@ func (s *Service) Replace(ctx context.Context, name string, fill func(ctx contex
 	}
 	old := l.Stores[name]
 	s.log(ctx, "suspended a store to replace its data", name, "id", old.ID, "location", location)
-	if err = s.await(ctx, l); err == nil {
-		err = fill(ctx, at(old, location))
+	// A host that still served the old data would acknowledge writes that the new data lack.
+	fillWhenSuspended := func(ctx context.Context, next *catalog.Entry) error {
+		if err := s.await(ctx, l); err != nil {
+			return err
+		}
+		return fill(ctx, next)
 	}
-	if err == nil {
-		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
-			switch e := all.Stores[name]; {
-			case e != nil && e.Location == location:
-				return e, nil
-			case e != nil && e.Replacing.Location == location && filling(e, location):
-				return switched(e, location, e.Replacing.Former, now), nil
-			}
-			return nil, status.Errorf(codes.Aborted, "the new data is not used: the store %q was resumed, deleted or given other data meanwhile", name)
-		})
-	}
-	if err != nil {
-		l, err = s.abandon(ctx, name, location, err)
-	}
+	l, err = s.fillAndSwitch(ctx, at(old, location), fillWhenSuspended, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
+		switch e := all.Stores[name]; {
+		case e != nil && e.Location == location: // the callback runs again, and finds its own change
+			return e, nil
+		case e != nil && e.Replacing.Location == location && filling(e, location):
+			return switched(e, location, e.Replacing.Former, now), nil
+		}
+		// A store that was resumed has taken writes since, and the switch would lose them.
+		return nil, status.Errorf(codes.Aborted, "the new data is not used: the store %q was resumed, deleted or given other data meanwhile", name)
+	})
 	if err != nil {
 		s.log(ctx, "the replacement of a store's data has failed", name, "id", old.ID, "error", err)
 		return err
@@ -159,16 +181,18 @@ func filling(e *catalog.Entry, location string) bool {
 	return slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location && r.Filling && !r.Due })
 }
 
-// withFilling returns an entry that lists a location as being filled (AD1).
+// withFilling returns an entry that lists a location as being filled. That is stored before any data are made there, so that a sweep finds
+// what a crash has left.
 func withFilling(e *catalog.Entry, location string, now time.Time) *catalog.Entry {
-	if !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location }) {
+	if !e.HasRetired(location) {
 		e = edited(e)
 		e.Retired = append(e.Retired, catalog.Retired{Location: location, Since: now, Filling: true})
 	}
 	return e
 }
 
-// switched returns an entry that uses a location which has been filled (AD2).
+// switched returns an entry that uses a location. The data there must be complete and durable, because clients get them from now on. The
+// old location stays for catalog.KeepDeleted, so that a wrong restore can be undone.
 func switched(e *catalog.Entry, location string, state catalog.State, now time.Time) *catalog.Entry {
 	e = edited(e)
 	e.Retired = slices.DeleteFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })

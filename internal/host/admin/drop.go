@@ -37,10 +37,11 @@ func aged(e *catalog.Entry, now time.Time) *catalog.Entry {
 	if e.OneCopyDamaged {
 		e = edited(e) // so that it is written again
 	}
+	// The catalog has lost a change, such as a resume or a restore. What looks expired here may be the store's current data.
 	if e.WentBack != nil {
-		return e // AD6
+		return e
 	}
-	// What was dated before the clock was set gets its day from now on.
+	// A time from a clock that was not set yet looks decades old, and would expire at once. It gets its day from now on.
 	if walltime.Undated(e.DeletedAt.UnixMilli(), now.UnixMilli()) {
 		e = edited(e)
 		e.DeletedAt = now
@@ -63,8 +64,8 @@ func aged(e *catalog.Entry, now time.Time) *catalog.Entry {
 	return e
 }
 
-// Sweep drops the deleted stores and the retired locations that have expired, and what an interrupted change has left. It also mends
-// worn entries.
+// Sweep drops the deleted stores and the retired locations that have expired, and what an interrupted change has left. It also writes an
+// entry again if one of its two copies is damaged.
 func (s *Service) Sweep(ctx context.Context) error {
 	all, err := s.catalog.Read(ctx, 0)
 	if err != nil {
@@ -73,7 +74,9 @@ func (s *Service) Sweep(ctx context.Context) error {
 	var errs []error
 	for name, e := range all.Stores {
 		// The local clock only chooses the candidates. The catalog's clock decides.
-		if aged(e, time.Now()) == e && !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Due && !r.Filling }) {
+		hasExpired := aged(e, time.Now()) != e
+		hasLeftovers := slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Due && !r.Filling })
+		if !hasExpired && !hasLeftovers {
 			continue
 		}
 		if e.OneCopyDamaged {
@@ -85,14 +88,16 @@ func (s *Service) Sweep(ctx context.Context) error {
 		if err == nil {
 			err = s.dropDue(ctx, l, name)
 		}
-		if errs = append(errs, err); ctx.Err() != nil {
+		errs = append(errs, err)
+		if ctx.Err() != nil {
 			break
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// dropDue drops the due locations of an entry in l (AD3). A location that may still be filled stays listed (AD4).
+// dropDue drops the due locations of an entry in l. It first waits for all hosts, because one that has not seen l may still serve those
+// data. A location that may still be filled stays listed, or else the data that arrive there later would never be dropped.
 func (s *Service) dropDue(ctx context.Context, l *catalog.Listing, name string) error {
 	e := l.Stores[name]
 	if e == nil {
@@ -132,7 +137,8 @@ func without(e *catalog.Entry, locations []string) *catalog.Entry {
 		return e
 	}
 	e = edited(e)
-	if e.Retired = slices.DeleteFunc(e.Retired, gone); e.Location == "" && len(e.Retired) == 0 {
+	e.Retired = slices.DeleteFunc(e.Retired, gone)
+	if e.Location == "" && len(e.Retired) == 0 {
 		return nil
 	}
 	if slices.Contains(locations, e.Replacing.Location) {
@@ -154,7 +160,9 @@ func (s *Service) abandon(ctx context.Context, name, location string, cause erro
 		}
 		i := slices.IndexFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })
 		listed = i >= 0
-		used = e.Location == location || listed && !e.Retired[i].Filling && !e.Retired[i].Due
+		// The switch may have succeeded, and another replacement may have retired the location since. Clients have written there then.
+		retiredAfterUse := listed && !e.Retired[i].Filling && !e.Retired[i].Due
+		used = e.Location == location || retiredAfterUse
 		if used || !listed {
 			return e, nil
 		}
@@ -170,9 +178,9 @@ func (s *Service) abandon(ctx context.Context, name, location string, cause erro
 		return l, nil
 	case err == nil && listed:
 		err = s.dropDue(ctx, l, name)
-	case err == nil:
+	case err == nil: // no entry lists the location any more, so no sweep would find it
 		err = s.host.Drop(ctx, location)
-	case cause != nil:
+	case cause != nil: // the catalog may have the switch, so the data must stay
 		cause = fmt.Errorf(`%w. The outcome is unknown: see "keelson store show %s"`, cause, name)
 	}
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 
 // Recreate makes a store again from a saved entry, with its ID and its state. It calls fill, which must make durable data at
 // next.Location. Until then the store admits nobody, and Create cannot finish it with empty data.
-func (s *Service) Recreate(ctx context.Context, saved *catalog.Entry, fill func(ctx context.Context, next *catalog.Entry) error) error {
+func (s *Service) Recreate(ctx context.Context, saved *catalog.Entry, fill filler) error {
 	name, location := saved.Name, catalog.NewID(saved.Name)
 	_, err := s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
 		next := edited(saved)
@@ -25,27 +25,24 @@ func (s *Service) Recreate(ctx context.Context, saved *catalog.Entry, fill func(
 	if err != nil {
 		return err
 	}
-	var l *catalog.Listing
-	if err = fill(ctx, at(saved, location)); err == nil {
-		l, err = s.update(ctx, name, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
-			e := all.Stores[name]
-			switch {
-			case e != nil && e.Location == location:
-				return e, nil
-			case e == nil || !e.Recovering || e.ID != saved.ID || !filling(e, location):
-				return nil, status.Errorf(codes.Aborted, "the store %q was deleted or recovered by another command meanwhile", name)
-			}
-			e = switched(e, location, saved.State, now)
-			if e.Recovering, e.Past = false, saved.Past; e.State == catalog.Deleted {
-				e.DeletedAt = now
-			}
+	l, err := s.fillAndSwitch(ctx, at(saved, location), fill, func(all *catalog.Listing, now time.Time) (*catalog.Entry, error) {
+		e := all.Stores[name]
+		if e != nil && e.Location == location { // the callback runs again, and finds its own change
 			return e, nil
-		})
-	}
-	if err != nil {
-		if l, err = s.abandon(ctx, name, location, err); err != nil {
-			return err
 		}
+		stillOurs := e != nil && e.Recovering && e.ID == saved.ID && filling(e, location)
+		if !stillOurs {
+			return nil, status.Errorf(codes.Aborted, "the store %q was deleted or recovered by another command meanwhile", name)
+		}
+		e = switched(e, location, saved.State, now)
+		e.Recovering, e.Past = false, saved.Past
+		if e.State == catalog.Deleted {
+			e.DeletedAt = now // the backup has no time of the deletion, so the store is kept for another day
+		}
+		return e, nil
+	})
+	if err != nil {
+		return err
 	}
 	s.log(ctx, "recovered a store", name, "id", saved.ID, "location", location)
 	defer s.host.Resumed(name)

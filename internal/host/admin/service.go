@@ -115,8 +115,18 @@ func (s *Service) log(ctx context.Context, message, name string, args ...any) {
 	s.logger.Info(message, append([]any{"store", name, "administrator", Administrator(ctx)}, args...)...)
 }
 
-// tombstone reports whether an entry is all that is left of a purged store (AD4).
+// tombstone reports whether an entry is all that is left of a purged store.
 func tombstone(e *catalog.Entry) bool { return e.State == catalog.Deleted && e.Location == "" }
+
+// read returns the current entry of a store, and the listing that has it.
+func (s *Service) read(ctx context.Context, name string) (*catalog.Entry, *catalog.Listing, error) {
+	all, err := s.catalog.Read(ctx, 0)
+	if err != nil {
+		return nil, nil, unavailable(err)
+	}
+	e, err := find(all, name)
+	return e, all, err
+}
 
 // find returns the entry of a store.
 func find(all *catalog.Listing, name string) (*catalog.Entry, error) {
@@ -162,7 +172,7 @@ func (s *Service) update(ctx context.Context, name string, change edit) (*catalo
 // awaitTime bounds the wait for the hosts. It is below the commands' default timeout, so that the error can name the late hosts.
 const awaitTime = 90 * time.Second
 
-// await returns when all running hosts have taken up a listing (HO4).
+// await returns when all running hosts have taken up a listing. By then they have closed the connections that it does not admit.
 func (s *Service) await(ctx context.Context, l *catalog.Listing) error {
 	ctx, cancel := context.WithTimeout(ctx, awaitTime)
 	defer cancel()

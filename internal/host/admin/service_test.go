@@ -26,7 +26,8 @@ import (
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
-// world is a catalog and a host in memory. It checks the rules AD1 to AD3 at each step, and fails steps on request.
+// world is a catalog and a host in memory. It fails steps on request.
+// At each step it checks that each store has its data, that all data are listed, and that none are dropped while in use.
 type world struct {
 	*Service
 	t       *testing.T
@@ -63,7 +64,7 @@ func (w *world) do(effect func() error) error {
 	listed := map[string]bool{}
 	for _, e := range w.listing.Stores {
 		if listed[e.Location] = true; e.Location != "" && !slices.Contains([]string{"empty", "new"}, w.data[e.Location]) {
-			w.t.Fatalf("AD2: the store %+v has the data %q", e, w.data[e.Location])
+			w.t.Fatalf("the store %+v has the data %q", e, w.data[e.Location])
 		}
 		for _, r := range e.Retired {
 			listed[r.Location] = true
@@ -71,7 +72,7 @@ func (w *world) do(effect func() error) error {
 	}
 	for location := range w.data {
 		if !listed[location] {
-			w.t.Fatalf("AD1: no entry lists %s", location)
+			w.t.Fatalf("no entry lists %s", location)
 		}
 	}
 	if w.steps++; w.steps >= w.failFrom && w.steps <= w.failTo {
@@ -134,7 +135,7 @@ func (w *world) Make(_ context.Context, s *catalog.Entry) error { return w.write
 func (w *world) Drop(_ context.Context, location string) error {
 	for _, e := range w.applied.Stores {
 		if e.Location == location {
-			w.t.Fatalf("AD3: %s is dropped while the host uses it", location)
+			w.t.Fatalf("%s is dropped while the host uses it", location)
 		}
 	}
 	return w.do(func() error { delete(w.data, location); return nil })

@@ -51,17 +51,14 @@ func (s *Service) List(ctx context.Context, r *adminpb.StoreListRequest) (_ *adm
 
 // Show implements keelson.v1.Stores.
 func (s *Service) Show(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreInfo, error) {
-	all, err := s.catalog.Read(ctx, 0)
-	if err != nil {
-		return nil, unavailable(err)
-	}
-	e, err := find(all, r.Name)
+	e, _, err := s.read(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
 	info, stats := s.describe(e), s.host.Stats()
 	setConditions(info, conditionsOf(e, stats[e.Name]))
-	if info.Use = use(stats, e.Name); e.State == catalog.Damaged {
+	info.Use = use(stats, e.Name)
+	if e.State == catalog.Damaged {
 		info.Use = &adminpb.StoreUse{LastError: DamageAdvice}
 	}
 	return info, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 )
@@ -33,8 +34,9 @@ type Entry struct {
 	Name string `json:"name"`
 	// ID is the name with a random suffix. It stays for the store's life, and is the store's folder in the place for backups.
 	ID string `json:"id"`
-	// Location names the data: a directory under <data directory>/stores, or a schema. It is new after each restore (HO5).
-	// It is empty while the store is being created or dropped.
+	// Location names the data: a directory under <data directory>/stores, or a schema. It is empty while the store is being created or
+	// dropped.
+	// No location is used twice, so a host with an old listing cannot lead a client to another customer's data.
 	Location string `json:"location"`
 	State    State  `json:"state"`
 
@@ -60,7 +62,8 @@ type Entry struct {
 
 	// WentBack is set while the store is held because the catalog has lost a change of this entry.
 	WentBack *WentBack `json:"went-back,omitempty"`
-	// Reviewed is the version of the catalog up to which lost changes of this entry have been reported (C7).
+	// Reviewed is the version of the catalog up to which lost changes of this entry have been reported.
+	// It keeps a host that notices the loss late from holding a store that an operator has released.
 	Reviewed int64 `json:"reviewed,omitempty"`
 	// Lost is set while the store is held because its data have lost writes. It is the highest revision that clients have seen.
 	Lost int64 `json:"lost,omitempty"`
@@ -74,6 +77,11 @@ type Entry struct {
 
 	// OneCopyDamaged is set if one of the entry's two stored copies is damaged. The entry should be written again.
 	OneCopyDamaged bool `json:"-"`
+}
+
+// HasRetired reports whether Retired lists a location.
+func (s *Entry) HasRetired(location string) bool {
+	return slices.ContainsFunc(s.Retired, func(r Retired) bool { return r.Location == location })
 }
 
 // Replacing describes a replacement of a store's data that has begun.
@@ -130,8 +138,10 @@ func NewID(name string) string {
 // With returns the next listing, in which name has the entry s, or none if s is nil.
 func (l *Listing) With(name string, s *Entry) *Listing {
 	next := &Listing{Version: l.Version + 1, Stores: maps.Clone(l.Stores)}
-	if next.Stores[name] = s; s == nil {
+	if s == nil {
 		delete(next.Stores, name)
+	} else {
+		next.Stores[name] = s
 	}
 	return next
 }

@@ -46,8 +46,11 @@ func (t Traced) Update(ctx context.Context, name string, change func(*Listing, t
 	return t.Catalog.Update(ctx, name, func(all *Listing, now time.Time) (*Entry, error) {
 		old := all.Stores[name]
 		next, err := change(all, now)
-		if err != nil || old == nil || next == old || old.Recovering && next.Exists() { // a recovered entry brings its own past
+		if err != nil || old == nil || next == old {
 			return next, err
+		}
+		if old.Recovering && next.Exists() { // a recovered entry brings its own past
+			return next, nil
 		}
 		past := pastAfter(old, next)
 		if next == nil {
@@ -65,9 +68,13 @@ func (t Traced) Update(ctx context.Context, name string, change func(*Listing, t
 // pastAfter returns the past of the entry that replaces old. next may be nil.
 func pastAfter(old, next *Entry) []string {
 	past := slices.Clone(old.Past)
-	if w := old.WentBack; w != nil && w.Seen != nil && (next == nil || next.WentBack == nil) {
-		past = append(past, w.Seen.Stamp(), old.Stamp()) // an operator has dealt with the lost changes
-	} else if old.Exists() && (!next.Exists() || next.Terms() != old.Terms()) {
+	holdEnds := old.WentBack != nil && old.WentBack.Seen != nil && (next == nil || next.WentBack == nil)
+	termsChange := old.Exists() && (!next.Exists() || next.Terms() != old.Terms())
+	switch {
+	case holdEnds:
+		// An operator has dealt with the lost changes. The backup may have the lost entry, and accepts only a descendant of it.
+		past = append(past, old.WentBack.Seen.Stamp(), old.Stamp())
+	case termsChange:
 		past = append(past, old.Stamp())
 	}
 	return past[max(len(past)-maxPast, 0):]

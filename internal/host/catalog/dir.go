@@ -172,7 +172,8 @@ func (d *directory) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	lock := d.lock
-	if d.lock = nil; lock == nil {
+	d.lock = nil
+	if lock == nil {
 		return nil
 	}
 	var err error

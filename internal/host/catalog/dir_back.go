@@ -10,7 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
-// This file notices that a file of the catalog was replaced under the running host, and holds that store (C5).
+// An operator may copy an old file into the catalog's directory while the host runs. The next start would take that file for the truth.
+// So the host keeps comparing the files with what it has written, and holds a store whose file was replaced.
 
 // reviewRest is the pause after a review, as a multiple of its duration. So a thousand files cost as little as one.
 const reviewRest = 200
@@ -42,7 +43,10 @@ func (d *directory) replaced() (replaced []string) {
 		all[name] = d.sums[name]
 	}
 	for name, sum := range all {
-		if data, err := os.ReadFile(d.file(name)); errors.Is(err, os.ErrNotExist) || err == nil && sha256.Sum256(data) != sum {
+		data, err := os.ReadFile(d.file(name))
+		removed := errors.Is(err, os.ErrNotExist)
+		changed := err == nil && sha256.Sum256(data) != sum
+		if removed || changed {
 			replaced = append(replaced, name)
 		}
 	}
@@ -55,7 +59,8 @@ func (d *directory) hold(names []string) error {
 		l := d.listing.Load()
 		found, _, err := readEntry(d.file(name), name)
 		seen := l.Stores[name]
-		if err != nil && !errors.Is(err, os.ErrNotExist) || found != nil && found.State == Damaged || seen != nil && seen.State == Damaged {
+		unreadable := err != nil && !errors.Is(err, os.ErrNotExist)
+		if unreadable || found.damaged() || seen.damaged() {
 			continue
 		}
 		next := reconcile(seen, found, time.Now().UTC())

@@ -214,8 +214,12 @@ func (d *database) Update(ctx context.Context, name string, change func(*Listing
 		}
 		l = d.listing
 		var s *Entry
+		s, refusal = change(l, now)
+		if refusal != nil {
+			return nil
+		}
 		// If an earlier commit got no answer, commit again even without a change. That waits until the earlier one is durable too.
-		if s, refusal = change(l, now); refusal != nil || s == l.Stores[name] && !sent {
+		if s == l.Stores[name] && !sent {
 			return nil
 		}
 		sent = true

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// This file notices that the catalog in Postgres has gone back, and holds the affected stores (C5).
+// A failover or a dump that is read in can take the catalog in Postgres back. The host then compares it with its last snapshot, and holds
+// the stores whose changes are lost.
 
 // snapshot is the stored catalog at one moment.
 type snapshot struct {
@@ -24,7 +25,7 @@ type change struct {
 
 func (s *snapshot) lineage() lineage { return parseLineage(s.listing.Version, s.stamp) }
 
-// continues reports whether s may descend from an earlier snapshot. It is false only with proof (C6).
+// continues reports whether s may descend from an earlier snapshot. It is false only with proof, because a wrong hold shuts a customer out.
 func (s *snapshot) continues(seen *snapshot) bool {
 	if seen.listing.Version == 0 {
 		return true
@@ -63,10 +64,13 @@ func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Entry {
 		if was == nil {
 			known = seen.listing.Version
 		}
+		// fork is 0 if the lineages are too short to tell where the two histories parted.
+		unchangedInLost := was == nil || known <= fork
+		changedInNew := found == nil || s.rows[name].version > fork
 		switch {
 		case seen.rows[name] == s.rows[name]:
-		case fork > 0 && (was == nil || known <= fork) && (found == nil || s.rows[name].version > fork): // only the new history has changed it
-		case found != nil && found.Reviewed >= known: // C7
+		case fork > 0 && unchangedInLost && changedInNew: // only the new history has changed the entry, so nothing is lost
+		case found != nil && found.Reviewed >= known: // another host has reported this loss, and an operator may have ended its hold
 		default:
 			if next := reconcile(was, found, now); next != found {
 				next.Reviewed, held[name] = seen.listing.Version, next

@@ -47,7 +47,7 @@ type link struct {
 	closed bool
 }
 
-// final wraps an error that another attempt cannot mend.
+// final wraps an error that another attempt cannot fix.
 type final struct{ error }
 
 func (f final) Unwrap() error { return f.error }
@@ -59,7 +59,11 @@ func (l *link) retry(ctx context.Context, limit time.Duration, fn func(context.C
 		if f, ok := errors.AsType[final](err); ok {
 			return f.error
 		}
-		if err == nil || !transient(err) || n > 1 && time.Since(begun) >= limit || !wait.Sleep(ctx, min(time.Duration(n), 10)*pause) {
+		if err == nil || !transient(err) {
+			return err
+		}
+		outOfTime := n > 1 && time.Since(begun) >= limit
+		if outOfTime || !wait.Sleep(ctx, min(time.Duration(n), 10)*pause) {
 			return err
 		}
 	}

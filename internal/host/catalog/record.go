@@ -44,7 +44,7 @@ func encode(name string, s *Entry) ([]byte, error) {
 	return bytes.Repeat(fmt.Appendf(nil, recordHeader+"\n%s", format, checksum(format, body), body), 2), err
 }
 
-// decode reads the stored form of an entry. If neither record is sound, the entry is Damaged. It returns an error only for a later format.
+// decode reads the stored form of an entry. If neither record is intact, the entry is Damaged. It returns an error only for a later format.
 func decode(name string, data []byte) (*Entry, error) {
 	// The second record follows the first one's line break, unless that has changed. It is in the middle, unless bytes were added or lost.
 	second := data[bytes.LastIndex(data, []byte("}\nkeelson store "))+1:]

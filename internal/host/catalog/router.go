@@ -17,7 +17,8 @@ const maxPresented = 10
 var (
 	// ErrNoStore means that a certificate is not valid for any store, nor for the administrators.
 	ErrNoStore = errors.New("no store admits the certificate")
-	// ErrAmbiguous means that several rules claim a certificate (HO3).
+	// ErrAmbiguous means that several rules claim a certificate. It then reaches none of them, because a guess could show one
+	// customer's data to another.
 	ErrAmbiguous = errors.New("the certificate is ambiguous")
 )
 

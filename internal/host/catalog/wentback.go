@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// WentBack holds a store out of service, because the stored catalog has lost a change of its entry (C5).
+// WentBack holds a store out of service, because the stored catalog has lost a change of its entry.
 type WentBack struct {
 	// Seen is the entry that a host had seen last. It is nil if the store had been purged.
 	Seen *Entry `json:"seen,omitempty"`
@@ -21,6 +21,9 @@ func (s *Entry) Held() bool { return s.WentBack != nil || s.Lost > 0 }
 
 // Serves reports whether the store admits its clients.
 func (s *Entry) Serves() bool { return s.State == Active && !s.Held() }
+
+// damaged reports whether an entry could not be read. s may be nil.
+func (s *Entry) damaged() bool { return s != nil && s.State == Damaged }
 
 // LostLocation returns the location to which a lost restore had moved the store, or "".
 func (s *Entry) LostLocation() string {
@@ -41,17 +44,19 @@ func Alike(a, b *Entry) bool {
 // It returns found if nothing is lost that matters, or if nothing can be told.
 func reconcile(seen, found *Entry, now time.Time) *Entry {
 	switch {
-	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !seen.Exists() && !found.Exists():
+	case seen.damaged(), found.damaged(): // nothing can be compared
 		return found
-	case seen != nil && seen.WentBack.undoneBy(found):
+	case !seen.Exists() && !found.Exists(): // neither has had a client
 		return found
-	case !found.Exists():
+	case seen != nil && seen.WentBack.undoneBy(found): // the lost entry is back
+		return found
+	case !found.Exists(): // the store's creation is lost
 		return putBack(seen, found, now)
 	}
 	next := *found
 	next.OneCopyDamaged = false
 	switch {
-	case !seen.Exists():
+	case !seen.Exists(): // a purge is lost, so the entry admits clients that were shut out
 		next.WentBack = &WentBack{Since: now}
 		return &next
 	case !Alike(seen, found):
@@ -59,6 +64,8 @@ func reconcile(seen, found *Entry, now time.Time) *Entry {
 	case found.WentBack == nil:
 		next.WentBack = seen.WentBack // the hold itself may have been lost
 	}
+	// The catalog may also have lost its note that the store's data have lost writes. That hold stays, unless an operator has accepted the
+	// loss.
 	if seen.ID == found.ID && seen.Lost >= found.Raised {
 		next.Lost = max(next.Lost, seen.Lost)
 	}
@@ -88,7 +95,7 @@ func putBack(seen, found *Entry, now time.Time) *Entry {
 	}
 	if found != nil {
 		for _, r := range found.Retired {
-			if r.Location != next.Location && !slices.ContainsFunc(next.Retired, func(o Retired) bool { return o.Location == r.Location }) {
+			if r.Location != next.Location && !next.HasRetired(r.Location) { // otherwise those data would never be dropped
 				next.Retired = append(next.Retired, r)
 			}
 		}

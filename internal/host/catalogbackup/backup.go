@@ -72,7 +72,10 @@ func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, e
 	return all, nil
 }
 
-// Save makes an entry the head of its history, if it is not yet. e is nil if the catalog has no entry. Mind rule CB3.
+// Save makes an entry the head of its history, if it is not yet. e is nil if the catalog has no entry.
+//
+// The caller must read e from the catalog after it has listed h. Otherwise a record that another host has saved in between would look like
+// another history.
 func (b *Backup) Save(ctx context.Context, h History, e *catalog.Entry) error {
 	if !h.LeadsTo(e) {
 		return ErrNewer

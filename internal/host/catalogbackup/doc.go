@@ -8,11 +8,9 @@
 //
 // The package must not know a store's data, sockets or flags. Its rules:
 //
-//   - CB1. No record is removed, or replaced by another entry. No clock counts.
-//   - CB2. An entry is saved only if it follows each head: it descends from the head, or has the same terms. After a purge only a store
-//     with a new ID follows. So an empty or an older host buries nothing. Only Overrule makes an exception.
-//   - CB3. The catalog must be read after the listing. Otherwise another host's record would look like another history.
-//   - CB4. A server's key is saved encrypted, or not at all. The rest of an entry is not secret.
+//   - No record is removed, or replaced by another entry. No clock counts.
+//   - An entry is saved only if it follows each head: see History.LeadsTo. Only Overrule makes an exception.
+//   - A server's key is saved encrypted, or not at all. The rest of an entry is not secret.
 //
 // A Backup is safe for concurrent use.
 package catalogbackup

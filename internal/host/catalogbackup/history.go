@@ -90,12 +90,14 @@ func (h History) Purged(id string) bool {
 // Newest returns the name of the newest object. The history must not be empty.
 func (h History) Newest() string { return h[0].String() }
 
-// LeadsTo reports whether an entry follows all heads (CB2). e may be nil.
+// LeadsTo reports whether an entry follows all heads: it descends from each, or has the same terms. After a purge only a store with a new
+// ID follows. So a host that starts empty, or from an old copy, cannot bury the newer entries in the backup. e may be nil.
 func (h History) LeadsTo(e *catalog.Entry) bool {
 	for _, head := range h.heads() {
 		switch {
 		case head.stamp == purged:
-			if e.Exists() && slices.ContainsFunc(h, func(r record) bool { return r.id == e.ID && r.number < head.number }) {
+			fromBeforePurge := e.Exists() && slices.ContainsFunc(h, func(r record) bool { return r.id == e.ID && r.number < head.number })
+			if fromBeforePurge {
 				return false
 			}
 		case e.Exists() && e.Terms() == head.terms:

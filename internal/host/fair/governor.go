@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// A rate is the estimated processor time in a unit of time. So 1 stands for one core.
+// A rate is the estimated CPU time in a unit of time. So 1 stands for one core.
 const (
 	// minRate allows about 2,000 small calls, or 50 MB of lists, a second. That is far more than a busy control plane needs.
 	minRate = 0.1

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// These are rough costs in processor time. Only their proportions matter, apart from the meaning of minRate.
+// These are rough costs in CPU time. Only their proportions matter, apart from the meaning of minRate.
 const (
 	handshakeCost = time.Millisecond
 	callCost      = 40 * time.Microsecond

@@ -82,7 +82,7 @@ func TestMeterOfHTTP1(t *testing.T) {
 	}
 }
 
-// FuzzMeter checks rule FA5 with any bytes.
+// FuzzMeter checks that a closed Meter has given back all that it has counted, whatever bytes it got.
 func FuzzMeter(f *testing.F) {
 	f.Add([]byte("\x00\x00\x00\x01\x04\x00\x00\x00\x01\x00\x00\x07\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x09ab"), []byte("\x00\x00\x00\x00\x01\x00\x00\x00\x01"))
 	f.Fuzz(func(t *testing.T, in, out []byte) {

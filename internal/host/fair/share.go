@@ -12,7 +12,7 @@ import (
 // burst is how much work a store that has been below the limit may do without a delay.
 const burst = 25 * time.Millisecond
 
-// Share is one store's use of the processor and of the memory for requests.
+// Share is one store's use of the CPU and of the memory for requests.
 type Share struct {
 	governor *Governor
 	room     int64
@@ -30,7 +30,7 @@ type Share struct {
 // NewShare returns the share of a store whose open requests may take room bytes. It needs no closing.
 func (g *Governor) NewShare(room int64) *Share { return &Share{governor: g, room: room} }
 
-// Work announces work of about the given processor time. It returns when the work may begin, or when ctx ends.
+// Work announces work of about the given CPU time. It returns when the work may begin, or when ctx ends.
 func (s *Share) Work(ctx context.Context, cost time.Duration) {
 	if cost <= 0 {
 		return
