@@ -4,14 +4,12 @@
 //
 // # Invariants
 //
-// DK1. Without a device, each function makes the same system calls as its namesake in package os, or in package owner if it creates a file.
-// The look-up costs one atomic load.
-//
-// DK2. Every sync goes through this package. A device takes all other data for unsynced, and may lose them.
-//
-// DK3. While a File is in use, all writes to that file go through a File. Files that are written in other ways are synced by SyncFile or SyncBy.
-//
-// DK4. Any operation may sleep on a device. So a lock that is held across one must come from package wait.
+//   - Without a device, each function makes the same system calls as its namesake in package os, or in package owner if it creates a file.
+//     The look-up costs one atomic load.
+//   - Every sync goes through this package. A device takes all other data for unsynced, and may lose them.
+//   - While a File is in use, all writes to that file go through a File. Files that are written in other ways are synced by SyncFile or
+//     SyncBy.
+//   - Any operation may sleep on a device. So a lock that is held across one must come from package wait.
 //
 // All functions are safe for concurrent use.
 package disk

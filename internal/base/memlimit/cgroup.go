@@ -10,7 +10,9 @@ import (
 	"github.com/moby/sys/mountinfo"
 )
 
-// cgroupLimit returns the limit of rule ML1. A limit that the machine's memory cannot reach is none: version 1 writes "no limit" that way.
+// cgroupLimit returns the lowest limit of the process's cgroup and of the ancestors that the process can see. memory.high counts like
+// memory.max, because the kernel stalls a process above it. A limit that the machine's memory cannot reach is none: version 1 writes "no
+// limit" that way.
 func cgroupLimit(root fs.FS) int64 {
 	lowest := none
 	for _, g := range memoryGroups(root) {

@@ -40,8 +40,11 @@ type heapGrowth struct {
 // pacing is set while a call of Pace is in effect.
 var pacing atomic.Bool
 
-// Pace applies rule ML4 until stop is called. It does nothing if the operator or the program has set GOGC, or while an earlier call is in
-// effect. An embedded server must not call it: GOGC holds for the whole process.
+// Pace lets the heap grow by half between two collections, until stop is called. Only a busy process with a small heap may grow more: by up
+// to 64 MiB, and by at most an eighth of Go's limit.
+//
+// Pace does nothing if the operator or the program has set GOGC, or while an earlier call is in effect. An embedded server must not call
+// it: GOGC holds for the whole process.
 func Pace() (stop func()) {
 	if pacing.Swap(true) {
 		return func() {}

@@ -37,7 +37,8 @@ const (
 
 var availableAtFirst = sync.OnceValue(Available)
 
-// Scaled returns the size of a cache or a buffer, given the usual one (rule ML5). It does not follow later changes of the limit.
+// Scaled returns the size of a cache or a buffer, given the usual one. If less than 384 MiB is available, the size shrinks in proportion,
+// down to a quarter. It does not follow later changes of the limit.
 func Scaled(usual int) int { return scaled(usual, availableAtFirst()) }
 
 func scaled(usual int, memory int64) int {
@@ -45,6 +46,7 @@ func scaled(usual int, memory int64) int {
 }
 
 // Follow derives Go's memory limit from the cgroup's, at once and until stop is called. It logs the limit, and each change.
+// It changes nothing if GOMEMLIMIT is set, even to "off", or if the program has set a limit.
 // An embedded server must not call it: the limit holds for the whole process.
 func Follow(logger *slog.Logger) (stop func()) { return follow(logger, os.DirFS("/")) }
 
@@ -89,5 +91,5 @@ func follow(logger *slog.Logger, root fs.FS) (stop func()) {
 	}
 }
 
-// goShare applies rule ML3.
+// goShare returns Go's part of the cgroup's limit. The rest is for SQLite, whose memory Go does not count, and for the kernel.
 func goShare(limit int64) int64 { return limit * 4 / 5 }

@@ -10,8 +10,8 @@ import (
 
 // A store needs free space in order to free space: a compaction is a write, and a deletion needs a journal. Two rules keep that space.
 //
-//	FS1  Whatever a store keeps by choice gives way before the disk is short (Space.Crowds).
-//	FS2  A store takes no new data into its reserve, which is smaller (Space.InReserve). Deletions and compactions may use the reserve.
+//   - Whatever a store keeps by choice gives way before the disk is short (Space.Crowds).
+//   - A store takes no new data into its reserve, which is smaller (Space.InReserve). Deletions and compactions may use the reserve.
 
 const (
 	// A disk is short with less than 1/shortPart of it free, and less than shortBytes.
@@ -28,7 +28,7 @@ const (
 	unlimited = math.MaxInt64 / 2
 )
 
-// ErrReserve means that a store refuses new data, but still takes deletions and compactions (FS2).
+// ErrReserve means that a store refuses new data, but still takes deletions and compactions.
 var ErrReserve = errors.New("the rest of the disk is reserved for deletions and compactions")
 
 // Space has the bytes that this process may still write to a disk, and the disk's size.
@@ -62,14 +62,14 @@ func (s Space) Low() bool { return s.Free < min(s.Total/lowPart, lowBytes) }
 // Short reports whether the disk has no room for anything that is kept by choice.
 func (s Space) Short() bool { return s.Free < min(s.Total/shortPart, shortBytes) }
 
-// Crowds reports whether so many bytes, which are kept by choice, must give way (FS1). The more is kept, the earlier it does. So a
+// Crowds reports whether so many bytes, which are kept by choice, must give way. The more is kept, the earlier it does. So a
 // small history survives on a large disk that other files have nearly filled.
 func (s Space) Crowds(kept int64) bool {
 	s.Free -= min(kept, s.Total/lowPart, lowBytes)
 	return kept >= trifle && s.Short()
 }
 
-// InReserve reports whether a store with so much data must refuse more (FS2).
+// InReserve reports whether a store with so much data must refuse more.
 func (s Space) InReserve(data int64) bool {
 	return data >= smallStore && s.Free < min(data/reservePart, reserveBytes)
 }

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Give gives an existing file the owner and the group of its directory, as rule OW1 says. It also works outside of a command, but does
-// nothing for other users than root.
+// Give gives an existing file the owner and the group of its directory, unless that directory is root's or sticky. It also works outside of
+// a command, but does nothing for other users than root.
 func Give(path string) error {
 	if os.Geteuid() != 0 {
 		return nil

@@ -15,7 +15,7 @@ var (
 	warning  string
 )
 
-// BeginCommand turns rule OW1 on, until end is called. end returns what the user must be told, or "".
+// BeginCommand makes root's new files get the owner of their directory, until end is called. end returns what the user must be told, or "".
 func BeginCommand() (end func() (warning string)) {
 	if os.Geteuid() != 0 {
 		return func() string { return "" }

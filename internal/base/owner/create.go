@@ -103,7 +103,8 @@ func Mkdir(path string, perm fs.FileMode) error {
 
 var errRootLockedOut = errors.New("root could not use it then, as on NFS with root_squash")
 
-// create calls makeIt as the directory's owner, or else as root (OW3, OW4). unlinkFlag is the flag of unlinkat that removes the result.
+// create calls makeIt as the directory's owner, so that no crash leaves the file to root. If that is impossible, it calls makeIt as root.
+// unlinkFlag is the flag of unlinkat that removes the result.
 func (e *entry) create(makeIt func() error, unlinkFlag int) error {
 	cause := e.asOwner(makeIt)
 	if cause == nil {

@@ -42,7 +42,8 @@ func openEntry(path string) (*entry, error) {
 	return e, nil
 }
 
-// foreignEntry returns the entry of a path to which rule OW1 applies, or nil. Package os reports a directory that cannot be opened.
+// foreignEntry returns the entry of a path that must get the owner of its directory, or nil. Package os reports a directory that cannot be
+// opened.
 func foreignEntry(path string) *entry {
 	if !InCommand() {
 		return nil

@@ -5,8 +5,8 @@
 //
 // # Invariants
 //
-//	WT1  A reading of a clock that was never set says nothing about the date.
-//	WT2  A time stands for a place in a sequence of batches only if their times leave no doubt. Otherwise the caller gets the candidates.
+//   - A reading of a clock that was never set says nothing about the date.
+//   - A time stands for a place in a sequence of batches only if their times leave no doubt. Otherwise the caller gets the candidates.
 //
 // A Search is not safe for concurrent use.
 package walltime

@@ -17,7 +17,7 @@ const (
 // Unset reports whether a time comes from a clock that began in 1970, and was not set since.
 func Unset(t int64) bool { return 0 <= t && t < 10*365*leap }
 
-// Undated reports whether t comes from an unset clock, and other does not. Their difference then means nothing (WT1).
+// Undated reports whether t comes from an unset clock, and other does not. Their difference then means nothing.
 func Undated(t, other int64) bool { return Unset(t) && !Unset(other) }
 
 // Batch is the end of a batch. The zero value stands for the place before the first one.
@@ -109,7 +109,8 @@ type Doubt struct {
 
 func (d *Doubt) Error() string { return d.Why }
 
-// Judge returns nil if the first crossing is certain (WT2). The list must not be empty.
+// Judge returns nil if the first crossing is certain. Otherwise the caller gets the candidates, because a guess could restore the wrong
+// moment. The list must not be empty.
 func Judge(all []Crossing) *Doubt {
 	c := all[0]
 	d := &Doubt{From: c.from, To: all[len(all)-1].to}

@@ -66,7 +66,7 @@ func (p *Put) object() *kubeobject.Object {
 
 func (p *Put) smallUpdate() bool { return p.Adds.within(Use{Bytes: maxGrowth}) }
 
-// passesWithoutReserve reports whether the put passes without a reserve.
+// passesWithoutReserve reports whether the put is one that Kubernetes needs in order to clean up.
 func (p *Put) passesWithoutReserve(s Scope) bool {
 	switch {
 	case p.Key == keyspace.CompactRevKey && len(p.Value) <= maxRevision:

@@ -72,7 +72,7 @@ type Object struct {
 // Open finds the form of a value. It inflates a compressed value, and does not copy any other.
 func Open(value []byte) Object { return open(value, maxInflated) }
 
-// Peek is like Open, for the path of a write. It leaves a Dense value unread, so that a small request cannot cause much work (K2).
+// Peek is like Open, for the path of a write. It leaves a Dense value unread, so that a small request cannot hold up the commit loop.
 func Peek(value []byte) Object {
 	if size, _ := frameBody(value); size <= maxInflated && int64(size) > max(alwaysInflated, maxRatio*int64(len(value))) {
 		return Object{Form: Dense}

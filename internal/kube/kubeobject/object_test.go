@@ -75,7 +75,8 @@ func TestOpaque(t *testing.T) {
 	}
 }
 
-// TestWorkIsBounded checks rule K2. Each value has a mark of deletion in a place that would be costly to reach.
+// TestWorkIsBounded checks that the work after Peek is linear in the stored length.
+// Each value has a mark of deletion in a place that would be costly to reach.
 func TestWorkIsBounded(t *testing.T) {
 	const mark = `"metadata":{"deletionTimestamp":"now"}}`
 	frame, emptyBlock := deflated("{"+mark), "\x00\x00\x00\xff\xff"
@@ -99,7 +100,7 @@ func TestFieldsOfCBOR(t *testing.T) {
 	}
 }
 
-// FuzzOpen checks rule K1.
+// FuzzOpen checks that a malformed value causes no panic.
 func FuzzOpen(f *testing.F) {
 	for _, encode := range encodings {
 		f.Add([]byte(encode([]entry{{"deletionTimestamp DisruptionTarget", 1}})))

@@ -3,10 +3,10 @@
 //
 // Invariants:
 //
-//   - BR1. It reads no value, no environment, no command line and no file. Its stack traces have no arguments.
-//   - BR2. Secrets are removed from the flags before these leave the server.
-//   - BR3. Only a server that owns its process gives profiles. A hosted store gives only the metrics that its clients can read anyway.
-//   - BR4. A file that is left out is sent with the reason.
+//   - It reads no value, no environment, no command line and no file. Its stack traces have no arguments.
+//   - Secrets are removed from the flags before these leave the server.
+//   - Only a server that owns its process gives profiles. A hosted store gives only the metrics that its clients can read anyway.
+//   - A file that is left out is sent with the reason.
 //
 // Calls may be concurrent. They take turns for the profiles.
 package bugreport

@@ -115,7 +115,7 @@ func (r *Reach) extend(other *Reach) *Reach {
 	return both
 }
 
-// Despite returns the evidence for p while these conditions hold (PR1).
+// Despite returns the evidence for p while these conditions hold. Only a condition breaks a promise, so each broken one has a remedy.
 func (p Promise) Despite(e Evidence, holding []Condition) Evidence {
 	against := slices.DeleteFunc(slices.Clone(holding), func(c Condition) bool { return !slices.Contains(c.Name.Kind().Breaks, p) })
 	if len(against) == 0 || e.State == NotSetUp {

@@ -15,11 +15,11 @@ import (
 
 // This file gathers the evidence for the promises.
 //
-//	PR1  A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
-//	PR2  A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
-//	PR3  A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
-//	PR4  After a condition, or a Full run without a result, a proof runs with Full effort until it succeeds. So a cheaper run ends no doubt.
-//	     A bucket charges for those runs, so the regular checks of Restore come at growing intervals.
+//   - A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
+//   - A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
+//   - A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
+//   - After a condition, or a Full run without a result, a proof runs with Full effort until it succeeds. So a cheaper run ends no doubt.
+//     A bucket charges for those runs, so the regular checks of Restore come at growing intervals.
 
 // Effort says how much a Proof may cost.
 type Effort int
@@ -66,7 +66,8 @@ type prover struct {
 	effort   Effort
 	question int64 // the number of the newest question when it began
 	ranAt    time.Time
-	// doubtedAt is zero unless PR4 applies.
+	// doubtedAt is set after a condition, or a Full run without a result. The proof then runs with Full effort until it succeeds, because a
+	// Light run would not see the fault, and would keep the promise.
 	doubtedAt time.Time
 }
 
@@ -172,7 +173,8 @@ type datedAnswer struct {
 	at       time.Time
 }
 
-// askOne implements PR2. Questions that wait for the same turn share one run.
+// askOne returns the evidence of a run that began after the question, because an earlier run may have missed a fault. Questions that wait
+// for the same turn share one run.
 func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) Evidence {
 	late := Evidence{State: NotKnown, Text: "the check of " + p.subject + " has not finished in time"}
 	deadline := time.Now().Add(q.Within)
@@ -200,7 +202,8 @@ func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) 
 	return late
 }
 
-// renew runs the proof, unless PR4 lets a doubt stand. The caller has the turn.
+// renew runs the proof. A regular check of Restore that is in doubt waits for its interval, because a bucket charges for each Full run. The
+// caller has the turn.
 func (p *prover) renew(effort Effort, deadline time.Time, question int64) {
 	doubted := !p.doubtedAt.IsZero()
 	if doubted && effort == Light && p.promise == Restore && time.Since(p.ranAt) < min(p.ranAt.Sub(p.doubtedAt), maxDoubtPause) {

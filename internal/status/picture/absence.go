@@ -105,7 +105,7 @@ func (j *judge) ownAbsence(absent []*Machine) *health.Entry {
 	return e
 }
 
-// withOtherCauses adds to the plan for a machine that is down what the others have seen at its address (PU4).
+// withOtherCauses adds to the plan for a machine that is down what the others have seen at its address.
 func (j *judge) withOtherCauses(m *Machine, plan remedy.Plan) remedy.Plan {
 	if len(plan) == 0 || plan[0].Steps[0].Action != remedy.ActionStart || m.Stopped != nil {
 		return plan

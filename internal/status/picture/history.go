@@ -13,11 +13,11 @@ import (
 
 // This file judges the changes that choose between histories: a restore, a rejoin and a recovery. These rules hold:
 //
-//	PH1  A restore is refused while another server may run with data: it says so, or it listens and does not say. The restored member
-//	     would begin a second cluster.
-//	PH2  A member gives up its data only for the one cluster that has a leader, and a quorum without that member.
-//	PH3  A member recovers only if it has no leader and the newest data of those that answer. A known loss must be accepted.
-//	PH4  A machine at whose address nothing listens never blocks a restore or a recovery. It causes a warning, unless it is known to be stopped.
+//   - A restore is refused while another server may run with data: it says so, or it listens and does not say. The restored member
+//     would begin a second cluster.
+//   - A member gives up its data only for the one cluster that has a leader, and a quorum without that member.
+//   - A member recovers only if it has no leader and the newest data of those that answer. A known loss must be accepted.
+//   - A machine at whose address nothing listens never blocks a restore or a recovery. It causes a warning, unless it is known to be stopped.
 //
 // The evidence needs no machine's key.
 
@@ -60,7 +60,8 @@ func refuse(here selfmanage.Site, why string, plan remedy.Plan) error {
 	return Refusal{why, plan.At(site), here.Name}
 }
 
-// Restoring judges a restore on one machine (PH1, PH4). The warning has whole sentences, or is "".
+// Restoring judges a restore on one machine. It refuses while another server may run with data, because the restored member would begin a
+// second cluster. The warning has whole sentences, or is "".
 func (p *Picture) Restoring(here selfmanage.Site) (warning string, refusal error) {
 	running := p.histories(func(h History) bool {
 		switch {
@@ -88,7 +89,8 @@ func (p *Picture) Restoring(here selfmanage.Site) (warning string, refusal error
 		all.OrIf("only this member has lost its data", here.RejoinCommand(here.Name)))
 }
 
-// warnOfUnseen implements the second half of rule PH4.
+// warnOfUnseen warns of the machines that do not respond at all. They must not block a restore, since they may be lost for good. But only
+// the network may be cut, and they may still take writes.
 func (p *Picture) warnOfUnseen() string {
 	unseen := p.histories(func(h History) bool { return h.State == nil && h.Port.Reach != Refused && h.Port.Reach != Open })
 	if len(unseen) == 0 {
@@ -105,7 +107,8 @@ type Rejoin struct {
 	Witness bool
 }
 
-// Rejoining returns the state of a member of the cluster to join (PH2). It also reports whether the server belongs to that cluster already.
+// Rejoining returns the state of a member of the cluster to join. That cluster must have a leader and a quorum of its own, or else this
+// member would give up data that may be the last copy. Rejoining also reports whether the server belongs to that cluster already.
 func (p *Picture) Rejoining(r Rejoin) (led *peerspb.State, joined bool, refusal error) {
 	others := p.othersThan(r.Name)
 	status := remedy.Run("see why", "keelson", "status", "--local")
@@ -154,7 +157,8 @@ type Recovery struct {
 // ErrHasLeader is the refusal for a recovery of a cluster that works.
 var ErrHasLeader = errors.New("the cluster has a leader, and needs no recovery")
 
-// Recovering returns what is at stake in a recovery, without the last full stop (PH3, PH4).
+// Recovering returns what is at stake in a recovery, without the last full stop. It refuses a member that has a leader, which would split
+// the cluster, and one with older data than another, whose writes would be lost.
 func (p *Picture) Recovering(r Recovery) (stake string, refusal error) {
 	stake = r.Outage.Advice()
 	switch {

@@ -69,7 +69,7 @@ func (p *Picture) Judge() Verdict {
 			j.Doubts = append(j.Doubts, doubt)
 		}
 	}
-	j.Well = j.Promises.Well() && health.Well(j.Findings) && len(j.Doubts) == 0 // PU5
+	j.Well = j.Promises.Well() && health.Well(j.Findings) && len(j.Doubts) == 0
 	return j.Verdict
 }
 
@@ -114,7 +114,8 @@ func (j *judge) reported(m *Machine, names ...condition.Name) condition.Name {
 	return ""
 }
 
-// correctPlans implements rule PU3. A server sees only that another is missing, and so advises to start it, or else to replace it.
+// correctPlans keeps a plan from starting or replacing a machine that runs. A server sees only that another is missing, and so advises to
+// start it, or else to replace it.
 func (j *judge) correctPlans() {
 	for i := range j.Findings {
 		e := &j.Findings[i]
@@ -129,7 +130,7 @@ func (j *judge) correctPlans() {
 	}
 }
 
-// opensStopped reports whether a way only opens the ports of servers that are known to be stopped (PU4). A recorded machine that ran
+// opensStopped reports whether a way only opens the ports of servers that are known to be stopped. A recorded machine that ran
 // behind a firewall would call the others.
 func (j *judge) opensStopped(w remedy.Way) bool {
 	return !slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
@@ -141,7 +142,8 @@ func (j *judge) opensStopped(w remedy.Way) bool {
 	})
 }
 
-// guardQuorum implements rule PU6. Each member judges its own files, and counts on the others for a fresh copy.
+// guardQuorum keeps the plans from together emptying so many voters that the others have no quorum, unless they name that loss. Each member
+// judges its own files, and counts on the others for a fresh copy.
 func (j *judge) guardQuorum() {
 	empties := func(w remedy.Way, m *Machine) bool {
 		stops := slices.ContainsFunc(w.Steps, func(s remedy.Step) bool { return s.Action == remedy.ActionStop })

@@ -109,7 +109,7 @@ func (j *judge) suspectOutgoing(m *Machine, all []missed) {
 	}
 }
 
-// blameDNS corrects the plans for machines that nobody has tried to reach, because their names do not resolve (PU4).
+// blameDNS corrects the plans for machines that nobody has tried to reach, because their names do not resolve.
 func (j *judge) blameDNS() {
 	var all []missed
 	for _, m := range j.Machines {

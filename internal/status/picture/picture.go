@@ -48,7 +48,7 @@ type Here struct {
 	NextStart []nameplate.Condition
 }
 
-// Picture has all machines of a cluster (PU1).
+// Picture has every machine of a cluster that any source knows.
 type Picture struct {
 	Now time.Time
 	// Machines are sorted by name.
@@ -78,7 +78,7 @@ const (
 type State int
 
 const (
-	// Unknown is for a machine that has not answered, and that no other machine has looked at (PU2).
+	// Unknown is for a machine that has not answered, and that no other machine has looked at.
 	Unknown State = iota
 	// Down is for a machine of which no source has a sign.
 	Down
@@ -243,7 +243,8 @@ func (m *Machine) Leaving() bool {
 	return m.anyObservation(func(s Observation) bool { return s.Leaving })
 }
 
-// State implements rule PU2.
+// State returns Down only if no source has a sign of the machine. Otherwise a plan could replace a machine that is only cut off from one
+// observer.
 func (m *Machine) State() State {
 	switch {
 	case m.Overview != nil:

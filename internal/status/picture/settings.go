@@ -60,7 +60,7 @@ func (j *judge) judgeLimit(known []*Machine, limit setting) {
 		OrIf("no client needs more than the lower one", j.copySettings(low, known, limit)...))
 }
 
-// judgeRestoreIfEmpty is for peers, which found a cluster only if they agree on that setting (rule F2 of package selfmanage).
+// judgeRestoreIfEmpty is for peers, which found a cluster only if they agree on that setting.
 func (j *judge) judgeRestoreIfEmpty(known []*Machine) {
 	peers := func(holds func(*Settings) bool) []string {
 		return j.names(func(m *Machine) bool {

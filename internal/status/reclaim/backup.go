@@ -28,7 +28,8 @@ func (s *state) uploadsSoon() bool {
 	})
 }
 
-// awaitBackup reports whether a compaction that leaves so much history is safe for the continuous backup (RC6).
+// awaitBackup reports whether a compaction that leaves so much history is safe for the continuous backup. A compaction
+// ahead of the upload would take versions from the backup that it never gets.
 func (r *run) awaitBackup(ctx context.Context, keep time.Duration) bool {
 	moment, deadline := r.now.ago(keep), time.Now().Add(backupPatience)
 	for r.now.risksBackup(moment) {

@@ -3,12 +3,12 @@
 //
 // Invariants:
 //
-//   - RC1. It changes no key. That includes compact_rev_key: kube-apiserver's compactor goes on after a compaction by somebody else.
-//   - RC2. It compacts the last five minutes only for Options.UpTo, or while a condition remains that this may end. The result then says so.
-//   - RC3. It defragments one database at a time, and a shared one through one server.
-//   - RC4. It disarms only NOSPACE, and only if each voter that answers has room. It leaves a member with the alarm CORRUPT alone.
-//   - RC5. A result has no problem only if all members have answered, and a new measurement shows no condition of space.
-//   - RC6. It lets the continuous backup upload what a compaction would take from it. If it cannot, the result says so.
+//   - It changes no key. That includes compact_rev_key: kube-apiserver's compactor goes on after a compaction by somebody else.
+//   - It compacts the last five minutes only for Options.UpTo, or while a condition remains that this may end. The result then says so.
+//   - It defragments one database at a time, and a shared one through one server.
+//   - It disarms only NOSPACE, and only if each voter that answers has room. It leaves a member with the alarm CORRUPT alone.
+//   - A result has no problem only if all members have answered, and a new measurement shows no condition of space.
+//   - It lets the continuous backup upload what a compaction would take from it. If it cannot, the result says so.
 //
 // Runs may overlap with each other and with other compactors. A run that was interrupted can be repeated.
 package reclaim

@@ -90,7 +90,7 @@ func (r *run) plan(ctx context.Context) {
 	}
 }
 
-// judge adds a problem for each condition of space that still holds (RC5).
+// judge adds a problem for each condition of space that still holds.
 func (r *run) judge(ctx context.Context) {
 	failed := len(r.result.Problems) > 0
 	fullestFirst := slices.SortedFunc(slices.Values(r.now.databases), func(a, b member) int {

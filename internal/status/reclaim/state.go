@@ -192,7 +192,8 @@ func (s *state) leastSize(m member) int64 {
 	return max(m.LiveBytes, m.SizeInUseBytes-sparsePages*old)
 }
 
-// needsCompaction reports whether a condition holds that would end without the old versions (RC2).
+// needsCompaction reports whether a condition holds that would end without the old versions. Only that is worth the last minutes
+// of history, because watches that lag must then list again.
 func (s *state) needsCompaction() bool {
 	alarmed := len(s.alarms(pb.AlarmType_NOSPACE)) > 0
 	return s.any(func(m member) bool {

@@ -242,7 +242,7 @@ func Wait(until string) Step { return Step{Action: ActionWait, Target: until} }
 // Follow returns a step that points to the condition which causes this one.
 func Follow[Name ~string](cause Name) Step { return Step{Action: ActionFollow, Target: string(cause)} }
 
-// Quote returns the plan for the released fields of a condition: its text, and its command for a client (RM4).
+// Quote returns the plan for the released fields of a condition: its text, and its command for a client.
 func Quote(text string, command []string) Plan {
 	if text == "" && len(command) == 0 {
 		return nil

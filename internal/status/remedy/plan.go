@@ -1,10 +1,10 @@
 // Package remedy describes what an operator must do, as data. All text of a remedy is rendered from a [Plan].
 //
-//	RM1  A step has one typed action, and says on which machines it is done. Its note is a fact, and never an instruction.
-//	RM2  The first way of a plan is the recommended one. A way that gives up data says so in Loses.
-//	RM3  No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
-//	RM4  Only a plan that this release cannot read is text without steps: see [Quote].
-//	RM5  Only a step spells a setting, because keelson kine has other flags. A note or the text of a condition describes it in words.
+//   - A step has one typed action, and says on which machines it is done. Its note is a fact, and never an instruction.
+//   - The first way of a plan is the recommended one. A way that gives up data says so in Loses.
+//   - No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
+//   - Only a plan that this release cannot read is text without steps: see [Quote].
+//   - Only a step spells a setting, because keelson kine has other flags. A note or the text of a condition describes it in words.
 //
 // The package knows nothing of servers or conditions. Only the steps in permit.go look at the machine.
 // A Plan is a value: no function changes its argument.

@@ -60,7 +60,7 @@ func (c *Counters) Observe(u sqllog.Update) {
 // forgetAfter is the time from the first use in a period until the counters have nothing left to report of that period.
 const forgetAfter = (periods + 1) * periodMS * time.Millisecond
 
-// use makes sure that the memory is given back some time after now (U3). Call it before counting.
+// use makes sure that the memory is given back some time after now, if nothing more is counted. Call it before counting.
 func (c *Counters) use(now int64) {
 	period := now / periodMS
 	if c.used.Load() == period {

@@ -35,7 +35,7 @@ func (k *kept) serves(ix *mvcc.Index, perVersion time.Duration) bool {
 	return k.index.Value() == ix || k.visited >= cheapWalk && time.Since(k.at) < min(time.Duration(k.visited)*perVersion, maxReuse)
 }
 
-// spaces lets calls share their walks of the index (U5).
+// spaces lets calls share their walks of the index, so that many callers cost no more than one.
 type spaces struct {
 	turn chan struct{} // holds a token during a walk
 

@@ -127,7 +127,7 @@ func TestSpaceAgainstModel(t *testing.T) {
 	}
 }
 
-// TestSpaceIsShared checks U5. Calls have shared a walk if they get the same result.
+// TestSpaceIsShared checks that a store has one walk at a time. Calls have shared a walk if they get the same result.
 func TestSpaceIsShared(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)

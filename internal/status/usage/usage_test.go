@@ -106,7 +106,7 @@ func TestCulprits(t *testing.T) {
 	})
 }
 
-// TestIdle checks U3.
+// TestIdle checks that idle counters give their memory back, and have no timer.
 func TestIdle(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -126,7 +126,8 @@ func TestIdle(t *testing.T) {
 	})
 }
 
-// TestFlood checks U2, and that a busy prefix and client are found even if they come when the tables are full.
+// TestFlood checks that the counted names are limited, and that a busy prefix and client are found even if they come when the tables are
+// full.
 func TestFlood(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		w, long := newWorld(t), strings.Repeat("x", 2*maxName)
@@ -265,7 +266,7 @@ func TestLabels(t *testing.T) {
 	})
 }
 
-// TestNoAllocations checks U1.
+// TestNoAllocations checks that counting a known name allocates nothing.
 func TestNoAllocations(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)

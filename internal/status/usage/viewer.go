@@ -10,7 +10,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// viewer is the caller of one request, with the index that has the caller's rights (U6).
+// viewer is the caller of one request, with the index that has the caller's rights. A user other than root must learn nothing
+// about keys that it may not read.
 type viewer struct {
 	ix     *mvcc.Index
 	caller *mvcc.Caller
