@@ -88,7 +88,8 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 		return request, nil
 	}
 	// A restore is the remedy for lost writes. But a held store uploads nothing, so its backup may lack even more than the database.
-	if request.WantsNewest() && r.lostWrites() && len(from.Spans) > 0 && from.Reached() < r.resp.OldRevision {
+	backupIsOlder := len(from.Spans) > 0 && from.Reached() < r.resp.OldRevision
+	if request.WantsNewest() && r.lostWrites() && backupIsOlder {
 		return request, fmt.Errorf(`the backup ends at revision %d, and the store still has revision %d. To keep the store's data, run `+
 			`"keelson store accept %s". To restore the older data, give --timeline %s`, from.Reached(), r.resp.OldRevision, r.entry.Name, from.Spans[0].Timeline)
 	}

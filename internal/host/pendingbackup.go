@@ -175,12 +175,7 @@ func (t *tenant) awaitBackup(ctx context.Context) bool {
 func (h *Host) endVisit(ctx context.Context, t *tenant, caughtUp bool) {
 	h.mu.Lock()
 	t.visitors--
-	// A slow load goes on, and a later visit finds it.
-	if t.isLoaded() {
-		t.unloadIfIdle()
-	} else if !t.stopping {
-		t.idle.Reset(h.settings.idleTime)
-	}
+	h.unloadAfterVisit(t)
 	stopping := t.stopping
 	if caughtUp && !stopping {
 		delete(h.pendingBackups, t.entry.Location)

@@ -113,7 +113,8 @@ func (h *Host) startTenant(s *catalog.Entry) *tenant {
 func (t *tenant) unloadIfIdle() {
 	t.unwanted = len(t.conns) == 0
 	switch {
-	case !t.unwanted, t.diverged != nil, t.visitors > 0:
+	case !t.unwanted, t.visitors > 0:
+	case t.diverged != nil: // a new load would serve the older data, and hide the loss of writes
 	case !t.stopping && t.isLoaded() && t.entry.Serves() && t.watch.mustStay():
 		t.idle.Reset(signsInterval)
 	default:

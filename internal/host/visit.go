@@ -28,10 +28,8 @@ func (h *Host) visit(ctx context.Context, name string) (t *tenant, leave func(),
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		t.visitors--
-		if t.unwanted && t.isLoaded() { // a slow load goes on until its idle time is over
-			t.unloadIfIdle()
-		} else if t.unwanted && !t.stopping {
-			t.idle.Reset(h.settings.idleTime)
+		if t.unwanted {
+			h.unloadAfterVisit(t)
 		}
 	}
 	if err = t.await(ctx, t.loaded); err == nil && t.server == nil {
@@ -42,6 +40,16 @@ func (h *Host) visit(ctx context.Context, name string) (t *tenant, leave func(),
 		return nil, nil, err
 	}
 	return t, leave, nil
+}
+
+// unloadAfterVisit unloads a store that nobody needs any more. A slow load goes on until its idle time is over, so that a later visit finds
+// it finished. The caller holds h.mu.
+func (h *Host) unloadAfterVisit(t *tenant) {
+	if t.isLoaded() {
+		t.unloadIfIdle()
+	} else if !t.stopping {
+		t.idle.Reset(h.settings.idleTime)
+	}
 }
 
 // enter counts a visitor of a store, and starts its tenant if needed.

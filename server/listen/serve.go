@@ -69,7 +69,7 @@ type Server struct {
 	pending map[net.Conn]struct{} // connections whose protocol is not yet known
 	stopped bool
 
-	strangers *strangers // nil without ServerOptions.Route
+	unrouted *unroutedConns // nil without ServerOptions.Route
 
 	rejected reminder.Limit
 }
@@ -104,7 +104,7 @@ func NewServer(o ServerOptions) *Server {
 		pending: map[net.Conn]struct{}{},
 	}
 	if o.Route != nil {
-		s.strangers = newStrangers(min(maxStrangers, max(o.MaxConnections/4, 1)))
+		s.unrouted = newUnroutedConns(min(maxUnrouted, max(o.MaxConnections/4, 1)))
 	}
 	s.stopDeadline, s.abortRequests = context.WithCancel(context.Background())
 	return s
@@ -237,7 +237,7 @@ func (s *Server) accept(ctx context.Context, l *Listener) error {
 		if err == nil {
 			failures = 0
 			c := &conn{Conn: raw, release: func() { <-s.slots }}
-			identified := s.strangers.admit(c)
+			identified := s.unrouted.admit(c)
 			wg.Go(func() { s.receive(ctx, l, c, identified) })
 			continue
 		}

@@ -158,9 +158,11 @@ func (c *call) end(err error) {
 // stream tells a call of its messages.
 type stream struct {
 	grpc.ServerStream
-	call    *call
-	ctx     context.Context
-	endless bool // the stream lasts until the client ends it (rule 3)
+	call *call
+	ctx  context.Context
+	// endless is set if the stream lasts until the client ends it. Its span then ends at the first answer, or it would not be exported for
+	// days.
+	endless bool
 }
 
 func (s *stream) Context() context.Context { return s.ctx }

@@ -3,11 +3,10 @@
 //
 // These rules hold:
 //
-//  1. No request waits for the collector. The queue of spans is bounded, and drops new spans when it is full.
-//  2. A span may have keys, but never a value, a password or a token.
-//  3. A call has a bounded number of spans. The span of a stream without a natural end stops at the first answer.
-//  4. Every text in a span is valid UTF-8. One invalid text would fail the export of all spans in its batch.
-//  5. The package sets no global variable of OpenTelemetry, and passes no export error to the global handler.
+//   - No request waits for the collector. The queue of spans is bounded, and drops new spans when it is full.
+//   - A span may have keys, but never a value, a password or a token.
+//   - A call has a bounded number of spans. The span of a stream without a natural end stops at the first answer.
+//   - The package sets no global variable of OpenTelemetry, and passes no export error to the global handler.
 //
 // A Tracer is safe for concurrent use.
 package tracing

@@ -88,7 +88,7 @@ func text[T string | []byte](name string, s T) attribute.KeyValue {
 	return attribute.String(name, valid(s))
 }
 
-// valid shortens s, and quotes it as in Go if it is not UTF-8 (rule 4).
+// valid shortens s, and quotes it as in Go if it is not UTF-8. One invalid text would fail the export of all spans in its batch.
 func valid[T string | []byte](s T) string {
 	n, more := len(s), ""
 	if n > maxText {

@@ -87,7 +87,7 @@ type exporter struct {
 	reminder reminder.Reminder
 }
 
-// ExportSpans never returns an error (rule 5).
+// ExportSpans never returns an error, because that would reach the global handler of a program that embeds the server.
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	if e.open.Err() != nil {
 		return nil

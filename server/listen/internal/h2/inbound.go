@@ -243,7 +243,7 @@ func (s *Shared) exchange(stream uint32) *exchange {
 
 // windowUpdate handles a WINDOW_UPDATE frame. It returns the update for gRPC's transport, or nil.
 // HTTP responses use part of the connection's send window, and the transport does not know about those bytes.
-// So they are subtracted from each connection-level update until none remain (invariant 3 of type Shared).
+// So they are subtracted from each connection-level update until none remain. Otherwise both together could exceed the window.
 func (s *Shared) windowUpdate(stream uint32, frame []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -244,7 +244,8 @@ func TestSharedWindow(t *testing.T) {
 	}
 }
 
-// TestTransportKeepsReading checks that gRPC's transport keeps reading while it cannot send (invariant 6 of type Shared).
+// TestTransportKeepsReading checks that gRPC's transport keeps reading while it cannot send. Otherwise it would never see
+// the window update that lets it send again.
 // An HTTP response uses up the send window, so a gRPC call must wait. Meanwhile the client sends enough frames to fill the transport's
 // queue, and only then a window update for the connection. The transport must still read that update.
 func TestTransportKeepsReading(t *testing.T) {

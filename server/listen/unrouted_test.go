@@ -19,9 +19,9 @@ func (c *silent) Close() error {
 	return nil
 }
 
-func TestOldestStrangerGivesWay(t *testing.T) {
+func TestOldestUnroutedConnGivesWay(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		s, began := newStrangers(2), time.Now()
+		s, began := newUnroutedConns(2), time.Now()
 		admit := func(wantAt time.Duration) *silent {
 			t.Helper()
 			c := new(silent)
@@ -33,7 +33,7 @@ func TestOldestStrangerGivesWay(t *testing.T) {
 		first, second := admit(0), admit(0)
 		time.AfterFunc(time.Second, second.leave)
 		third := admit(time.Second)
-		fourth := admit(strangerTime)
+		fourth := admit(unroutedTime)
 		if !first.closed || second.closed || third.closed || fourth.closed {
 			t.Errorf("closed: %v %v %v %v, want only the first", first.closed, second.closed, third.closed, fourth.closed)
 		}

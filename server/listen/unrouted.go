@@ -8,31 +8,33 @@ import (
 )
 
 const (
-	// maxStrangers is how many connections a Server with a Route may have that it cannot route yet.
-	maxStrangers = 1024
-	// strangerTime is how long such a connection is safe from being closed for a newer one. A handshake takes far less.
-	strangerTime = 2 * time.Second
+	// maxUnrouted is how many connections a Server with a Route may have that it cannot route yet.
+	maxUnrouted = 1024
+	// unroutedTime is how long such a connection is safe from being closed for a newer one. A handshake takes far less.
+	unroutedTime = 2 * time.Second
 )
 
-// strangers bounds the connections that have not finished their handshake and their greeting. They count against no store, and anybody
+// unroutedConns bounds the connections that have not finished their handshake and their greeting. They count against no store, and anybody
 // who reaches the port can make them. Without a bound they could take all of the host's file descriptors.
-type strangers struct {
+type unroutedConns struct {
 	places chan struct{} // a semaphore
 
 	mu  sync.Mutex
-	all list.List // of *stranger, the oldest first
+	all list.List // of *unroutedConn, the oldest first
 }
 
-type stranger struct {
+type unroutedConn struct {
 	io.Closer
 	since time.Time
 }
 
-func newStrangers(places int) *strangers { return &strangers{places: make(chan struct{}, places)} }
+func newUnroutedConns(places int) *unroutedConns {
+	return &unroutedConns{places: make(chan struct{}, places)}
+}
 
 // admit waits for a place, and frees one by closing the oldest connection if that has had its time. The caller must call leave once.
-// A nil *strangers admits all.
-func (s *strangers) admit(c io.Closer) (leave func()) {
+// A nil *unroutedConns admits all.
+func (s *unroutedConns) admit(c io.Closer) (leave func()) {
 	if s == nil {
 		return func() {}
 	}
@@ -50,7 +52,7 @@ func (s *strangers) admit(c io.Closer) (leave func()) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.all.PushBack(&stranger{c, time.Now()})
+	e := s.all.PushBack(&unroutedConn{c, time.Now()})
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -60,16 +62,16 @@ func (s *strangers) admit(c io.Closer) (leave func()) {
 }
 
 // closeOldest closes the oldest connection if it has had its time. It returns when to try again.
-func (s *strangers) closeOldest() time.Duration {
+func (s *unroutedConns) closeOldest() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e := s.all.Front(); e != nil {
-		oldest := e.Value.(*stranger)
-		if left := strangerTime - time.Since(oldest.since); left > 0 {
+		oldest := e.Value.(*unroutedConn)
+		if left := unroutedTime - time.Since(oldest.since); left > 0 {
 			return left
 		}
 		s.all.Remove(e)
 		oldest.Close()
 	}
-	return strangerTime
+	return unroutedTime
 }
