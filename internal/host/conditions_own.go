@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file looks for the conditions of the host itself.
+// The code below looks for the conditions of the host itself.
 
 const ownCheckInterval = 10 * time.Second
 

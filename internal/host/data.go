@@ -25,7 +25,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has what the calls of keelson.v1.StoreData share. Their rules:
+// The code below has what the calls of keelson.v1.StoreData share. Their rules:
 //
 //   - What can be checked is checked before the store is suspended, so that a wrong command causes no outage. What may have changed since
 //     is checked again afterwards.

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file notices that the old host still runs. A recovery would then bury the newer writes, and become its rival.
+// The code below notices that the old host still runs. A recovery would then bury the newer writes, and become its rival.
 
 // maxListing is how many folders are listed at a time.
 const maxListing = 8

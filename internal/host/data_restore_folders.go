@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 )
 
-// This file tells the backups of stores with the same name apart. A name may have passed from one customer to another.
+// The code below tells the backups of stores with the same name apart. A name may have passed from one customer to another.
 
 // fate is what the backup of the catalog says about a store. The likeliest to be wanted comes first.
 type fate int

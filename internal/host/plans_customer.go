@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has the plans for a store's customer, who has the store's commands, and must learn nothing about the host.
+// The code below has the plans for a store's customer, who has the store's commands, and must learn nothing about the host.
 
 const theProvider = "the provider of this store"
 

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has the plans for the provider, who has the host's commands but no certificate of a store. A store's own plan is translated
+// The code below has the plans for the provider, who has the host's commands but no certificate of a store. A store's own plan is translated
 // by its steps and by the condition's reason, and never by its words.
 
 const (

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 )
 
-// This file notices when the cause of an unloaded store's condition has gone.
+// The code below notices when the cause of an unloaded store's condition has gone.
 
 const (
 	// recheckInterval is the time between two visits to a store with a finding, unless its entry changes.

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file carries a store's conditions from one load to the next, so that an unload does not end one whose cause is still there.
+// The code below carries a store's conditions from one load to the next, so that an unload does not end one whose cause is still there.
 
 const (
 	// signsInterval is the time between two looks at a loaded store's memory. The store checks itself more rarely.

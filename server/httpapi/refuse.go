@@ -13,7 +13,7 @@ import (
 )
 
 // The gateway's generated code does not report a message of a stream that it cannot decode. It only stops reading, so the client
-// would wait forever. The code in this file ends such a call, and makes the reason the call's error.
+// would wait forever. The code below ends such a call, and makes the reason the call's error.
 
 // refusal is the cause with which a call is cancelled after a bad message.
 type refusal struct{ error }

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
-// This file decides whether changed TLS files replace those in use. A server cannot know all that the other side demands. So:
+// The code below decides whether changed TLS files replace those in use. A server cannot know all that the other side demands. So:
 //
 //   - Files are refused only for a test that the files in use pass.
 //   - A certificate that is not valid now is not worth keeping. Any files that load replace it.

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// This file records from which earlier entries an entry descends. So a copy elsewhere can be compared with it, without a clock.
+// The code below records from which earlier entries an entry descends. So a copy elsewhere can be compared with it, without a clock.
 
 // maxPast is how many changes of one name are remembered.
 const maxPast = 64

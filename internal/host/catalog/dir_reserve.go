@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
-// This file keeps spare files, so that an operator can suspend and purge stores on a full disk. An entry is written over a spare file.
+// The code below keeps spare files, so that an operator can suspend and purge stores on a full disk. An entry is written over a spare file.
 // Deleting a reserve would not be enough, because the store that has filled the disk takes any space that becomes free.
 
 const (

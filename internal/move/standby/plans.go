@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has the plans of a standby's conditions. keelson cutover --accept-loss is never in a first way, so no script takes that command.
+// The code below has the plans of a standby's conditions. keelson cutover --accept-loss is never in a first way, so no script
+// takes that command.
 
 const (
 	theSource  = "the source"

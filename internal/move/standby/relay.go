@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements etcdv3.Relay.
+// The code below implements etcdv3.Relay.
 
 // responseTo returns an empty response if a standby passes the method on, and otherwise nil.
 func responseTo(method string) proto.Message {

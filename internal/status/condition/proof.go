@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 )
 
-// This file gathers the evidence for the promises.
+// The code below gathers the evidence for the promises.
 //
 //   - A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
 //   - A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.

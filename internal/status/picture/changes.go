@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file judges a change before it is made.
+// The code below judges a change before it is made.
 
 // Joining returns a finding for each port of a newcomer that a member has not reached. The newcomer has listened on both, and has
 // these addresses. The result is nil for a port that is open, and for a member that has not tried.

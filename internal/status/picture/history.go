@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file judges the changes that choose between histories: a restore, a rejoin and a recovery. These rules hold:
+// The code below judges the changes that choose between histories: a restore, a rejoin and a recovery. These rules hold:
 //
 //   - A restore is refused while another server may run with data: it says so, or it listens and does not say. The restored member
 //     would begin a second cluster.

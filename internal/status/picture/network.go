@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file judges what lies between the machines: their ports, and their clocks.
+// The code below judges what lies between the machines: their ports, and their clocks.
 
 // judgePorts finds a machine that runs, and that others cannot reach.
 func (j *judge) judgePorts(m *Machine) {

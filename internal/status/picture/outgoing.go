@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file finds the causes that lie with the caller or with DNS. A server would blame the machine that it cannot reach.
+// The code below finds the causes that lie with the caller or with DNS. A server would blame the machine that it cannot reach.
 
 // missed is a machine whose peer port an observer cannot reach.
 type missed struct {

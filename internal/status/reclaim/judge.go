@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file says what a run has left undone, and why.
+// The code below says what a run has left undone, and why.
 
 // maxDepth limits the search for the prefix that fills a store.
 const maxDepth = 4

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// This file has version 1 of a plan's JSON. A new action or field needs no new version, because the released fields travel beside
+// The code below has version 1 of a plan's JSON. A new action or field needs no new version, because the released fields travel beside
 // each plan: a reader that does not know an action quotes those. Any other change needs a new field in each message that has a plan.
 
 // Encode returns the plan's JSON, or nil for an empty plan.

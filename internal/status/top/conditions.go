@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file shows the servers' conditions as findings.
+// The code below shows the servers' conditions as findings.
 
 func (e *evidence) conditions() []health.Entry {
 	var overviews []*usagepb.OverviewResponse
