@@ -24,7 +24,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file implements rule HO16.
+// The backup has each entry of the catalog, so that the stores of a lost host can be recovered with their settings. A host that starts empty
+// or from an old copy must not overwrite those entries. It reports the condition newer_catalog instead, and an operator decides.
 
 const (
 	// compareInterval is how often an unchanged catalog is compared with its backup.
@@ -38,7 +39,7 @@ const (
 // catalogSaver keeps the backup of the catalog.
 type catalogSaver struct {
 	catalogbackup.Backup
-	catalog catalog.Catalog // not traced, so that remnants can be removed
+	catalog catalog.Catalog // not traced, so that tombstones can be removed
 	// name is that of the destination.
 	name string
 	// sleep is how a recovery waits while it watches the backup.
@@ -46,7 +47,7 @@ type catalogSaver struct {
 
 	// saving is held during a comparison or an acceptance. It guards saved.
 	saving wait.Mutex
-	saved  map[string]*catalog.Store // the entries that the backup is known to have
+	saved  map[string]*catalog.Entry // the entries that the backup is known to have
 	// hasAll is set if the catalog had stores at the last comparison, and lacked no store or change that the backup has.
 	hasAll atomic.Bool
 
@@ -58,7 +59,8 @@ type catalogSaver struct {
 func (h *Host) openSaver() error {
 	plain := h.catalog
 	backedUp := h.settings.backup.enabled
-	if h.catalog = (catalog.Traced{Catalog: plain, KeepRemnants: backedUp}); !backedUp {
+	h.catalog = catalog.Traced{Catalog: plain, KeepTombstones: backedUp}
+	if !backedUp {
 		return nil
 	}
 	place, err := h.hosting.Backups("")
@@ -85,7 +87,8 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
 		tried = h.Listing()
-		if err = h.saver.save(ctx, tried); err != nil && !errors.Is(err, context.Canceled) && reasons.Due(err.Error()) {
+		err = h.saver.save(ctx, tried)
+		if err != nil && !errors.Is(err, context.Canceled) && reasons.Due(err.Error()) {
 			h.logger.Error("the backup of the catalog has failed", "error", err)
 		}
 	}
@@ -104,7 +107,7 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 		}
 		if time.Since(tidied) > sweepInterval {
 			tidied = time.Now()
-			h.saver.removeRemnants(ctx)
+			h.saver.removeTombstones(ctx)
 		}
 	}
 	if h.Listing() != tried || err != nil {
@@ -113,7 +116,8 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 	return nil
 }
 
-// listBackup lists the backup, and then reads the catalog (CB3).
+// listBackup lists the backup, and then reads the catalog. In the other order, an entry that another host has saved in between would look
+// like a change that the catalog has lost.
 func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
 	histories, err := s.List(ctx)
 	if err != nil {
@@ -144,7 +148,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		}
 	}
 	troubles := map[string]condition.Condition{}
-	s.saved = map[string]*catalog.Store{}
+	s.saved = map[string]*catalog.Entry{}
 	hasAll := len(all.Stores) > 0
 	for name, history := range histories {
 		e := all.Stores[name]
@@ -168,21 +172,22 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	return failure
 }
 
-// removeRemnants removes the entries that only prove a purge, once the backup has that.
-func (s *catalogSaver) removeRemnants(ctx context.Context) {
+// removeTombstones removes the entries that only prove a purge, once the backup has that. Before that, a missing entry would look like a
+// store that this host has lost.
+func (s *catalogSaver) removeTombstones(ctx context.Context) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
 	for name, e := range s.saved {
 		if e == nil || e.Exists() || len(e.Retired) > 0 {
 			continue
 		}
-		if _, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+		if _, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 			if all.Stores[name] != e {
 				return all.Stores[name], nil
 			}
 			return nil, nil
 		}); err != nil {
-			return // a remnant does no harm until the next time
+			return // a tombstone does no harm until the next time
 		}
 	}
 }
@@ -217,7 +222,7 @@ func (s *catalogSaver) unsaved(err error) condition.Condition {
 	}
 }
 
-func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) condition.Condition {
+func newerCatalog(name string, history catalogbackup.History, e *catalog.Entry) condition.Condition {
 	c := condition.Condition{Name: condition.NewerCatalog}
 	keep := admin.Call("keep it as the host has it", "accept", name)
 	purge := admin.Call("delete the host's store for good", "delete", name, "--purge")
@@ -246,7 +251,9 @@ func (s *catalogSaver) overrule(ctx context.Context, name string) (bool, error) 
 		return false, err
 	}
 	e := all.Stores[name]
-	if histories[name].LeadsTo(e) || e != nil && (e.State == catalog.Creating || e.State == catalog.Damaged) {
+	// An unfinished or a damaged entry has no location, so it would be saved as a purge.
+	unusable := e != nil && (e.State == catalog.Creating || e.State == catalog.Damaged)
+	if unusable || histories[name].LeadsTo(e) {
 		return false, nil
 	}
 	if err := s.Overrule(ctx, histories[name], e); err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 )
 
-// This file tells the backups of stores with the same name apart. A name may have passed from one customer to another.
+// The code below tells the backups of stores with the same name apart. A name may have passed from one customer to another.
 
 // fate is what the backup of the catalog says about a store. The likeliest to be wanted comes first.
 type fate int
@@ -99,7 +99,7 @@ func savedFates(ctx context.Context, place backup.Target, name string) map[strin
 }
 
 // foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
-func foldersOf(ctx context.Context, place backup.Target, e *catalog.Store) map[string]fate {
+func foldersOf(ctx context.Context, place backup.Target, e *catalog.Entry) map[string]fate {
 	fates := savedFates(ctx, place, e.Name)
 	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
 	_ = backup.ListObjects(ctx, place, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {

@@ -11,7 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file implements rule HO15.
+// Only a loaded store uploads to its continuous backup. If its last upload fails, or the host crashes, an idle store would never catch up.
+// So the host keeps track of such stores, and loads them without a client until the upload succeeds.
 
 // visitBackoff is the pause between two visits to a store.
 var visitBackoff = wait.Backoff{First: time.Second, Max: 2 * time.Minute}
@@ -39,35 +40,36 @@ func (h *Host) backupBehind() condition.Condition {
 	}
 }
 
-// findPendingBackups is called at the start. Each store without a receipt has a pending backup.
+// findPendingBackups is called at the start. Each store without a backed-up marker has a pending backup.
 func (h *Host) findPendingBackups() (err error) {
 	if h.settings.backup.continuous == 0 {
-		h.receipts, err = openReceipts(h.settings.dataDir, "")
+		h.backedUp, err = openBackedUpMarkers(h.settings.dataDir, "")
 		return err
 	}
-	if h.receipts, err = openReceipts(h.settings.dataDir, h.settings.backup.place); err != nil {
+	if h.backedUp, err = openBackedUpMarkers(h.settings.dataDir, h.settings.backup.place); err != nil {
 		return err
 	}
 	for name, e := range h.Listing().Stores {
-		if e.Location != "" && !h.receipts.has(e.Location) {
+		if e.Location != "" && !h.backedUp.has(e.Location) {
 			h.pendingBackups[e.Location] = &pendingBackup{name: name}
 		}
 	}
 	return nil
 }
 
-// runTrackingBackup runs a store. That ends with a receipt or with a pending backup.
+// runTrackingBackup runs a store. That ends with a backed-up marker or with a pending backup.
 func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *process.HostedStore) error {
 	if h.settings.backup.continuous == 0 {
 		return p.Run(ctx)
 	}
-	if err := h.receipts.withdraw(t.Location); err != nil {
+	// The marker goes before the first write, so that the start after a crash finds none.
+	if err := h.backedUp.remove(t.Location); err != nil {
 		h.logger.Error("after a crash the host would not know that this store's backup is behind; check --data-dir", "store", t.Name, "error", err)
 	}
 	defer func() {
 		backedUp := p.Backups().StoppedComplete()
 		if backedUp {
-			h.receipts.issue(t.Location, p.Store().Data.Index().Rev)
+			h.backedUp.write(t.Location, p.Store().Data.Index().Rev)
 		}
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -127,7 +129,9 @@ func (h *Host) beginVisit() *tenant {
 			if time.Since(d.due) > visitBackoff.Max { // a new store needs a while to appear in the listing
 				delete(h.pendingBackups, location)
 			}
-		case e.Held(), e.Replacing.Location != "", t != nil && t.stopping, time.Now().Before(d.due):
+		case e.Held(): // its upload would bury the lost writes that the backup may still have
+		case e.Replacing.Location != "": // a restore reads the old data and the backup
+		case t != nil && t.stopping, time.Now().Before(d.due):
 		case next == nil || d.due.Before(next.due):
 			next = d
 		}
@@ -171,12 +175,7 @@ func (t *tenant) awaitBackup(ctx context.Context) bool {
 func (h *Host) endVisit(ctx context.Context, t *tenant, caughtUp bool) {
 	h.mu.Lock()
 	t.visitors--
-	// A slow load goes on, and a later visit finds it.
-	if t.isLoaded() {
-		t.unloadIfIdle()
-	} else if !t.stopping {
-		t.idle.Reset(h.settings.idleTime)
-	}
+	h.unloadAfterVisit(t)
 	stopping := t.stopping
 	if caughtUp && !stopping {
 		delete(h.pendingBackups, t.entry.Location)

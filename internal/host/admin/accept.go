@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,7 +18,7 @@ import (
 )
 
 // Conditions returns the conditions that an entry records. They hold on all hosts, whether or not the store is loaded.
-func Conditions(e *catalog.Store) (list []condition.Condition) {
+func Conditions(e *catalog.Entry) (list []condition.Condition) {
 	if e.State == catalog.Damaged {
 		list = append(list, condition.Condition{
 			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
@@ -71,7 +70,7 @@ func WritesLost(name string, revision int64) condition.Condition {
 }
 
 // lostChanges describes the changes that would lead from a held entry to the one that was lost.
-func lostChanges(e *catalog.Store) (list []string) {
+func lostChanges(e *catalog.Entry) (list []string) {
 	if e.WentBack == nil {
 		return nil
 	}
@@ -99,9 +98,15 @@ func lostChanges(e *catalog.Store) (list []string) {
 // NoteLoss holds a store on all hosts, because its data at a location have lost writes up to a revision.
 // It changes nothing if the store has left that location, or if the loss is accepted already. It does not wait for the hosts.
 func (s *Service) NoteLoss(ctx context.Context, name, location string, revision int64) error {
-	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Entry, error) {
 		e := all.Stores[name]
-		if e == nil || location != e.Location && location != e.LostLocation() || revision <= e.Lost || revision < e.Raised {
+		if e == nil {
+			return nil, nil
+		}
+		leftLocation := location != e.Location && location != e.LostLocation()
+		known := revision <= e.Lost
+		alreadyAccepted := revision < e.Raised // this report comes from a host that has noticed the loss late
+		if leftLocation || known || alreadyAccepted {
 			return e, nil
 		}
 		e = edited(e)
@@ -111,13 +116,10 @@ func (s *Service) NoteLoss(ctx context.Context, name, location string, revision 
 	return err
 }
 
-// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (AD5).
+// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held. In the other order the
+// store would serve, and give out revisions again that its clients have seen.
 func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreAcceptResponse, error) {
-	all, err := s.catalog.Read(ctx, 0)
-	if err != nil {
-		return nil, unavailable(err)
-	}
-	held, err := find(all, r.Name)
+	held, all, err := s.read(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -136,11 +138,14 @@ func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb
 		return nil, unavailable(err)
 	}
 	defer s.host.Resumed(r.Name)
-	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Store, _ *catalog.Listing, now time.Time) (*catalog.Store, error) {
+	resp, err := s.change(ctx, r.Name, "accepted a loss", func(e *catalog.Entry, _ *catalog.Listing, now time.Time) (*catalog.Entry, error) {
+		// The operator has accepted only what was known when the call began, and the raise covers only that.
+		moved := e.Location != held.Location
+		lostMore := e.Lost > held.Lost && e.Lost >= raised
 		switch {
 		case !e.Held() && e.Raised >= raised:
 			return e, nil
-		case e.Location != held.Location || e.Lost > held.Lost && e.Lost >= raised || !sameHold(e.WentBack, held.WentBack):
+		case moved, lostMore, !sameHold(e.WentBack, held.WentBack):
 			return nil, status.Errorf(codes.Aborted, `the store %q has changed meanwhile: see "keelson store show %[1]s", and try again`, r.Name)
 		}
 		return accepted(e, raised, now), nil
@@ -155,12 +160,12 @@ func sameHold(a, b *catalog.WentBack) bool {
 	return a == b || a != nil && b != nil && a.Since.Equal(b.Since)
 }
 
-// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (AD6).
-func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
+// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore. Otherwise the
+// next sweep would drop data that the operator has had no time to get back.
+func accepted(e *catalog.Entry, raised int64, now time.Time) *catalog.Entry {
 	e = edited(e)
 	if w := e.WentBack; w != nil {
-		if w.Seen != nil && w.Seen.Location != e.Location &&
-			!slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == w.Seen.Location }) {
+		if w.Seen != nil && w.Seen.Location != e.Location && !e.HasRetired(w.Seen.Location) {
 			e.Retired = append(e.Retired, catalog.Retired{Location: w.Seen.Location})
 		}
 		for i := range e.Retired {
@@ -175,7 +180,7 @@ func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
 }
 
 // refilled ends the holds that new data settle. e has its new location. Other lost changes still need an operator.
-func refilled(e *catalog.Store, now time.Time) *catalog.Store {
+func refilled(e *catalog.Entry, now time.Time) *catalog.Entry {
 	e.Lost, e.Raised = 0, 0
 	w := e.WentBack
 	if w == nil || w.Seen == nil || w.Seen.ID != e.ID {

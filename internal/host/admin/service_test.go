@@ -26,7 +26,8 @@ import (
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
-// world is a catalog and a host in memory. It checks the rules AD1 to AD3 at each step, and fails steps on request.
+// world is a catalog and a host in memory. It fails steps on request.
+// At each step it checks that each store has its data, that all data are listed, and that none are dropped while in use.
 type world struct {
 	*Service
 	t       *testing.T
@@ -47,7 +48,7 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, trust: catalog.Trust{Host: testcert.List(testcert.Root("host"))}, data: map[string]string{}}
-	w.listing = &catalog.Listing{Version: 1, Stores: map[string]*catalog.Store{}}
+	w.listing = &catalog.Listing{Version: 1, Stores: map[string]*catalog.Entry{}}
 	w.applied = w.listing
 	w.Service = New(Options{Catalog: w, Host: w, Logger: slog.New(slog.NewTextHandler(&w.logged, nil))})
 	return w
@@ -63,7 +64,7 @@ func (w *world) do(effect func() error) error {
 	listed := map[string]bool{}
 	for _, e := range w.listing.Stores {
 		if listed[e.Location] = true; e.Location != "" && !slices.Contains([]string{"empty", "new"}, w.data[e.Location]) {
-			w.t.Fatalf("AD2: the store %+v has the data %q", e, w.data[e.Location])
+			w.t.Fatalf("the store %+v has the data %q", e, w.data[e.Location])
 		}
 		for _, r := range e.Retired {
 			listed[r.Location] = true
@@ -71,7 +72,7 @@ func (w *world) do(effect func() error) error {
 	}
 	for location := range w.data {
 		if !listed[location] {
-			w.t.Fatalf("AD1: no entry lists %s", location)
+			w.t.Fatalf("no entry lists %s", location)
 		}
 	}
 	if w.steps++; w.steps >= w.failFrom && w.steps <= w.failTo {
@@ -129,12 +130,12 @@ func (w *world) write(location, content string) error {
 	return w.do(func() error { w.data[location] = content; return nil })
 }
 
-func (w *world) Make(_ context.Context, s *catalog.Store) error { return w.write(s.Location, "empty") }
+func (w *world) Make(_ context.Context, s *catalog.Entry) error { return w.write(s.Location, "empty") }
 
 func (w *world) Drop(_ context.Context, location string) error {
 	for _, e := range w.applied.Stores {
 		if e.Location == location {
-			w.t.Fatalf("AD3: %s is dropped while the host uses it", location)
+			w.t.Fatalf("%s is dropped while the host uses it", location)
 		}
 	}
 	return w.do(func() error { delete(w.data, location); return nil })
@@ -146,7 +147,7 @@ func (w *world) Epoch() string  { return "" }
 
 func (w *world) Listing() *catalog.Listing { return w.applied }
 
-func (w *world) Raise(_ context.Context, s *catalog.Store) (revision int64, _ error) {
+func (w *world) Raise(_ context.Context, s *catalog.Entry) (revision int64, _ error) {
 	if s.Lost > 0 {
 		revision = s.Lost + 1000
 	}
@@ -155,7 +156,7 @@ func (w *world) Raise(_ context.Context, s *catalog.Store) (revision int64, _ er
 
 func (w *world) Trust() catalog.Trust                         { return w.trust }
 func (w *world) Stats() map[string]Stats                      { return w.stats }
-func (w *world) Describe(*catalog.Store) (_, backup []string) { return nil, nil }
+func (w *world) Describe(*catalog.Entry) (_, backup []string) { return nil, nil }
 
 // run calls the service for the store red.
 func (w *world) run(command string) (err error) {
@@ -170,7 +171,7 @@ func (w *world) run(command string) (err error) {
 	case "delete", "purge":
 		_, err = w.Delete(ctx, &adminpb.StoreDeleteRequest{Name: "red", Purge: command == "purge"})
 	case "replace":
-		err = w.Replace(ctx, "red", func(_ context.Context, next *catalog.Store) error {
+		err = w.Replace(ctx, "red", func(_ context.Context, next *catalog.Entry) error {
 			if w.applied.Stores["red"].State != catalog.Suspended || w.awaited < w.applied.Version {
 				w.t.Error("fill is called while a host may serve the store")
 			}

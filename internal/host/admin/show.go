@@ -51,23 +51,20 @@ func (s *Service) List(ctx context.Context, r *adminpb.StoreListRequest) (_ *adm
 
 // Show implements keelson.v1.Stores.
 func (s *Service) Show(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreInfo, error) {
-	all, err := s.catalog.Read(ctx, 0)
-	if err != nil {
-		return nil, unavailable(err)
-	}
-	e, err := find(all, r.Name)
+	e, _, err := s.read(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
 	info, stats := s.describe(e), s.host.Stats()
 	setConditions(info, conditionsOf(e, stats[e.Name]))
-	if info.Use = use(stats, e.Name); e.State == catalog.Damaged {
+	info.Use = use(stats, e.Name)
+	if e.State == catalog.Damaged {
 		info.Use = &adminpb.StoreUse{LastError: DamageAdvice}
 	}
 	return info, nil
 }
 
-func summary(e *catalog.Store) *adminpb.StoreInfo {
+func summary(e *catalog.Entry) *adminpb.StoreInfo {
 	info := &adminpb.StoreInfo{
 		Name: e.Name, Id: e.ID, Location: e.Location, State: string(e.State), Replacing: e.Replacing.Location != "", Created: e.Created.Unix(),
 		Quota: e.Quota, ClientNames: e.ClientNames, OwnAuthority: e.ClientCA != "", ServerNames: e.ServerNames,
@@ -82,8 +79,8 @@ func summary(e *catalog.Store) *adminpb.StoreInfo {
 func keptUntil(since time.Time) int64 { return since.Add(catalog.KeepDeleted).Unix() }
 
 // describe returns all that may be shown of an entry, without its use. It returns nil if the entry is no store.
-func (s *Service) describe(e *catalog.Store) *adminpb.StoreInfo {
-	if e == nil || remnant(e) {
+func (s *Service) describe(e *catalog.Entry) *adminpb.StoreInfo {
+	if e == nil || tombstone(e) {
 		return nil
 	}
 	info := summary(e)

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
-// This file keeps spare files, so that an operator can suspend and purge stores on a full disk. An entry is written over a spare file.
+// The code below keeps spare files, so that an operator can suspend and purge stores on a full disk. An entry is written over a spare file.
 // Deleting a reserve would not be enough, because the store that has filled the disk takes any space that becomes free.
 
 const (
@@ -46,7 +46,7 @@ func (d *directory) fillReserve() {
 }
 
 // writeDraft writes the stored form of an entry durably, and returns the file's path.
-func (d *directory) writeDraft(s *Store, body []byte) (path string, err error) {
+func (d *directory) writeDraft(s *Entry, body []byte) (path string, err error) {
 	keep := purgeSpares
 	switch {
 	case s.State == Creating:

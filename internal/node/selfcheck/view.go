@@ -101,7 +101,7 @@ func (p *Observer) ownDescription() *picture.Self {
 // Describe answers another machine, or a command that has a machine's key.
 func (p *Observer) Describe(ctx context.Context, q pki.Question) pki.Description {
 	if q.Newcomer != nil {
-		return pki.Description{View: picture.View{Observer: p.Flags.Name, Others: []picture.Sighting{look.At(ctx, p.Flags.Machine, *q.Newcomer)}}.Encode()}
+		return pki.Description{View: picture.View{Observer: p.Flags.Name, Others: []picture.Observation{look.At(ctx, p.Flags.Machine, *q.Newcomer)}}.Encode()}
 	}
 	self := p.ownDescription()
 	if self.Spare {
@@ -122,7 +122,7 @@ func (p *Observer) Describe(ctx context.Context, q pki.Question) pki.Description
 func (p *view) look(ctx context.Context) []byte {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
-	var others []picture.Sighting
+	var others []picture.Observation
 	if p.keeper != nil {
 		others = p.lookAtRecorded(ctx)
 	} else if c, ok := p.store.Group.(*cluster.Cluster); ok {
@@ -142,7 +142,7 @@ func (p *view) refusesAsTooOld(name string) bool {
 	return ok && slices.ContainsFunc(c.Members(), func(m *pb.Member) bool { return m.Name == name && c.TooOld(m.ID) })
 }
 
-func (p *view) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
+func (p *view) lookAtRecorded(ctx context.Context) (all []picture.Observation) {
 	began, machines := time.Now(), p.keeper.Others()
 	for i, r := range look.Recorded(ctx, p.Flags.Machine, p.keeper, machines, pki.Question{}) {
 		if !r.Runs { // a firewall that keeps this server out may still let the other machine call
@@ -150,7 +150,7 @@ func (p *view) lookAtRecorded(ctx context.Context) (all []picture.Sighting) {
 		} else if last := p.keeper.LastCall(machines[i]); time.Since(last.At) < callTime {
 			r.CallsFrom = last.From
 		}
-		all = append(all, r.Sighting)
+		all = append(all, r.Observation)
 	}
 	return all
 }
@@ -170,21 +170,21 @@ func (p *view) awaitCall(ctx context.Context, m trust.Machine, began time.Time) 
 }
 
 // lookAtMembers is for a cluster without a record. It dials only the members that are missing, and asks the spares of --peers.
-func (p *view) lookAtMembers(ctx context.Context, c *cluster.Cluster) []picture.Sighting {
+func (p *view) lookAtMembers(ctx context.Context, c *cluster.Cluster) []picture.Observation {
 	contacts, dialing := c.Contacts()
 	contacts = slices.CompactFunc(contacts, func(a, b cluster.Contact) bool { return a.ID == b.ID })
-	all := make([]picture.Sighting, len(contacts))
+	all := make([]picture.Observation, len(contacts))
 	var looking sync.WaitGroup
 	for i, to := range contacts {
 		if all[i].Name = to.Name; c.ActiveSince(to.ID).IsZero() {
 			looking.Go(func() { all[i].Peer = look.Port(ctx, p.Flags.Machine, to.URL) })
 		}
 	}
-	var spares []picture.Sighting
+	var spares []picture.Observation
 	if peers, wanted := c.ListedPeers(), c.WantedMembers(); wanted > 0 && len(peers) > wanted {
 		for _, a := range cluster.Survey(ctx, dialing, peers[wanted:]) {
 			if a.State.GetPhase() == peerspb.State_EMPTY {
-				spares = append(spares, picture.Sighting{Name: a.Name, Runs: true, Self: &picture.Self{Spare: true, Waits: "it is a spare"}})
+				spares = append(spares, picture.Observation{Name: a.Name, Runs: true, Self: &picture.Self{Spare: true, Waits: "it is a spare"}})
 			}
 		}
 	}

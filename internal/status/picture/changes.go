@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file judges a change before it is made.
+// The code below judges a change before it is made.
 
 // Joining returns a finding for each port of a newcomer that a member has not reached. The newcomer has listened on both, and has
 // these addresses. The result is nil for a port that is open, and for a member that has not tried.
@@ -21,7 +21,7 @@ func Joining(member *View, addresses []string) (peer, client *health.Entry) {
 	newcomer.Self = &Self{Addresses: addresses}
 	find := func(port Port) *health.Entry {
 		j := &judge{Picture: p, causes: map[string]condition.Name{}}
-		if j.judgePort(newcomer, func(Sighting) Port { return port }); len(j.Findings) == 0 {
+		if j.judgePort(newcomer, func(Observation) Port { return port }); len(j.Findings) == 0 {
 			return nil
 		}
 		return &j.Findings[0]

@@ -32,7 +32,7 @@ type judge struct {
 	Verdict
 	// causes has a finding for each machine whose trouble is explained.
 	causes map[string]condition.Name
-	// cutOff has the machines whose own connections fail, so that their sightings say nothing about the others.
+	// cutOff has the machines whose own connections fail, so that their observations say nothing about the others.
 	cutOff []string
 }
 
@@ -69,7 +69,7 @@ func (p *Picture) Judge() Verdict {
 			j.Doubts = append(j.Doubts, doubt)
 		}
 	}
-	j.Well = j.Promises.Well() && health.Well(j.Findings) && len(j.Doubts) == 0 // PU5
+	j.Well = j.Promises.Well() && health.Well(j.Findings) && len(j.Doubts) == 0
 	return j.Verdict
 }
 
@@ -114,7 +114,8 @@ func (j *judge) reported(m *Machine, names ...condition.Name) condition.Name {
 	return ""
 }
 
-// correctPlans implements rule PU3. A server sees only that another is missing, and so advises to start it, or else to replace it.
+// correctPlans keeps a plan from starting or replacing a machine that runs. A server sees only that another is missing, and so advises to
+// start it, or else to replace it.
 func (j *judge) correctPlans() {
 	for i := range j.Findings {
 		e := &j.Findings[i]
@@ -129,7 +130,7 @@ func (j *judge) correctPlans() {
 	}
 }
 
-// opensStopped reports whether a way only opens the ports of servers that are known to be stopped (PU4). A recorded machine that ran
+// opensStopped reports whether a way only opens the ports of servers that are known to be stopped. A recorded machine that ran
 // behind a firewall would call the others.
 func (j *judge) opensStopped(w remedy.Way) bool {
 	return !slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
@@ -137,11 +138,12 @@ func (j *judge) opensStopped(w remedy.Way) bool {
 			return true
 		}
 		m := j.Named(s.Machines[0])
-		return m.Stopped == nil && !(m.Recorded() && m.anySighting(func(s Sighting) bool { return s.forMachines().Reach == Refused }))
+		return m.Stopped == nil && !(m.Recorded() && m.anyObservation(func(s Observation) bool { return s.forMachines().Reach == Refused }))
 	})
 }
 
-// guardQuorum implements rule PU6. Each member judges its own files, and counts on the others for a fresh copy.
+// guardQuorum keeps the plans from together emptying so many voters that the others have no quorum, unless they name that loss. Each member
+// judges its own files, and counts on the others for a fresh copy.
 func (j *judge) guardQuorum() {
 	empties := func(w remedy.Way, m *Machine) bool {
 		stops := slices.ContainsFunc(w.Steps, func(s remedy.Step) bool { return s.Action == remedy.ActionStop })
@@ -189,7 +191,7 @@ func (j *judge) stepsFor(finding condition.Name, start remedy.Step) (steps []rem
 	var stopped, hanging []string
 	for _, name := range start.Machines {
 		switch m, cause := j.Named(name), j.causes[name]; {
-		case m != nil && m.anySighting(func(s Sighting) bool { return s.TooOld }):
+		case m != nil && m.anyObservation(func(s Observation) bool { return s.TooOld }):
 			steps = append(steps, remedy.Upgrade().On(name).Noting("It "+release.ErrTooOld.Error()))
 		case cause != "" && cause != finding && cause != condition.MemberAway: // member_away says only that it is missing
 			if !slices.ContainsFunc(steps, func(s remedy.Step) bool { return s.Target == string(cause) }) {

@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file says what a run has left undone, and why.
+// The code below says what a run has left undone, and why.
 
 // maxDepth limits the search for the prefix that fills a store.
 const maxDepth = 4
@@ -90,7 +90,7 @@ func (r *run) plan(ctx context.Context) {
 	}
 }
 
-// judge adds a problem for each condition of space that still holds (RC5).
+// judge adds a problem for each condition of space that still holds.
 func (r *run) judge(ctx context.Context) {
 	failed := len(r.result.Problems) > 0
 	fullestFirst := slices.SortedFunc(slices.Values(r.now.databases), func(a, b member) int {
