@@ -58,7 +58,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	state := &peerspb.State{
 		Phase: peerspb.State_MEMBER, Name: m.flags.Name, PeerUrls: m.flags.ownURLs(),
 		Cluster: id.Cluster, Member: id.Member, Leader: s.Leader, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.Last,
-		Corrupt: !m.notCorrupt(id.Member), Revision: ix.Rev, Wanted: uint32(ix.WantedSize().Members),
+		Corrupt: m.isCorrupt(id.Member), Revision: ix.Rev, Wanted: uint32(ix.WantedSize().Members),
 		CallerRemoved: caller.GetCluster() == id.Cluster && m.removed(caller.GetMember()),
 		Origin:        &id.Origin, Founding: len(ix.Members()) > 0 && m.isFounding(ix), Forks: m.forks(ix), Lineage: ix.Lineage().Encode(),
 	}

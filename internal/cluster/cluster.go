@@ -207,9 +207,9 @@ func (c *Cluster) openLog(ctx context.Context, o raft.Options) error {
 }
 
 // Describe returns what package start must know of the loaded store.
-func (c *Cluster) Describe() *start.Store {
+func (c *Cluster) Describe() *start.StoreInfo {
 	id, hasRaftLog := c.log.Identity()
-	return &start.Store{Index: c.store.Index(), Cluster: id.Cluster, Member: id.Member, HasRaftLog: hasRaftLog, HadRaftLog: c.log.HadRaftLog()}
+	return &start.StoreInfo{Index: c.store.Index(), Cluster: id.Cluster, Member: id.Member, HasRaftLog: hasRaftLog, HadRaftLog: c.log.HadRaftLog()}
 }
 
 // Start implements store.Lifecycle. It starts Raft.

@@ -36,9 +36,9 @@ type Flags struct {
 	// peers turns on the rules of package selfmanage. Read it through the method Peers.
 	peers       selfmanage.Peers
 	InitialSize uint
-	// Roll is set with --pki-dir. It returns the present list of machines.
-	Roll       func() selfmanage.Roll
-	hasWitness bool
+	// MachineList is set with --pki-dir. It returns the present list of machines.
+	MachineList func() selfmanage.MachineList
+	hasWitness  bool
 	// Installation completes the commands in plans.
 	Installation selfmanage.Installation
 }
@@ -111,8 +111,8 @@ func FlagsOf(o *config.Options) Flags {
 
 // Peers returns --peers, or the list of machines. That list may change between two calls, but never becomes empty.
 func (f *Flags) Peers() selfmanage.Peers {
-	if f.Roll != nil && len(f.peers) > 0 {
-		return f.Roll().Peers
+	if f.MachineList != nil && len(f.peers) > 0 {
+		return f.MachineList().Peers
 	}
 	return f.peers
 }
@@ -127,8 +127,8 @@ func (f *Flags) listedURL(name string) string {
 }
 
 func (f *Flags) initialSize() int {
-	if f.Roll != nil {
-		return selfmanage.SizeFor(f.Roll().Staying, f.hasWitness)
+	if f.MachineList != nil {
+		return selfmanage.SizeFor(f.MachineList().Staying, f.hasWitness)
 	}
 	return cmp.Or(int(f.InitialSize), len(f.peers))
 }
@@ -167,8 +167,8 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
 		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty, HasPeerPort: f.HasPeerPort,
 	}
-	if f.Roll != nil {
-		s.RollSize, s.Evicted = f.initialSize(), f.Roll().Evicted
+	if f.MachineList != nil {
+		s.SizeForMachines, s.Evicted = f.initialSize(), f.MachineList().Evicted
 	}
 	return s
 }
@@ -177,7 +177,7 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 func (f *Flags) Site() selfmanage.Site {
 	dir, _ := filepath.Abs(f.DataDir)
 	return selfmanage.Site{
-		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.Roll != nil,
+		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.MachineList != nil,
 		InKubernetes: f.Peers().InKubernetes(), Namespace: f.Peers().Namespace(),
 	}
 }

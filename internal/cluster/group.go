@@ -170,8 +170,8 @@ func (c *Cluster) RefusesAdd() error {
 	switch {
 	case c.manager == nil:
 		return nil
-	case c.flags.Roll != nil:
-		return errSizeOfRoll
+	case c.flags.MachineList != nil:
+		return errSizeByMachines
 	}
 	return errManaged
 }

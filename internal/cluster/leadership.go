@@ -73,7 +73,7 @@ func (c *Cluster) stepDownIfUnfit(ctx context.Context) bool {
 	var why string
 	hand := c.log.Resign
 	switch err := c.log.Failure(); {
-	case !c.notCorrupt(id.Member):
+	case c.isCorrupt(id.Member):
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
 		// This member does not know which members have a working disk. So pass the leadership to each voter in order, until one can write.
@@ -222,7 +222,7 @@ func (c *Cluster) resign(ctx context.Context) {
 	}
 }
 
-func (c *Cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.ActiveSince(id).IsZero() }
+func (c *Cluster) canLead(id uint64) bool { return !c.isCorrupt(id) && !c.ActiveSince(id).IsZero() }
 
 // Quorate reports whether a majority of Raft's voters is connected, counting this member.
 func (c *Cluster) Quorate() bool {

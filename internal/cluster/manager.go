@@ -115,7 +115,7 @@ func (m *manager) launch(spawn func(store.Task)) {
 // wantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
 func (m *manager) wantedMembers() int {
 	wanted := m.store.Index().WantedSize().Members
-	if m.flags.Roll != nil && wanted > 0 {
+	if m.flags.MachineList != nil && wanted > 0 {
 		return max(wanted, m.flags.initialSize())
 	}
 	return wanted
@@ -213,7 +213,7 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 		if err := m.updateMovedURLs(stepping); err != nil {
 			return err
 		}
-		if err := m.followRoll(stepping, ix); err != nil {
+		if err := m.resizeForMachines(stepping, ix); err != nil {
 			return err
 		}
 		// A cluster at rest is judged from memory, and sends nothing.
@@ -326,7 +326,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	if s.Leader != s.ID {
 		return nil, drivers.ErrNotLeader
 	}
-	if err := m.checkRoll(ix); err != nil {
+	if err := m.checkMachineList(ix); err != nil {
 		return nil, err
 	}
 	now := time.Now()
@@ -339,7 +339,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	size := ix.WantedSize()
 	absent := m.absent(ix)
 	seen := map[uint64]time.Time{}
-	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID, ByInvitation: m.flags.Roll != nil}
+	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID, ByInvitation: m.flags.MachineList != nil}
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
 		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
@@ -359,7 +359,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 }
 
 func (m *manager) caughtUp(x *mvcc.Member, p raft.Progress) bool {
-	return len(x.ClientURLs) > 0 && !p.Copying && p.Match >= m.mark && m.notCorrupt(x.ID)
+	return len(x.ClientURLs) > 0 && !p.Copying && p.Match >= m.mark && !m.isCorrupt(x.ID)
 }
 
 // warnIfLasting logs a trouble that has lasted for QuietTime, and then once a minute. It calls describe at most once in QuietTime.
@@ -414,8 +414,8 @@ func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size
 			return err
 		}
 		if members != 0 && members != v.Wanted {
-			if m.flags.Roll != nil {
-				return errSizeOfRoll
+			if m.flags.MachineList != nil {
+				return errSizeByMachines
 			}
 			if _, err := m.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
 				return err

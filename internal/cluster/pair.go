@@ -39,7 +39,7 @@ type pair struct {
 	// lookAgain asks watchWitness for a look.
 	lookAgain chan struct{}
 
-	// Only keepWhole uses these fields.
+	// Only maintain uses these fields.
 	nextPact string           // has its first record, and nobody holds it
 	outdated []oldcopy.Memory // pacts that the next new one replaces
 	// stageOfNextPact is what the record of nextPact names.
@@ -60,8 +60,8 @@ type pair struct {
 type pairFindings struct {
 	// witness, pact and claim say why the last look at the witness, the last new pact and the last claim have failed.
 	witness, pact, claim error
-	// welcome says why a partner that is connected does not vote.
-	welcome error
+	// promotion says why a partner that is connected does not vote.
+	promotion error
 	// spent is a pact that the witness does not have as open.
 	spent string
 	// toEnd has the pacts that lack their last record.
@@ -84,7 +84,7 @@ func newPair(c *Cluster, place witness.Backend) *pair {
 }
 
 func (p *pair) launch(spawn func(store.Task)) {
-	for _, task := range []store.Task{p.takeOver, p.keepWhole, p.watchWitness, p.watchAge, p.report} {
+	for _, task := range []store.Task{p.takeOver, p.maintain, p.watchWitness, p.watchAge, p.report} {
 		spawn(task)
 	}
 }
@@ -105,8 +105,8 @@ func (p *pair) side() raft.PairState {
 	return s
 }
 
-// keepWhole promotes a partner that has returned, and makes a pact whenever the two have none that is open.
-func (p *pair) keepWhole(ctx context.Context) error {
+// maintain promotes a partner that has returned, and makes a pact whenever the two have none that is open.
+func (p *pair) maintain(ctx context.Context) error {
 	for ctx.Err() == nil && p.member.ended() == nil {
 		s, changed := p.log.Pair().State()
 		_, term, leading, moved := p.log.Leader()
@@ -114,12 +114,12 @@ func (p *pair) keepWhole(ctx context.Context) error {
 		if s.Partner == 0 && p.nextPact != "" {
 			p.dropNextPact()
 		}
-		var unwelcome, unagreed error
+		var unpromoted, unagreed error
 		switch {
 		case s.Solo() && leading:
 			for _, id := range p.absent(p.store.Index()) {
 				pause = busyInterval
-				unwelcome = p.welcome(ctx, id)
+				unpromoted = p.promotePartner(ctx, id)
 			}
 		case s.Partner != 0 && !s.Lost:
 			if unagreed = p.agree(ctx, term, s); unagreed != nil {
@@ -130,7 +130,7 @@ func (p *pair) keepWhole(ctx context.Context) error {
 			}
 		}
 		p.note(func(f *pairFindings) {
-			f.welcome = unwelcome
+			f.promotion = unpromoted
 			f.pact = unagreed
 		})
 		select {
@@ -143,8 +143,8 @@ func (p *pair) keepWhole(ctx context.Context) error {
 	return nil
 }
 
-// welcome implements P6, and the partner's half of P7.
-func (p *pair) welcome(ctx context.Context, id uint64) error {
+// promotePartner implements P6, and the partner's half of P7.
+func (p *pair) promotePartner(ctx context.Context, id uint64) error {
 	if p.links.Conn(id) == nil {
 		p.goal = 0
 		return nil
@@ -223,7 +223,7 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if err != nil {
 		return err
 	}
-	// A third member can come and go before keepWhole notices it, and so can the partner.
+	// A third member can come and go before maintain notices it, and so can the partner.
 	if now, named := p.stage(), p.stageOfNextPact; now.Changes != named.Changes || now.Index != named.Index {
 		p.dropNextPact()
 		return errors.New("the members have changed while the pair was agreeing on its witness")

@@ -65,8 +65,8 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		})
 	case s.Voters == 1:
 		alone := p.oneDisk(p.planForOneDisk())
-		if s.Solo() && f.welcome != nil {
-			alone.Text += "; " + f.welcome.Error()
+		if s.Solo() && f.promotion != nil {
+			alone.Text += "; " + f.promotion.Error()
 		}
 		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
@@ -210,9 +210,9 @@ func (p *pair) planWithout(name string) remedy.Plan {
 func (p *pair) howToPair() remedy.Plan {
 	const stays, pairs = "the cluster keeps its size", "the cluster is to have two members"
 	switch {
-	case p.flags.Roll == nil:
+	case p.flags.MachineList == nil:
 		return remedy.If(stays, remedy.Unset("witness"), remedy.Restart()).OrIf(pairs, resize(2))
-	case p.flags.Roll().Staying < 2:
+	case p.flags.MachineList().Staying < 2:
 		return remedy.Do(remedy.Call("add the second machine", "keelson", "member", "invite"))
 	}
 	return remedy.If(stays, remedy.Unset("witness").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)).

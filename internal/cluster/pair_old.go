@@ -50,7 +50,7 @@ func (p *pair) sideOf(id uint64, s *peerspb.Side) *oldcopy.Side {
 // decide judges the facts for the member as it is now, and stops the member if it is old.
 func (p *pair) decide(ctx context.Context, f *oldcopy.Facts) oldcopy.Answer {
 	f.Member = p.describe()
-	f.Excused = p.age.excuse()
+	f.Exempt = p.age.exemptPact()
 	v := oldcopy.Judge(*f)
 	f.Partner = nil       // the next step takes time
 	f.Own = f.NewestOwn() // the next listing may fail
@@ -84,8 +84,8 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 		case oldcopy.Stop:
 			err = errors.New(v.Why)
 		case oldcopy.Serve:
-			if v.Excused != "" {
-				p.age.with(func() { p.age.excused, p.age.excusedAt = v.Excused, time.Now() })
+			if v.Exempt != "" {
+				p.age.with(func() { p.age.exempt, p.age.exemptAt = v.Exempt, time.Now() })
 			}
 			return v, p.overrule(ctx, v.End)
 		case oldcopy.ReadOwn:
@@ -114,14 +114,14 @@ func (p *pair) examine(ctx context.Context, f *oldcopy.Facts) (v oldcopy.Answer,
 // examineWhileServing is examine for a member that cannot wait for the answer. If that member is presumed old, it has witnessTimeout to
 // prove the opposite, and then stops.
 func (p *pair) examineWhileServing(ctx context.Context, f *oldcopy.Facts) (oldcopy.Answer, error) {
-	errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+	attempt, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
 	for failures := 1; ; failures++ {
-		v, err := p.examine(errand, f)
+		v, err := p.examine(attempt, f)
 		if v.Presumed != oldcopy.Stop {
 			return v, err
 		}
-		if !wait.Sleep(errand, claimBackoff.Pause(failures)) {
+		if !wait.Sleep(attempt, claimBackoff.Pause(failures)) {
 			if v = p.decide(ctx, f); v.Presumed == oldcopy.Stop && ctx.Err() == nil { // the partner may have returned meanwhile
 				p.supersede(ctx, v)
 			}
@@ -163,10 +163,10 @@ type ageCheck struct {
 	doubted bool
 	// presumed is the Presumed of the last attempt that failed.
 	presumed oldcopy.Step
-	// excused is the last Answer.Excused, and allPacts is the last result of Witness.All.
-	excused   string
-	excusedAt time.Time
-	allPacts  []oldcopy.Pact
+	// exempt is the last Answer.Exempt, and allPacts is the last result of Witness.All.
+	exempt   string
+	exemptAt time.Time
+	allPacts []oldcopy.Pact
 }
 
 func (c *ageCheck) with(change func()) {
@@ -188,12 +188,12 @@ func (c *ageCheck) noteVerdict(v oldcopy.Answer) {
 	})
 }
 
-// excuse returns Facts.Excused. The minute covers a witness that fails between two reads. It must end, or a member that can no longer list
+// exemptPact returns Facts.Exempt. The minute covers a witness that fails between two reads. It must end, or a member that can no longer list
 // would miss a recovery of its partner.
-func (c *ageCheck) excuse() (pact string) {
+func (c *ageCheck) exemptPact() (pact string) {
 	c.with(func() {
-		if time.Since(c.excusedAt) < time.Minute {
-			pact = c.excused
+		if time.Since(c.exemptAt) < time.Minute {
+			pact = c.exempt
 		}
 	})
 	return pact
@@ -248,9 +248,9 @@ var relistBackoff = wait.Backoff{First: 2 * time.Second, Max: 5 * time.Minute}
 
 func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(last oldcopy.Answer) bool) {
 	for warned, failures := false, 1; while(v) && p.member.ended() == nil; failures++ {
-		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		attempt, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error
-		v, err = p.checkAge(errand)
+		v, err = p.checkAge(attempt)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// witnessTimeout limits one errand to the witness.
+	// witnessTimeout limits one attempt to the witness.
 	witnessTimeout = 10 * time.Second
 	// startTimeout is how long a start waits for a witness or a partner that hangs.
 	startTimeout = time.Second
@@ -214,12 +214,12 @@ func (p *pair) watchWitness(ctx context.Context) error {
 	missed := time.Now() // the last time at which the witness may have been away
 	for ctx.Err() == nil && p.member.ended() == nil {
 		s, changed := p.log.Pair().State()
-		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		attempt, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error
 		if p.isPair() {
-			err = cmp.Or(p.endPacts(errand), p.checkPact(errand, s, examine))
+			err = cmp.Or(p.endPacts(attempt), p.checkPact(attempt, s, examine))
 			if err == nil && (s.Pact.ID == "" || p.proof.Unfit() != nil || time.Since(proved) > proofInterval) {
-				err = p.proof.Renew(errand)
+				err = p.proof.Renew(attempt)
 				proved = time.Now()
 			}
 		}

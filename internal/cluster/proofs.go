@@ -109,7 +109,7 @@ func (m *manager) checkFlags() []condition.Condition {
 	}
 	for _, x := range ix.Members() {
 		switch rank := m.flags.peers.Rank(x.Name); {
-		case x.Name == "" || wanted == 0 || m.flags.Roll != nil: // the list of machines follows the cluster
+		case x.Name == "" || wanted == 0 || m.flags.MachineList != nil: // the list of machines follows the cluster
 		case rank < 0:
 			return found("--peers does not list the member "+x.Name+", so this server could not contact it after a loss of its own data",
 				correct(x.Name+" stays a member").OrIf(x.Name+" is being replaced", remedy.Wait("its successor has joined")))

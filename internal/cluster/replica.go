@@ -44,7 +44,7 @@ func (r *replica) removed(id uint64) bool {
 	return r.store.Index().Removed(id) && !r.log.Configured(id)
 }
 
-func (r *replica) notCorrupt(id uint64) bool { return !r.store.Index().Corrupt(id) }
+func (r *replica) isCorrupt(id uint64) bool { return r.store.Index().Corrupt(id) }
 
 // leader returns the leader to report to clients. The result is 0 if no leader is known, or if this member's disk hangs.
 // The server's own decisions must use r.log.Leader instead, because the detection of a hanging disk depends on timing.

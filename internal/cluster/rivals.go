@@ -60,7 +60,7 @@ func (m *manager) started(ctx context.Context) error {
 	if m.role() == unlisted || m.forcing != nil {
 		return nil
 	}
-	if m.flags.Roll != nil && m.log.Alone() {
+	if m.flags.MachineList != nil && m.log.Alone() {
 		return m.listenForFormerPeers(ctx)
 	}
 	m.askBeforeServing(ctx)

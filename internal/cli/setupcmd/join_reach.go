@@ -25,7 +25,7 @@ func (c *joinCommand) checkReached(ctx context.Context) error {
 		defer l.Close()
 		accepting.Go(func() { hangUpOnAll(l) })
 	}
-	view, err := c.newcomer.Knock(ctx)
+	view, err := c.newcomer.ProbePorts(ctx)
 	if err != nil {
 		return err
 	}

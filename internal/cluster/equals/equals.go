@@ -117,7 +117,7 @@ func New(opts Options) *Group {
 	}
 	if e.roster = roster.New(o); e.db != nil {
 		e.link = &link{logger: e.logger, probe: e.probe, frozen: e.db.Locked, gone: make(chan struct{})}
-		e.reclaimer = &reclaimer{log: e.db, roster: e.roster, errands: &errands{roster: e.roster, asked: make(chan int64, 1)}}
+		e.reclaimer = &reclaimer{log: e.db, roster: e.roster, scrubRequests: &scrubRequests{roster: e.roster, asked: make(chan int64, 1)}}
 	}
 	return e
 }
@@ -190,7 +190,7 @@ func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
 func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) (started bool) {
 	if e.db != nil {
 		spawn(e.link.run)
-		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
+		spawn(func(ctx context.Context) error { return e.reclaimer.scrubRequests.serve(ctx, e.reclaimer.scrub) })
 		spawn(e.keepMarked)
 		spawn(e.followHome)
 	}

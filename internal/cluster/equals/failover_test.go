@@ -69,7 +69,7 @@ func TestFailover(t *testing.T) {
 	await.Value(t, "the report to the program", n.Store().Diverged())
 	log := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: proxy.URL("postgres")}))
 	defer log.Close()
-	if revision, err := loss.NewDetector(log, loss.Seen{}).Testify(t.Context()); revision != 3 {
+	if revision, err := loss.NewDetector(log, loss.Seen{}).MarkIfLost(t.Context()); revision != 3 {
 		t.Fatalf("the log has the mark %d (%v), want 3", revision, err)
 	}
 	stop()

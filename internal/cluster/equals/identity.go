@@ -48,12 +48,12 @@ func seat(sockets []net.Addr) []byte {
 type claimant struct{ equals *Group }
 
 func (c claimant) Announce(ctx context.Context, self drivers.Server) (servers []drivers.Server, err error) {
-	errands := c.equals.reclaimer.errands
-	if self.Info, err = errands.describe(self.Info); err != nil {
+	scrubRequests := c.equals.reclaimer.scrubRequests
+	if self.Info, err = scrubRequests.describe(self.Info); err != nil {
 		return nil, err
 	}
 	servers, err = c.equals.db.Claim(ctx, self, drivers.BatchID{})
-	errands.notice(servers)
+	scrubRequests.notice(servers)
 	for _, s := range servers {
 		if s.ID == self.ID && s.Instance != self.Instance && bytes.Equal(traitsOf(s).GetSeat(), c.equals.seat) {
 			return c.equals.db.Claim(ctx, self, s.Instance)

@@ -15,8 +15,8 @@ import (
 
 // This file shares a loss of writes with the other servers. Package loss has the rules. Only a log in Postgres can lose writes.
 
-// A stopping server looks for a loss for lastLookTime. If it knows of one, it tries to mark the log for lastWordTime.
-const lastLookTime, lastWordTime = time.Second, 5 * time.Second
+// A stopping server looks for a loss for lastLookTime. If it knows of one, it tries to mark the log for lastMarkTime.
+const lastLookTime, lastMarkTime = time.Second, 5 * time.Second
 
 // Lost implements store.Equals.
 func (e *Group) Lost(alarms []mvcc.Alarm) error {
@@ -44,7 +44,7 @@ func (e *Group) checkLoaded(ctx context.Context) error {
 		return err
 	}
 	if lacks || ix.Rev < e.seen.Revision || ix.Lineage().Judge(e.seen.Point).Lost() {
-		switch revision, err := loss.NewDetector(e.db, e.seen).Testify(ctx); {
+		switch revision, err := loss.NewDetector(e.db, e.seen).MarkIfLost(ctx); {
 		case err != nil:
 			return err
 		case revision > 0:
@@ -64,12 +64,12 @@ func (e *Group) keepMarked(ctx context.Context) error {
 		}
 	case <-ctx.Done():
 	}
-	e.lastWord(context.WithoutCancel(ctx))
+	e.markBeforeStop(context.WithoutCancel(ctx))
 	return nil
 }
 
-// lastWord testifies for a server that stops, because its knowledge ends with it. It may not have noticed a failover yet.
-func (e *Group) lastWord(ctx context.Context) {
+// markBeforeStop testifies for a server that stops, because its knowledge ends with it. It may not have noticed a failover yet.
+func (e *Group) markBeforeStop(ctx context.Context) {
 	seen := loss.SeenIn(e.store.Data.Index())
 	if !errors.Is(e.store.Data.Failure(), drivers.ErrDiverged) {
 		brief, cancel := context.WithTimeout(ctx, lastLookTime)
@@ -78,9 +78,9 @@ func (e *Group) lastWord(ctx context.Context) {
 			return
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, lastWordTime)
+	ctx, cancel := context.WithTimeout(ctx, lastMarkTime)
 	defer cancel()
-	if _, err := loss.NewDetector(e.db, seen).Testify(ctx); err != nil {
+	if _, err := loss.NewDetector(e.db, seen).MarkIfLost(ctx); err != nil {
 		e.logger.Error("the loss of writes may not be recorded, so the next start may not know of it", "seen_revision", seen.Revision, "error", err)
 	}
 }

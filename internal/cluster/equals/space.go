@@ -34,10 +34,10 @@ const (
 //
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
 type reclaimer struct {
-	store   *store.Store
-	log     Remote
-	roster  *roster.Roster
-	errands *errands
+	store         *store.Store
+	log           Remote
+	roster        *roster.Roster
+	scrubRequests *scrubRequests
 
 	finishing  atomic.Int32 // the number of running calls of Finish during the alarm
 	impatient  atomic.Int32 // how many calls of hurry have run for peersTime
@@ -98,7 +98,7 @@ func (r *reclaimer) scrub(ctx context.Context) error {
 	case err != nil:
 		return err
 	case !r.roster.Keeper():
-		return r.errands.ask(ctx, ix.End.Position)
+		return r.scrubRequests.ask(ctx, ix.End.Position)
 	}
 	// A scrub deletes at most a quarter of the history. Repeat it until Shrink would rewrite the table, or nothing more can be deleted.
 	for before := int64(math.MaxInt64); ; {

@@ -21,8 +21,8 @@ type Facts struct {
 	// Pacts has a sample of the pacts in the witness if Listed is set, and all of them if Complete is set too.
 	Pacts            []Pact
 	Listed, Complete bool
-	// Excused is the pact for which the exception of OC5 has held within the last minute.
-	Excused string
+	// Exempt is the pact for which the exception of OC5 has held within the last minute.
+	Exempt string
 	// Current is set if Member was read after a linearizable read, and that read began after Own and Pacts were read.
 	// The member then has all that a record of its own history can name.
 	Current bool

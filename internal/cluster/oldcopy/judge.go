@@ -37,8 +37,8 @@ type Answer struct {
 
 	// With Serve, End has the pacts that the member must end, whoever has won them (OC9).
 	End []string
-	// With Serve, Excused is set if the exception of OC5 holds. It is the member's pact.
-	Excused string
+	// With Serve, Exempt is set if the exception of OC5 holds. It is the member's pact.
+	Exempt string
 
 	// With List, ListAll and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
 	// If it is Stop, Why is set too.
@@ -90,7 +90,7 @@ func (f *Facts) byEnd() Answer {
 	old := Answer{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
 		"a copy of its disk was put back, or its partner was recovered" + describeClaim(own)}
 	presumed := Stop
-	if f.Excused == own.ID {
+	if f.Exempt == own.ID {
 		presumed = Serve
 	}
 	membersChanged := own.Begin.At.Known && own.End.Changes > own.Begin.Changes
@@ -112,7 +112,7 @@ func (f *Facts) byEnd() Answer {
 	}
 	v := f.judgeRecords()
 	if v.Next == Serve {
-		v.Excused = own.ID
+		v.Exempt = own.ID
 	}
 	return v
 }

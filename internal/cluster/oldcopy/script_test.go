@@ -52,7 +52,7 @@ func TestScripts(t *testing.T) {
 }
 
 func describe(v Answer) string {
-	return v.Why + " presumed=" + string(v.Presumed) + "; ends=" + strings.Join(v.End, ",") + "; excused=" + v.Excused + ";"
+	return v.Why + " presumed=" + string(v.Presumed) + "; ends=" + strings.Join(v.End, ",") + "; exempt=" + v.Exempt + ";"
 }
 
 type script struct {
@@ -83,7 +83,7 @@ func (s *script) learn(words []string) {
 		rest := s.change(&other, words[1:], "with-third")
 		s.Partner = &Side{ID: 'b', Name: "b", Pact: other.Pact, WithThird: len(rest) > 0, Solo: other.solo(), Lineage: other.Lineage}
 	default:
-		for _, word := range s.change(&s.Member, words, "starts", "starts-paired", "read-own", "list", "list-all", "excused", "catch-up") {
+		for _, word := range s.change(&s.Member, words, "starts", "starts-paired", "read-own", "list", "list-all", "exempt", "catch-up") {
 			s.carryOut(word)
 		}
 	}
@@ -97,8 +97,8 @@ func (s *script) carryOut(word string) {
 		s.StartedWith = s.Member.Pact.ID
 	case "read-own":
 		s.Own = *s.pact(s.Member.Pact.ID)
-	case "excused":
-		s.Excused = s.Member.Pact.ID
+	case "exempt":
+		s.Exempt = s.Member.Pact.ID
 	case "list", "list-all":
 		s.Pacts, s.Listed, s.Complete = nil, true, word == "list-all"
 		for _, p := range s.witness {

@@ -172,7 +172,7 @@ func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp respo
 	switch {
 	case err != nil:
 		return resp, err
-	case j.Knock && j.Step == stepCheck && k.o.Describe != nil:
+	case j.ProbePorts && j.Step == stepCheck && k.o.Describe != nil:
 		resp.Description = new(k.o.Describe(ctx, Question{Newcomer: &j.Machine}))
 	case j.Step == stepEnroll:
 		clear(r.Invitations)
@@ -239,11 +239,11 @@ type Outlook struct {
 }
 
 func (k *Keeper) outlook(r *trust.Record, id string) *Outlook {
-	own, roll := r.Machines[id], r.Roll(id)
-	size := selfmanage.SizeFor(roll.Staying, k.o.Witness)
+	own, list := r.Machines[id], r.MachineList(id)
+	size := selfmanage.SizeFor(list.Staying, k.o.Witness)
 	if log := k.log.Load(); log != nil { // an even number of members stays after an eviction
 		_, members := (*log).Latest()
-		size = max(size, min(len(members), roll.Staying))
+		size = max(size, min(len(members), list.Staying))
 	}
-	return &Outlook{Replaces: own.Place != own.Number, Votes: roll.Peers.Rank(own.Name) < size, Machines: roll.Staying}
+	return &Outlook{Replaces: own.Place != own.Number, Votes: list.Peers.Rank(own.Name) < size, Machines: list.Staying}
 }

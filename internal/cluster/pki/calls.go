@@ -49,8 +49,8 @@ type joinRequest struct {
 	Machine trust.Machine `json:"machine"`
 	// OnlyLost is Newcomer.OnlyLost.
 	OnlyLost bool `json:"only_lost,omitempty"`
-	// Knock asks the member to try the newcomer's ports (JN8).
-	Knock bool `json:"knock,omitempty"`
+	// ProbePorts asks the member to try the newcomer's ports (JN8).
+	ProbePorts bool `json:"knock,omitempty"`
 }
 
 // exchangeRequest has the caller's record, or only its fingerprint. The response has the server's record if that differs.

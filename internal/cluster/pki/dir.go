@@ -169,7 +169,7 @@ func (d *Dir) Peers() selfmanage.Peers {
 	if d.Self().PeerURL == "" {
 		return nil
 	}
-	return d.record.Roll(d.keyID).Peers
+	return d.record.MachineList(d.keyID).Peers
 }
 
 // Evicted reports whether the machine has heard that it was removed for good.

@@ -45,7 +45,7 @@ func (k *Keeper) Follow(ctx context.Context, log Log) error {
 		if !k.reconcile(ctx, log) {
 			retry = time.After(retryPause)
 		}
-		if k.Roll().Evicted {
+		if k.MachineList().Evicted {
 			return ErrEvicted
 		}
 		select {

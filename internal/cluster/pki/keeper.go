@@ -56,10 +56,10 @@ type Keeper struct {
 	callers callers
 
 	// saving guards files and stored.
-	saving wait.Mutex
-	files  writer
-	stored *trust.Record
-	roll   atomic.Pointer[selfmanage.Roll] // from stored (LS1)
+	saving   wait.Mutex
+	files    writer
+	stored   *trust.Record
+	machines atomic.Pointer[selfmanage.MachineList] // from stored (LS1)
 	// unsaved and unmerged say why the directory or the log lags. Each holds nil if it does not.
 	unsaved, unmerged atomic.Pointer[error]
 
@@ -95,7 +95,7 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 	}}
 	k.backup.changed, k.backup.heard = make(chan struct{}, 1), make(chan struct{})
 	k.known.Store(r)
-	k.roll.Store(new(d.record.Roll(d.keyID)))
+	k.machines.Store(new(d.record.MachineList(d.keyID)))
 	// A full disk must not keep the server down. If the old files are unusable too, loading them fails.
 	if err := k.save(); err != nil && k.stored != r && d.Self() != o.Self {
 		return nil, err
@@ -123,8 +123,8 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 // Close stops the keeper. Follow must have returned.
 func (k *Keeper) Close() { k.stop() }
 
-// Roll returns the list of machines that is on the disk.
-func (k *Keeper) Roll() selfmanage.Roll { return *k.roll.Load() }
+// MachineList returns the list of machines that is on the disk.
+func (k *Keeper) MachineList() selfmanage.MachineList { return *k.machines.Load() }
 
 // learn merges a copy into the server's own, and saves the result. It returns only the error of the merge.
 func (k *Keeper) learn(other *trust.Record) error { return k.learnFrom(other, nil) }
@@ -168,9 +168,9 @@ func (k *Keeper) save() error {
 		k.logChanges(k.stored, r)
 		k.stored = r
 		err = k.files.writeDerived(r)
-		roll := r.Roll(k.keyID)
-		roll.Logged = logged
-		k.roll.Store(&roll)
+		list := r.MachineList(k.keyID)
+		list.Logged = logged
+		k.machines.Store(&list)
 	}
 	if old := k.unsaved.Swap(&err); err != nil && (old == nil || *old == nil) {
 		k.o.Logger.Warn("the directory of the certificates cannot be kept up to date", "error", err)

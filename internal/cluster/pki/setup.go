@@ -196,7 +196,7 @@ type Newcomer struct {
 	// OnlyLost makes Claim and Enroll refuse to replace a machine, unless Outlook.Lost is set.
 	OnlyLost bool
 
-	knock bool
+	probePorts bool
 }
 
 // Check asks whether the machine could join. It changes nothing, and does not use the token up.
@@ -208,9 +208,9 @@ func (n Newcomer) Check(ctx context.Context) (Outlook, error) {
 	return *resp.Outlook, nil
 }
 
-// Knock asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view.
-func (n Newcomer) Knock(ctx context.Context) (view []byte, _ error) {
-	n.knock = true
+// ProbePorts asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view.
+func (n Newcomer) ProbePorts(ctx context.Context) (view []byte, _ error) {
+	n.probePorts = true
 	resp, err := n.check(ctx)
 	if err != nil {
 		return nil, err
@@ -280,7 +280,7 @@ const joinPatience = 10 * time.Second
 
 // ask tries the token's members in turn. Each step may be repeated, so a lost response is no reason to stop.
 func (n Newcomer) ask(ctx context.Context, id *identity, step string) (*response, error) {
-	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost, Knock: n.knock}}
+	r := request{Join: &joinRequest{Step: step, Secret: n.Token.Secret[:], Machine: id.entry(n.Self), OnlyLost: n.OnlyLost, ProbePorts: n.probePorts}}
 	for began := time.Now(); ; {
 		var failures []error
 		for _, to := range n.Token.Members {

@@ -32,14 +32,14 @@ type View struct {
 	Founding bool
 	Self     uint64
 	Members  []Member
-	// ByInvitation is set if Peers comes from a Roll. It only chooses the words of errors.
+	// ByInvitation is set if Peers comes from a MachineList. It only chooses the words of errors.
 	ByInvitation bool
 }
 
-// advice returns ofPeers, or ofRoll for a cluster that has no --peers.
-func (v *View) advice(ofPeers, ofRoll string) string {
+// advice returns ofPeers, or ofMachines for a cluster that has no --peers.
+func (v *View) advice(ofPeers, ofMachines string) string {
 	if v.ByInvitation {
-		return ofRoll
+		return ofMachines
 	}
 	return ofPeers
 }

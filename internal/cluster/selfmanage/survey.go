@@ -100,7 +100,7 @@ func (s Survey) Vacant(terms string) error {
 	return nil
 }
 
-var errRestless = errors.New("a peer has just restarted, or has tried to join a cluster")
+var errNonceChanged = errors.New("a peer has just restarted, or has tried to join a cluster")
 
 // MayFound implements rule F2. The second survey must have begun after the first had ended.
 func MayFound(first, second Survey, terms string) error {
@@ -110,7 +110,7 @@ func MayFound(first, second Survey, terms string) error {
 		}
 	}
 	if !slices.EqualFunc(first, second, func(a, b Answer) bool { return a.Peer == b.Peer && a.State.Nonce == b.State.Nonce }) {
-		return errRestless
+		return errNonceChanged
 	}
 	return nil
 }

@@ -154,17 +154,17 @@ func (r *Record) Named(name string) (Machine, bool) {
 	return Machine{}, false
 }
 
-// Roll returns the list as the machine with that KeyID uses it. That machine is in it even after its eviction, so the list is never empty.
-func (r *Record) Roll(self string) selfmanage.Roll {
+// MachineList returns the list as the machine with that KeyID uses it. That machine is in it even after its eviction, so the list is never empty.
+func (r *Record) MachineList(self string) selfmanage.MachineList {
 	all := r.List()
-	roll := selfmanage.Roll{Staying: len(r.Staying()), Evicted: !r.Trusts(self)}
-	if roll.Evicted {
+	list := selfmanage.MachineList{Staying: len(r.Staying()), Evicted: !r.Trusts(self)}
+	if list.Evicted {
 		all = append(all, r.Machines[self])
 	}
 	for _, m := range all {
-		roll.Peers = append(roll.Peers, selfmanage.Peer{Name: m.Name, URL: m.PeerURL})
+		list.Peers = append(list.Peers, selfmanage.Peer{Name: m.Name, URL: m.PeerURL})
 	}
-	return roll
+	return list
 }
 
 // MayAdd returns an error unless a new machine can have this name and address. It may replace a machine of that name (JN6).

@@ -87,17 +87,17 @@ func TestAddRefuses(t *testing.T) {
 func TestEvict(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	b := c.id("b")
-	roll := func(self string) string {
-		r := c.Roll(self)
+	list := func(self string) string {
+		r := c.MachineList(self)
 		return fmt.Sprint(len(r.Peers), " ", r.Staying, " ", r.Evicted)
 	}
 	assert.Fails(t, c.Evict("c"), `no machine "c". Its machines are: a, b`)
 	assert.OK(t, c.Evict("b"), c.Evict("b"))
 	assert.Fails(t, c.Evict("a"), "the only machine")
-	assert.Equal(t, roll(b), "2 1 false")
+	assert.Equal(t, list(b), "2 1 false")
 	c.Advance(b, Evicted)
-	assert.Equal(t, roll(b), "2 1 true")
-	assert.Equal(t, roll(c.id("a")), "1 1 false")
+	assert.Equal(t, list(b), "2 1 true")
+	assert.Equal(t, list(c.id("a")), "1 1 false")
 	assert.Equal(t, c.Trusts("unknown"), false)
 
 	// A server on Postgres has no member that must be removed first.

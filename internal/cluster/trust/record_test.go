@@ -171,9 +171,9 @@ func TestList(t *testing.T) {
 	lost := c.id("a")
 	assert.OK(t, c.add("a", "elsewhere"))
 	assert.OK(t, c.Evict("b"))
-	roll := c.Roll(lost)
-	if got := Names(c.List()); got != "a, c, d, b" || roll.Staying != 3 || !roll.Evicted || roll.Peers[0].URL != "https://elsewhere:2380" {
-		t.Fatalf("got the list %s, and %+v", got, roll)
+	list := c.MachineList(lost)
+	if got := Names(c.List()); got != "a, c, d, b" || list.Staying != 3 || !list.Evicted || list.Peers[0].URL != "https://elsewhere:2380" {
+		t.Fatalf("got the list %s, and %+v", got, list)
 	}
 	fails(t, c.add("e", "c"), "the machine c has the address")
 	fails(t, c.add("C", "new"), "only in its case")

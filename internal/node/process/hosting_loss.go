@@ -16,7 +16,7 @@ func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64,
 	err = h.withLog(ctx, t, func(log drivers.Shared) error {
 		lacks, err := t.Seen.MayBeLost(ctx, log)
 		if lacks {
-			revision, err = loss.NewDetector(log, t.Seen).Testify(ctx)
+			revision, err = loss.NewDetector(log, t.Seen).MarkIfLost(ctx)
 		}
 		return err
 	})

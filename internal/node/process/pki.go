@@ -50,7 +50,7 @@ func (a *assembly) memberFlags() cluster.Flags {
 	f := cluster.FlagsOf(&a.opts)
 	f.Installation = a.installation
 	if a.keeper != nil {
-		f.Roll = a.keeper.Roll
+		f.MachineList = a.keeper.MachineList
 	}
 	return f
 }

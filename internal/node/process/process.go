@@ -133,7 +133,7 @@ func (p *Process) otherNames() (names []string) {
 
 // mayWait reports whether the flags are meant to make the server wait without a limit, or an earlier start has waited.
 func (p *Process) mayWait() bool {
-	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun || p.keeper != nil && p.keeper.Roll().Evicted
+	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun || p.keeper != nil && p.keeper.MachineList().Evicted
 }
 
 func (p *Process) beginWaiting(ctx context.Context) error {

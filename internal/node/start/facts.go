@@ -33,7 +33,7 @@ type Facts struct {
 	Remains *selfmanage.Remains
 	Kept    *Kept
 	// Store is nil until the store is loaded.
-	Store *Store
+	Store *StoreInfo
 
 	// These say what a server without data has been allowed to do.
 	Admission            *peerspb.Admission
@@ -52,9 +52,9 @@ type Settings struct {
 	// Peers is --peers. Terms has the flags on which all peers must agree before one founds.
 	Peers selfmanage.Peers
 	Terms string
-	// RollSize is set if Peers is the list of --pki-dir. It is the size for that many machines. Evicted is set if this one was removed.
-	RollSize int
-	Evicted  bool
+	// SizeForMachines is set if Peers is the list of --pki-dir. It is the size for that many machines. Evicted is set if this one was removed.
+	SizeForMachines int
+	Evicted         bool
 	// Others is the number of other servers in --initial-cluster, and Existing is --initial-cluster-state=existing.
 	Others   int
 	Existing bool
@@ -110,8 +110,8 @@ type Kept struct {
 	OtherRevision int64
 }
 
-// Store describes a loaded store.
-type Store struct {
+// StoreInfo describes a loaded store.
+type StoreInfo struct {
 	Index *mvcc.Index
 	// Cluster and Member are the IDs in the Raft log. HadRaftLog is set if the database was ever used with one.
 	Cluster, Member        uint64

@@ -178,8 +178,8 @@ func (s *script) add(key, value string, list []string) {
 	}
 }
 
-func (s *script) store(list []string) *Store {
-	store, founders := &Store{Cluster: ownCluster}, &mvcc.Bootstrap{ClusterID: ownCluster}
+func (s *script) store(list []string) *StoreInfo {
+	store, founders := &StoreInfo{Cluster: ownCluster}, &mvcc.Bootstrap{ClusterID: ownCluster}
 	var requests []any
 	for _, word := range list {
 		switch owner, owns := strings.CutPrefix(word, "raft-of-"); {

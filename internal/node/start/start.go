@@ -213,8 +213,8 @@ func (f *Facts) askToJoin(led *peerspb.State) Step {
 	rank := f.Peers.Rank(f.Name)
 	switch err := selfmanage.CheckWanted(f.Name, rank, int(led.Wanted)); {
 	case err == nil || led.Wanted == 0:
-	case f.RollSize > 0:
-		return wait(Transient{f.Surveys[0].Spare(rank, f.RollSize)})
+	case f.SizeForMachines > 0:
+		return wait(Transient{f.Surveys[0].Spare(rank, f.SizeForMachines)})
 	default:
 		return wait(err)
 	}

@@ -82,8 +82,8 @@ type Detector struct {
 // NewDetector returns a Detector that has read nothing yet.
 func NewDetector(log drivers.Shared, seen Seen) *Detector { return &Detector{log: log, seen: seen} }
 
-// Testify marks the log if it lacks what was seen. It returns the revision of the loss that is not settled, whoever has noticed it, or 0.
-func (w *Detector) Testify(ctx context.Context) (revision int64, err error) {
+// MarkIfLost marks the log if it lacks what was seen. It returns the revision of the loss that is not settled, whoever has noticed it, or 0.
+func (w *Detector) MarkIfLost(ctx context.Context) (revision int64, err error) {
 	bounds, err := w.log.ReadIndex(ctx)
 	if err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func (w *Detector) Testify(ctx context.Context) (revision int64, err error) {
 // It returns ErrSettled when no loss is left, or the error of ctx.
 func (w *Detector) Await(ctx context.Context, report func(revision int64, err error)) error {
 	for {
-		revision, err := w.Testify(ctx)
+		revision, err := w.MarkIfLost(ctx)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

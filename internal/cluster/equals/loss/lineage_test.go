@@ -54,14 +54,14 @@ func TestLineageOutlastsAScrub(t *testing.T) {
 				t.Errorf("MayBeLost() = %t, want %t", got, c.worthReading)
 			}
 			before := SeenIn(d.index()).Point
-			if got := d.testify(seen); got != c.want || Marked(d.index().Alarms()) != c.want {
+			if got := d.markIfLost(seen); got != c.want || Marked(d.index().Alarms()) != c.want {
 				t.Errorf("got %d and the alarms %v, want %d", got, d.index().Alarms(), c.want)
 			}
 			if after := SeenIn(d.index()).Point; after != before || !after.Known {
 				t.Errorf("the detector has changed the point from %+v to %+v", before, after)
 			}
 			must(Accept(t.Context(), d.Open(), 0, time.Time{}))
-			if d.testify(seen) != 0 || d.index().Lineage().Judge(before) != lineage.Has {
+			if d.markIfLost(seen) != 0 || d.index().Lineage().Judge(before) != lineage.Has {
 				t.Errorf("after Accept the alarms are %v, and the lineage is %+v", d.index().Alarms(), d.index().Lineage())
 			}
 		})

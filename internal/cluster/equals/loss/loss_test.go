@@ -44,8 +44,8 @@ func (d database) do(requests ...any) Seen {
 	return SeenIn(d.index())
 }
 
-func (d database) testify(seen Seen) int64 {
-	return must(NewDetector(d.Open(), seen).Testify(d.t.Context()))
+func (d database) markIfLost(seen Seen) int64 {
+	return must(NewDetector(d.Open(), seen).MarkIfLost(d.t.Context()))
 }
 
 var (
@@ -53,7 +53,7 @@ var (
 	grant = &pb.LeaseGrantRequest{ID: 1, TTL: 10}
 )
 
-func TestTestify(t *testing.T) {
+func TestMarkIfLost(t *testing.T) {
 	for name, c := range map[string]struct {
 		lost, since []any
 		want        int64
@@ -72,8 +72,8 @@ func TestTestify(t *testing.T) {
 			kept, seen := d.do(put), d.do(c.lost...)
 			must(0, d.Rewind(kept.End.Position))
 			d.do(c.since...)
-			got, end := d.testify(seen), d.Bounds().End
-			if got != c.want || Marked(d.index().Alarms()) != c.want || d.testify(Seen{}) != c.want || d.testify(seen) != c.want {
+			got, end := d.markIfLost(seen), d.Bounds().End
+			if got != c.want || Marked(d.index().Alarms()) != c.want || d.markIfLost(Seen{}) != c.want || d.markIfLost(seen) != c.want {
 				t.Fatalf("got %d and the alarms %v, want %d", got, d.index().Alarms(), c.want)
 			}
 			previewed := must(Preview(t.Context(), d.Open(), time.Time{}))
@@ -87,7 +87,7 @@ func TestTestify(t *testing.T) {
 			if c.want == 0 && (a.Revision != 0 || ix.End != end) || c.want > 0 && (ix.Rev < c.want+headroom.Revisions || ix.Compact != ix.Rev) {
 				t.Errorf("%+v: revision %d, compacted at %d", a, ix.Rev, ix.Compact)
 			}
-			if d.testify(seen) != 0 || Check(d.index().Alarms()) != nil {
+			if d.markIfLost(seen) != 0 || Check(d.index().Alarms()) != nil {
 				t.Error("the loss is back after it was accepted")
 			}
 		})
@@ -102,8 +102,8 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 	if err := Check(d.index().Alarms()); err != nil {
 		t.Fatalf("an ordinary alarm: %v", err)
 	}
-	d.testify(low)
-	d.testify(high)
+	d.markIfLost(low)
+	d.markIfLost(high)
 	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a.Revision != high.Revision+headroom.Revisions || len(d.index().Alarms()) != 1 {
 		t.Errorf("%+v, alarms %v", a, d.index().Alarms())
 	}
@@ -117,11 +117,11 @@ func TestSuspicionSettlesNoLoss(t *testing.T) {
 	if d.do(&mvcc.Home{Name: 2, Raise: 100}); d.index().Rev != 102 {
 		t.Fatalf("the revision is %d, want one raise", d.index().Rev)
 	}
-	if got := d.testify(lost); got != lost.Revision {
+	if got := d.markIfLost(lost); got != lost.Revision {
 		t.Fatalf("the mark is %d, want %d", got, lost.Revision)
 	}
 	must(Accept(t.Context(), d.Open(), 0, time.Time{}))
-	if d.do(&mvcc.Home{Name: 3, Raise: 100}, &mvcc.Home{Name: 4, Raise: 100}); d.testify(lost) != 0 {
+	if d.do(&mvcc.Home{Name: 3, Raise: 100}, &mvcc.Home{Name: 4, Raise: 100}); d.markIfLost(lost) != 0 {
 		t.Error("later suspicions have brought back a loss that was accepted")
 	}
 }
@@ -137,12 +137,12 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 	kept := d.do(copied(2))
 	lost := d.do(copied(3))
 	must(0, d.Rewind(kept.End.Position))
-	d.testify(lost)
+	d.markIfLost(lost)
 	want := Accepted{Kept: 2, Seen: 3, Revision: 2, Standby: true}
 	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a != want || d.index().Rev != 2 || len(d.index().Alarms()) > 0 {
 		t.Errorf("%+v at revision %d, with the alarms %v; want %+v", a, d.index().Rev, d.index().Alarms(), want)
 	}
-	if revision := d.testify(lost); revision != 0 {
+	if revision := d.markIfLost(lost); revision != 0 {
 		t.Errorf("a server that has seen the lost write marks the log again, with revision %d", revision)
 	}
 
@@ -155,11 +155,11 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 	must(0, d.Rewind(kept.End.Position))
 	record.Attempt = 1
 	d.do(&mvcc.Mirror{Expect: cutting, Next: &record}) // a server that knows of no loss gives the attempt up
-	if d.testify(lost) == 0 {
+	if d.markIfLost(lost) == 0 {
 		t.Fatal("the loss of the cutover is not marked")
 	}
 	must(Accept(t.Context(), d.Open(), 0, time.Time{}))
-	if revision := d.testify(lost); revision != 0 || d.index().Standby().Diverged == "" {
+	if revision := d.markIfLost(lost); revision != 0 || d.index().Standby().Diverged == "" {
 		t.Errorf("the mark has revision %d, and the record is %+v; want no mark, and a stopped copy", revision, d.index().Standby())
 	}
 }
@@ -168,7 +168,7 @@ func TestEmptyLogIsNotMarked(t *testing.T) {
 	d := database{memory.NewStore(), t}
 	seen := d.do(put)
 	must(0, d.Rewind(0))
-	if _, err := NewDetector(d.Open(), seen).Testify(t.Context()); !errors.Is(err, errEmpty) || d.Bounds().End != (drivers.End{}) {
+	if _, err := NewDetector(d.Open(), seen).MarkIfLost(t.Context()); !errors.Is(err, errEmpty) || d.Bounds().End != (drivers.End{}) {
 		t.Errorf("got %v, and the log ends at %v", err, d.Bounds().End)
 	}
 }

@@ -14,11 +14,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/roster"
 )
 
-// errands lets a server ask the keeper for a scrub. Only the keeper knows which entries its backup and its history still need.
+// scrubRequests lets a server ask the keeper for a scrub. Only the keeper knows which entries its backup and its history still need.
 //
 // The servers do not connect to each other, so the request and the answer travel in their announcements. Both are positions of the log.
 // The keeper sees a request at its next announcement.
-type errands struct {
+type scrubRequests struct {
 	roster *roster.Roster
 	// wanted is this server's open request, or 0. done is the highest request that it has served.
 	wanted, done atomic.Int64
@@ -27,12 +27,12 @@ type errands struct {
 }
 
 // describe returns a server's description with its request and its answer.
-func (e *errands) describe(info []byte) ([]byte, error) {
+func (e *scrubRequests) describe(info []byte) ([]byte, error) {
 	return proto.MarshalOptions{}.MarshalAppend(slices.Clip(info), &equalspb.Traits{ScrubWanted: e.wanted.Load(), ScrubDone: e.done.Load()})
 }
 
 // notice looks for open requests in the result of an announcement. It does not block.
-func (e *errands) notice(servers []drivers.Server) {
+func (e *scrubRequests) notice(servers []drivers.Server) {
 	var wanted int64
 	for _, s := range servers {
 		wanted = max(wanted, traitsOf(s).GetScrubWanted())
@@ -46,7 +46,7 @@ func (e *errands) notice(servers []drivers.Server) {
 }
 
 // serve calls scrub for each request while this server is the keeper, until ctx ends.
-func (e *errands) serve(ctx context.Context, scrub func(context.Context) error) error {
+func (e *scrubRequests) serve(ctx context.Context, scrub func(context.Context) error) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,7 +62,7 @@ func (e *errands) serve(ctx context.Context, scrub func(context.Context) error) 
 }
 
 // ask waits until the keeper has scrubbed what it may, with the log applied up to a position.
-func (e *errands) ask(ctx context.Context, position int64) error {
+func (e *scrubRequests) ask(ctx context.Context, position int64) error {
 	e.wanted.Store(position)
 	defer e.wanted.CompareAndSwap(position, 0)
 	answers := func(s drivers.Server) bool { return traitsOf(s).GetScrubDone() >= position }
@@ -74,7 +74,7 @@ func (e *errands) ask(ctx context.Context, position int64) error {
 	return nil
 }
 
-func (e *errands) announce(ctx context.Context) error {
+func (e *scrubRequests) announce(ctx context.Context) error {
 	self := e.roster.Self()
 	return e.roster.Join(ctx, self.ID, self.Info)
 }

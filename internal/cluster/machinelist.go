@@ -16,27 +16,27 @@ import (
 // This file has what the leader does if --pki-dir has the list of peers. The rules are in internal/cluster/trust/DESIGN.md.
 
 var (
-	errSizeOfRoll = status.Error(codes.FailedPrecondition, "keelson: the size of this cluster depends on its number of machines: "+
+	errSizeByMachines = status.Error(codes.FailedPrecondition, "keelson: the size of this cluster depends on its number of machines: "+
 		"add one with keelson member invite, or remove one with keelson member evict")
-	errRollLags = errors.New("the leader's --pki-dir lacks the newest list of machines")
+	errMachineListLags = errors.New("the leader's --pki-dir lacks the newest list of machines")
 )
 
-// checkRoll implements rule LS2.
-func (m *manager) checkRoll(ix *mvcc.Index) error {
-	if m.flags.Roll != nil && m.flags.Roll().Logged != ix.Trust() {
-		return errRollLags
+// checkMachineList implements rule LS2.
+func (m *manager) checkMachineList(ix *mvcc.Index) error {
+	if m.flags.MachineList != nil && m.flags.MachineList().Logged != ix.Trust() {
+		return errMachineListLags
 	}
 	return nil
 }
 
-// followRoll implements rule LS3. The caller holds membersLock.
-func (m *manager) followRoll(ctx context.Context, ix *mvcc.Index) error {
+// resizeForMachines implements rule LS3. The caller holds membersLock.
+func (m *manager) resizeForMachines(ctx context.Context, ix *mvcc.Index) error {
 	wanted := ix.WantedSize().Members
-	if m.flags.Roll == nil || wanted == 0 || m.checkRoll(ix) != nil {
+	if m.flags.MachineList == nil || wanted == 0 || m.checkMachineList(ix) != nil {
 		return nil
 	}
 	survey := m.lastSurvey.Load()
-	size := m.flags.Roll().Resize(wanted, m.flags.hasWitness, func(p selfmanage.Peer) bool {
+	size := m.flags.MachineList().Resize(wanted, m.flags.hasWitness, func(p selfmanage.Peer) bool {
 		return slices.ContainsFunc(ix.Members(), func(x *mvcc.Member) bool { return x.Name == p.Name }) ||
 			survey != nil && slices.ContainsFunc(*survey, func(a selfmanage.Answer) bool { return a.Peer == p && a.State != nil })
 	})
@@ -53,7 +53,7 @@ func (m *manager) followRoll(ctx context.Context, ix *mvcc.Index) error {
 
 // RefusesUpdate keeps a client from changing a peer URL. A URL without TLS would lead the Raft log past the members' keys (KY1).
 func (c *Cluster) RefusesUpdate() error {
-	if c.flags.Roll == nil {
+	if c.flags.MachineList == nil {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition, "keelson: each machine of this cluster announces its own address: change it in that machine's settings, and restart it")

@@ -25,7 +25,7 @@ func TestResizeGrowsOnlyOntoRunningMachines(t *testing.T) {
 		{3, 1, "abc", 3}, {4, 1, "abc", 3}, {3, 1, "abd", 1}, {2, 1, "ab", 1},
 		{3, 3, "", 3}, {4, 5, "abcd", 4}, {2, 3, "ab", 2}, {0, 3, "", 1},
 	} {
-		r := Roll{Peers: peersOf("abcde"), Staying: c.staying}
+		r := MachineList{Peers: peersOf("abcde"), Staying: c.staying}
 		if got := r.Resize(c.wanted, false, func(p Peer) bool { return strings.Contains(c.running, p.Name) }); got != c.want {
 			t.Errorf("%+v gives %d", c, got)
 		}

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// Roll takes the place of --peers for a server with --pki-dir. It changes while the server runs. The rules LS1 to LS4 are in
+// MachineList takes the place of --peers for a server with --pki-dir. It changes while the server runs. The rules LS1 to LS4 are in
 // internal/cluster/trust/DESIGN.md.
-type Roll struct {
+type MachineList struct {
 	Peers Peers
 	// Staying is how many of the first peers are not leaving.
 	Staying int
@@ -27,7 +27,7 @@ func SizeFor(machines int, witness bool) int {
 }
 
 // Resize implements rule LS3. It returns the size that should follow the wanted one. runs reports whether a peer is a member, or answers.
-func (r Roll) Resize(wanted int, witness bool, runs func(Peer) bool) int {
+func (r MachineList) Resize(wanted int, witness bool, runs func(Peer) bool) int {
 	size := SizeFor(r.Staying, witness)
 	if size > wanted && !slices.ContainsFunc(r.Peers[:size], func(p Peer) bool { return !runs(p) }) {
 		return size
