@@ -9,9 +9,9 @@ import (
 // Facts is all that Judge knows. The caller sets the first three fields, and the others when an Answer asks for them.
 type Facts struct {
 	Member Member
-	// StartedWith is the pact with which the member has started while it was not alone, until OC6 has passed once.
+	// StartedWith is the pact with which the member has started while it was not alone, until the check byUse has passed once.
 	StartedWith string
-	// Starting is set from a voter's start until OC7 has passed once.
+	// Starting is set from a voter's start until the check byLaterRecords has passed once.
 	Starting bool
 
 	// Own has the records of the member's pact. Judge asks again if the member has another pact by now.
@@ -21,7 +21,7 @@ type Facts struct {
 	// Pacts has a sample of the pacts in the witness if Listed is set, and all of them if Complete is set too.
 	Pacts            []Pact
 	Listed, Complete bool
-	// Exempt is the pact for which the exception of OC5 has held within the last minute.
+	// Exempt is the pact whose end was proved harmless within the last minute. See Facts.byEnd.
 	Exempt string
 	// Current is set if Member was read after a linearizable read, and that read began after Own and Pacts were read.
 	// The member then has all that a record of its own history can name.

@@ -21,7 +21,7 @@ const (
 	ListAll Step = "list-all"
 	// CatchUp asks for a linearizable read, and then for Facts.Current.
 	CatchUp Step = "catch-up"
-	// AskPartner asks for Facts.Partner. The member must not vote until OC6 has passed.
+	// AskPartner asks for Facts.Partner. The member must not vote until the check byUse has passed.
 	AskPartner Step = "ask-partner"
 )
 
@@ -35,9 +35,9 @@ type Answer struct {
 	Forks    []uint64
 	Lineage  *lineage.Lineage
 
-	// With Serve, End has the pacts that the member must end, whoever has won them (OC9).
+	// With Serve, End has the pacts that the member must end, whoever has won them. See Facts.overruled.
 	End []string
-	// With Serve, Exempt is set if the exception of OC5 holds. It is the member's pact.
+	// With Serve, Exempt is the member's pact if that has ended, and the records prove that the end is in the member's own past.
 	Exempt string
 
 	// With List, ListAll and CatchUp, Presumed is the decision for as long as that step fails. It is empty if nothing speaks for either.
@@ -66,7 +66,11 @@ func Judge(f Facts) Answer {
 	return Answer{Next: Serve}
 }
 
-// byPartner implements OC4.
+// byPartner stops an only voter whose partner has moved on. An only voter needs nobody's vote, so a copy of its disk would serve at once.
+//
+// The member is old if its partner holds a later pact, or is an only voter too and has no earlier pact. With the same pact, the member
+// stays if it has all writes of its partner, and more. A pact of the partner with a third member is later only if it was made after this
+// member became the only voter.
 func (f *Facts) byPartner() (_ Answer, decided bool) {
 	m, other := &f.Member, f.Partner
 	if other == nil || !m.solo() {
@@ -84,7 +88,15 @@ func (f *Facts) byPartner() (_ Answer, decided bool) {
 	return Answer{}, false
 }
 
-// byEnd implements OC5. It lists the witness last, so that record 3 alone stops most copies.
+// byEnd is for an only voter whose pact has ended, while its partner is still a member. Somebody has then replaced the pact or recovered,
+// so the member is old.
+//
+// The exception is a pact that two other members have replaced in this member's own past. The witness must prove that: the member has given
+// the pact up, the members changed between records 1 and 3, record 3 is in the member's past, and no record is later or unordered. That
+// takes all records, and not a sample. While they cannot be read, the member is presumed old, unless the exception has held within the last
+// minute.
+//
+// byEnd lists the witness last, so that record 3 alone stops most copies.
 func (f *Facts) byEnd() Answer {
 	m, own := &f.Member, &f.Own
 	old := Answer{Next: Stop, Why: "the witness says that the cluster has moved on since this member ran alone: " +
@@ -117,7 +129,11 @@ func (f *Facts) byEnd() Answer {
 	return v
 }
 
-// byUse implements OC6.
+// byUse is for a member that has started with a pact, and is not alone. Both members may run on old copies, agree with each other, and lack
+// the writes that one of them later took alone. Only the witness remembers that.
+//
+// The member is old if the records show a use of the pact which neither it nor its partner knows of. If only one of the two still holds the
+// pact, that one is old.
 func (f *Facts) byUse() (_ Answer, decided bool) {
 	m, own, other := &f.Member, &f.Own, f.Partner
 	stillThatPair := f.StartedWith != "" && m.Pact.ID == f.StartedWith && m.Voters <= 2 && m.hasPartner()
@@ -127,6 +143,7 @@ func (f *Facts) byUse() (_ Answer, decided bool) {
 	case other == nil:
 		return Answer{Next: AskPartner}, true
 	case other.Solo, other.Pact.ID == "", other.Pact.Index > m.Pact.Index, own.WonBy(other.Pact.Token):
+		// The partner has taken over or has moved on, which explains the use. This member only has to catch up.
 		return Answer{}, false
 	case other.Pact.Held && !m.Pact.Held: // this member may have caught up since, so it is for the partner to stop
 		return Answer{}, false
@@ -151,7 +168,8 @@ func describeClaim(p *Pact) string {
 	return fmt.Sprintf(". %s took over after revision %d", p.Claimant, p.Claim.At.Tally.Revision)
 }
 
-// byLaterRecords gathers the facts for OC7.
+// byLaterRecords gathers the facts for judgeRecords. The member must catch up after the listing, or the records of its own history would
+// seem to be later than it is.
 func (f *Facts) byLaterRecords() Answer {
 	switch {
 	case !f.Listed && f.reliesOnPact():
@@ -166,7 +184,8 @@ func (f *Facts) byLaterRecords() Answer {
 	return f.judgeRecords()
 }
 
-// judgeRecords implements OC7.
+// judgeRecords stops a member if a record is later than its data, unless the member is sheltered from that record. So it finds a copy from
+// before a later pact, of which the member's own pact may show nothing.
 func (f *Facts) judgeRecords() Answer {
 	m, v := &f.Member, Answer{Next: Stop}
 	var exposed bool
@@ -188,8 +207,11 @@ func (f *Facts) judgeRecords() Answer {
 	return v
 }
 
-// overruled implements OC9. A member ends those pacts before it makes one of its own. So nothing is left to end if the member's pact
-// is in force, unless that pact is itself from before the recovery, and its partner is gone.
+// overruled returns the pacts of each history that would give way to a recovery of this member. Their end stops the members of that
+// history, which a pact in force would shelter.
+//
+// A member ends those pacts before it makes one of its own. So nothing is left to end if the member's pact is in force, unless that pact is
+// itself from before the recovery, and its partner is gone.
 func (f *Facts) overruled() (ids []string) {
 	m := &f.Member
 	for p, s := range f.records {

@@ -10,13 +10,18 @@ import (
 type place int
 
 const (
+	// elsewhere: the record does not count. It is of another store, or from before the member's last restore, recovery or forced start.
 	elsewhere place = iota
+	// past: the member has all that the record names.
 	past
+	// unordered: the record lacks a field that would tell. Release 0.5 names no index, earlier releases name no stage, and a stage from
+	// before the first write names no store.
 	unordered
+	// later: the record names something that the member lacks.
 	later
 )
 
-// place implements OC1 to OC3.
+// place says where a record lies.
 func (m *Member) place(s *Stage) place {
 	related := m.Lineage.Related(s.At)
 	switch {
@@ -49,6 +54,9 @@ func (m *Member) hasLeft(s *Stage) bool {
 	return restored || forked || raised
 }
 
+// lacks reports whether a record names writes, changes of members or a recovery that the member lacks. With the same members, a record is
+// also later if the voters changed after this member became the only one. Raft's index of the configuration shows that. Writes and
+// elections do not move that index.
 func (m *Member) lacks(s *Stage) bool {
 	writes, changes := m.Lineage.Judge(s.At).Lost(), s.Changes > m.Changes
 	recovery := lineage.GuessRaised(m.Revision, s.Revision) && len(m.forksLacked(s)) > 0
@@ -75,7 +83,7 @@ func (m *Member) forksLacked(s *Stage) (ids []uint64) {
 	return ids
 }
 
-// overrules reports whether the member has a recovery that the record lacks, and has or has given up all forks of the record (H2).
+// overrules reports whether the member has a recovery that the record lacks, and has or has given up all forks of the record.
 func (m *Member) overrules(s *Stage) bool {
 	var recovered bool
 	var known []uint64

@@ -7,14 +7,14 @@ import (
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
-// judgeAsReleased has the rules P7, P9 and P10 of release 0.5 (65f42a83), and must never change. It takes complete facts, and reads
+// judgeAsReleased has the rules for old copies of release 0.5 (65f42a83), and must never change. It takes complete facts, and reads
 // no field that this release has added.
 func judgeAsReleased(f oldcopy.Facts) oldcopy.Answer {
 	m, own, other := f.Member, f.Own, f.Partner
 	stop, serve := oldcopy.Answer{Next: oldcopy.Stop}, oldcopy.Answer{Next: oldcopy.Serve}
 	solo, hasPartner := m.Voting && m.Voters == 1, slices.Contains(m.Others, m.Pact.Partner)
 
-	// P7
+	// An only voter whose partner has moved on.
 	if solo && other != nil {
 		if m.Pact.Partner == other.ID && other.Pact.Held && other.Pact.Index > m.Pact.Index {
 			return stop
@@ -28,7 +28,7 @@ func judgeAsReleased(f oldcopy.Facts) oldcopy.Answer {
 		return stop
 	}
 
-	// P9
+	// Two old copies.
 	stranger := own.Token != "" && !own.Spent() && own.Token != m.Pact.Token
 	used := own.Known && (stranger || !solo && (own.Ended || m.Pact.Held && own.Spent()))
 	if f.StartedWith != "" && m.Voters <= 2 && hasPartner && used {
@@ -38,7 +38,7 @@ func judgeAsReleased(f oldcopy.Facts) oldcopy.Answer {
 		}
 	}
 
-	// P10
+	// A copy from before a later pact.
 	if !f.Starting || m.Pact.ID != "" && solo && hasPartner || own.Known && !own.Ended {
 		return serve
 	}

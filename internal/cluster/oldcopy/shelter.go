@@ -2,9 +2,19 @@ package oldcopy
 
 import "slices"
 
-// This file implements OC8.
-
 // sheltered reports whether the member goes on in spite of a later record, s of the pact p.
+//
+// A clone of the cluster may use the same witness, and its records must not stop the original. A real successor ends the pact that it
+// replaces. So a member is sheltered while its pact is in force, which means that it has record 1 and no record 3. One of several voters
+// that has no pact is sheltered while any pact in its past is in force.
+//
+// But a successor can fail to end a pact. So a record breaks the shelter if all of these hold:
+//
+//   - It is not from release 0.5, and has no fork or restore that the member lacks.
+//   - It has at least the member's changes of members.
+//   - If the member has a pact, the record follows from that pact. It then remembers the pact with the member's token, or with one that had
+//     not lost the claim at the listing. Another's claim alone does not stop an only voter. Or the record begins a pact between two members
+//     that remember none, after further changes of members.
 func (f *Facts) sheltered(p *Pact, s *Stage) bool {
 	m := &f.Member
 	switch {
@@ -39,8 +49,9 @@ func (f *Facts) hasPairInForce() bool {
 	return wasPair && inForce
 }
 
-// mayLeadTo reports whether a record can have followed from the member's data without a restore, a recovery or a forced start. A
-// restore may be a drill. After a recovery, OC9 decides. A record of release 0.5 says too little, and leaves the shelter as that release had it.
+// mayLeadTo reports whether a record can have followed from the member's data without a restore, a recovery or a forced start. A restore
+// may be a drill. After a recovery, the recovered member ends the shelter itself (see Facts.overruled). A record of release 0.5 says too
+// little, and leaves the shelter as that release had it.
 func (m *Member) mayLeadTo(s *Stage) bool {
 	parted := len(m.forksLacked(s)) > 0 || s.At.Restored != m.Lineage.Point().Restored
 	return s.Ordered && s.Changes >= m.Changes && !parted
@@ -50,9 +61,9 @@ func (m *Member) mayLeadTo(s *Stage) bool {
 func (f *Facts) followsOwn(p *Pact, s *Stage) bool {
 	m := &f.Member
 	line := slices.Clone(s.Remembers)
-	onlyClaim := p.ID == m.Pact.ID && m.solo() // an only voter goes on whoever wins its pact (P5)
+	onlyClaim := p.ID == m.Pact.ID && m.solo() // an only voter goes on whoever wins its pact
 	for i := 0; i < len(line); i++ {
-		// A history that has lost the claim must not stop the winner (P1).
+		// A history that has lost the claim must not stop the winner.
 		prevails := !onlyClaim && f.mayWin(line[i].Token)
 		if line[i].ID == m.Pact.ID && (line[i].Token == m.Pact.Token || prevails) {
 			return true

@@ -14,7 +14,7 @@ import (
 )
 
 // This file is the model of TestHistories. Package witness writes and reads its records, and package lineage keeps its writes.
-// It models only Raft's configuration, and the steps P1 to P6. Each step is atomic: test/model/pair.pml has their interleavings.
+// It models only Raft's configuration, and the steps of a pair. Each step is atomic: test/model/pair.pml has their interleavings.
 
 // events is a set of things that have happened. The oracles read it, and the rules never do.
 type events uint64
@@ -263,7 +263,7 @@ func (w *world) write(h *history) {
 	h.lineage = &next
 }
 
-// promote has P4 and P6.
+// promote gives a learner a vote. The members give up their pacts as drivers/raft/PAIR.md says.
 func (w *world) promote(h *history, m *member) {
 	voters := h.voters()
 	for _, id := range voters {
@@ -287,7 +287,7 @@ func (w *world) remove(h *history, id uint64) {
 	w.data |= w.configure(h)
 }
 
-// claim has P2, and the claim of P5.
+// claim claims the member's pact, after the loss of its partner or after a planned stop.
 func (w *world) claim(h *history, m *member) {
 	if !w.look(m.pact.ID).Open() {
 		return
@@ -306,14 +306,14 @@ func (w *world) demote(h *history, m *member) {
 	w.configure(h)
 }
 
-// claimIfAlone has P5.
+// claimIfAlone makes the claim that follows a planned stop.
 func (w *world) claimIfAlone(h *history) {
 	if voters := h.voters(); len(voters) == 1 {
 		w.claim(h, h.find(voters[0]))
 	}
 }
 
-// makePact takes the steps of P1, up to the given one. Step 6 ends the old pacts.
+// makePact takes the steps that make a pact, up to the given one. Step 6 ends the old pacts.
 func (w *world) makePact(h *history, leader, partner *member, lastStep int) {
 	var old []oldcopy.Memory
 	for _, m := range []*member{leader, partner} {
@@ -430,7 +430,7 @@ func (w *world) steps() (all []step) {
 	return all
 }
 
-// runs reports whether P7 lets a history go on that does not restart.
+// runs reports whether the checks of an only voter let a history go on that does not restart.
 func (w *world) runs(h *history) bool {
 	m := h.find(h.voters()[0])
 	f := w.atStart(h, m)

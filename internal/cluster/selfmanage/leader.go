@@ -60,10 +60,14 @@ func (v *View) rank(m Member) int {
 	return slices.IndexFunc(v.Peers, func(p Peer) bool { return slices.Contains(m.URLs, p.URL) })
 }
 
-// extra implements rule S2, but for the number of voters.
+// extra reports whether the wanted size has no room for a member. A member that the list lacks is extra only if the list is long enough. So
+// a --peers that is too short removes nobody.
 func (v *View) extra(m Member) bool {
 	rank := v.rank(m)
-	return rank >= v.Wanted || rank < 0 && len(v.Peers) >= v.Wanted
+	if rank < 0 {
+		return len(v.Peers) >= v.Wanted
+	}
+	return rank >= v.Wanted
 }
 
 func votes(m Member) bool { return !m.Learner && !m.Absent }
@@ -93,8 +97,12 @@ func names(members []Member) string {
 	return strings.Join(all, ", ")
 }
 
-// Admit implements the rules J1, J3 and J5. rank is the peer's place in its own list. If the peer may join, Admit returns a member that
-// must be removed first, or nil. After the removal, call Admit again.
+// Admit decides whether a peer may join. rank is the peer's place in its own list. If the peer may join, Admit returns a member that must
+// be removed first, or nil. After the removal, call Admit again.
+//
+// A server that has lost its disk comes back under its old name, so its old member must go first. That member must not be connected: two
+// running servers with one name would replace each other without end. Only one learner joins at a time, so a learner that has stayed away
+// gives up its place.
 func (v *View) Admit(p Peer, rank int) (remove *Member, err error) {
 	if err := CheckWanted(p.Name, max(rank, v.Peers.Rank(p.Name)), v.Wanted); err != nil {
 		if v.ByInvitation {
@@ -146,7 +154,10 @@ type Step struct {
 	Member Member
 }
 
-// Next implements the rules F4, J6, S2 and S3. If there is nothing to do, the error says what keeps an extra member from leaving.
+// Next returns the leader's next step. If there is nothing to do, the error says what keeps an extra member from leaving.
+//
+// Only a learner that is connected and has caught up gets a vote, because the next quorum may need it. The founding ends only with all
+// wanted voters, so that the first acknowledged write is on a majority of them.
 func (v *View) Next() (Step, error) {
 	for _, m := range v.Members {
 		switch {
@@ -167,11 +178,13 @@ func (v *View) Next() (Step, error) {
 	return v.shrink(wanted)
 }
 
+// shrink chooses the extra member that leaves next. wanted has the voters that stay.
 func (v *View) shrink(wanted []Member) (Step, error) {
 	extra := filter(v.Members, v.extra)
 	if len(extra) == 0 {
 		return Step{}, nil
 	}
+	// The member with the highest order leaves first. Removing a silent member costs the quorum no vote.
 	order := func(m Member) int {
 		switch rank := v.rank(m); {
 		case m.ID == v.Self:
@@ -185,6 +198,7 @@ func (v *View) shrink(wanted []Member) (Step, error) {
 		}
 	}
 	m := slices.MaxFunc(extra, func(a, b Member) int { return cmp.Or(cmp.Compare(order(a), order(b)), strings.Compare(a.Name, b.Name)) })
+	// An edit of --peers replaces a machine. The old member stays until its successor votes, so the cluster never has too few voters.
 	if v.rank(m) < 0 && len(wanted)+len(extra) <= v.Wanted {
 		return Step{}, fmt.Errorf("%s does not list %v, which stays until these have joined: %s",
 			v.advice("--peers", "the cluster's record of machines"), m, strings.Join(v.Missing(), ", "))

@@ -78,59 +78,59 @@ func TestJudgeByLineage(t *testing.T) {
 		change func(*History)
 		want   string
 	}{
-		"H7: a start beside a restore":      {states{other(restored), waiting(original)}, startingPair, "stops"},
-		"H7: beside a later restore":        {states{other(wentOn.Restore(26)), waiting(wentOn)}, startingPair, "stops"},
-		"H7: one that gives up its writes":  {states{other(copied.Restore(26).Waive(wentOn.Point())), waiting(wentOn)}, startingPair, "stops"},
-		"H7: a higher one that is separate": {states{other(copied.Restore(2e9)), waiting(wentOn)}, startingPair, "reports"},
-		"H7: far above an unused restore":   {states{other(copied.Restore(2e9)), waiting(restored)}, startingPair, "stops"},
-		"H7: just above an unused restore":  {states{other(copied.Restore(16)), waiting(restored)}, startingPair, "reports"},
-		"H7: beside the same restore":       {states{other(restored), waiting(restored)}, startingPair, "reports"},
-		"H7: a start of the restored one":   {states{raised(other(original)), waiting(restored)}, startingPair, "reports"},
-		"H7: a raise is no restore":         {states{raised(other(original)), waiting(original)}, startingPair, "reports"},
-		"H7: the restore does not serve":    {states{leaderless(other(restored)), waiting(original)}, startingPair, "stays"},
-		"H7: the restore is being founded":  {states{founding(other(restored)), waiting(original)}, startingPair, "reports"},
-		"H7: no lineage, and a raise":       {states{raised(raised(other(nil))), waiting(original)}, startingPair, "stops"},
-		"H7: no lineage, and no raise":      {states{other(nil), waiting(original)}, startingPair, "reports"},
-		"H7: another store's restore":       {states{other(unrelated.Restore(50)), waiting(original)}, startingPair, "reports"},
-		"H7: they meet later":               {states{other(restored), at(original, led("b", 2))}, nil, "yields"},
-		"H7: later, as the restored one":    {states{other(original), at(restored, led("b", 2))}, nil, "reports"},
-		"H11: a restore that waits":         {states{founding(other(restored)), old(), old()}, starting, "stops"},
-		"H11: before it has a leader":       {states{founding(leaderless(other(restored))), old(), nil}, starting, "stops"},
-		"H11: one that serves alone":        {states{other(restored), old(), old()}, starting, "stops"},
-		"H11: the old side serves":          {states{founding(other(restored)), old(), at(original, led("cab", 3))}, starting, "reports"},
-		"H11: during an election":           {states{founding(other(restored)), old(), old()}, nil, "reports"},
-		"H11: a drill":                      {states{at(restored, foreign(led("a", 1))), old(), old()}, starting, "reports"},
-		"H11: a founding without a restore": {states{founding(other(unrelated)), old(), old()}, starting, "reports"},
-		"H11: as the restored one":          {states{founding(other(original)), at(restored, leaderless(led("b", 3))), nil}, starting, "reports"},
-		"H8: an old copy":                   {states{waiting(original), at(copied, led("b", 1))}, nil, "stops"},
-		"H8: an old copy that was raised":   {states{waiting(original), raised(at(copied, led("b", 1)))}, nil, "stops"},
-		"H8: an old copy of a lone member":  {states{waiting(original), at(copied, alone("ba"))}, nil, "stops"},
-		"H8: an old copy with own writes":   {states{at(original, alone("ab")), at(forked, led("b", 1))}, nil, "stops"},
-		"H8: own writes, and it is removed": {states{accuses(at(original, led("a", 1))), at(forked, led("b", 1))}, nil, "stops"},
-		"H8: beside an old copy":            {states{at(copied, led("a", 1)), at(original, alone("ba"))}, nil, "reports"},
-		"H8: beside one with own writes":    {states{at(forked, led("a", 1)), at(original, alone("ba"))}, nil, "reports"},
-		"H8: the member may be catching up": {states{waiting(original), at(copied, led("b", 1))}, notCurrent, "stays"},
-		"H8: a peer that it has removed":    {states{waiting(original), at(copied, led("b", 1))}, removedA, "stays"},
-		"H8: a peer that is behind":         {states{waiting(copied), at(original, alone("ba"))}, nil, "stays"},
-		"H8: writes that were given up":     {states{waiting(original), at(copied.Waive(original.Point()), led("b", 1))}, nil, "stays"},
-		"H8: both have gone on alone":       {states{at(original, alone("ab")), at(copied, alone("ba"))}, nil, "stays"},
-		"H8: its own recovery goes first":   {states{waiting(original), at(copied, led("b", 2, recoveryOf(1, "a")))}, nil, "stays"},
-		"H8: a peer without a lineage":      {states{raised(waiting(nil)), at(copied, led("b", 1))}, nil, "stays"},
-		"H8: a member without a lineage":    {states{waiting(original), led("b", 1)}, nil, "stays"},
-		"H9: a leader of another history":   {states{at(forked, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
-		"H9: before it knows that leader":   {states{at(forked, led("abc", 3)), at(original, leaderless(led("abc", 3))), nil}, nil, "stops"},
-		"H9: a fork before the first write": {states{at(unrelated, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
-		"H9: a leader that it has removed":  {states{at(forked, alone("ab")), at(original, leaderless(led("cb", 2))), nil}, removedA, "reports"},
-		"H9: a leader that lacks it":        {states{at(forked, led("ac", 3)), at(original, leaderless(led("abd", 3))), nil}, nil, "yields"},
-		"H8: removed, while it is alone":    {states{accuses(at(original, leaderless(led("ac", 2)))), at(forked, alone("ba"))}, nil, "stops"},
-		"H9: the partner leads alone":       {states{at(forked, alone("ab")), waiting(original)}, nil, "stops"},
-		"H9: both are alone":                {states{at(forked, alone("ab")), at(original, leaderless(alone("ba")))}, nil, "reports"},
-		"H9: as that leader":                {states{at(original, led("bac", 3)), at(forked, led("bac", 3)), nil}, nil, "stays"},
-		"H9: beside a forked follower":      {states{at(original, led("cab", 3)), at(forked, led("cab", 3)), at(forked, led("cab", 3))}, nil, "stays"},
-		"H9: behind the leader":             {states{at(original, led("abc", 3)), at(copied, led("abc", 3)), nil}, nil, "stays"},
-		"H9: ahead of the leader's answer":  {states{at(copied, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stays"},
-		"H9: a leader without a lineage":    {states{led("abc", 3), at(original, led("abc", 3)), nil}, nil, "stays"},
-		"H9: a leader that adopted the log": {states{at(lineage.Adopt(9, 30), led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stays"},
+		"pair: a start beside a restore":            {states{other(restored), waiting(original)}, startingPair, "stops"},
+		"pair: beside a later restore":              {states{other(wentOn.Restore(26)), waiting(wentOn)}, startingPair, "stops"},
+		"pair: one that gives up its writes":        {states{other(copied.Restore(26).Waive(wentOn.Point())), waiting(wentOn)}, startingPair, "stops"},
+		"pair: a higher one that is separate":       {states{other(copied.Restore(2e9)), waiting(wentOn)}, startingPair, "reports"},
+		"pair: far above an unused restore":         {states{other(copied.Restore(2e9)), waiting(restored)}, startingPair, "stops"},
+		"pair: just above an unused restore":        {states{other(copied.Restore(16)), waiting(restored)}, startingPair, "reports"},
+		"pair: beside the same restore":             {states{other(restored), waiting(restored)}, startingPair, "reports"},
+		"pair: a start of the restored one":         {states{raised(other(original)), waiting(restored)}, startingPair, "reports"},
+		"pair: a raise is no restore":               {states{raised(other(original)), waiting(original)}, startingPair, "reports"},
+		"pair: the restore does not serve":          {states{leaderless(other(restored)), waiting(original)}, startingPair, "stays"},
+		"pair: the restore is being founded":        {states{founding(other(restored)), waiting(original)}, startingPair, "reports"},
+		"pair: no lineage, and a raise":             {states{raised(raised(other(nil))), waiting(original)}, startingPair, "stops"},
+		"pair: no lineage, and no raise":            {states{other(nil), waiting(original)}, startingPair, "reports"},
+		"pair: another store's restore":             {states{other(unrelated.Restore(50)), waiting(original)}, startingPair, "reports"},
+		"pair: they meet later":                     {states{other(restored), at(original, led("b", 2))}, nil, "yields"},
+		"pair: later, as the restored one":          {states{other(original), at(restored, led("b", 2))}, nil, "reports"},
+		"restore: a restore that waits":             {states{founding(other(restored)), old(), old()}, starting, "stops"},
+		"restore: before it has a leader":           {states{founding(leaderless(other(restored))), old(), nil}, starting, "stops"},
+		"restore: one that serves alone":            {states{other(restored), old(), old()}, starting, "stops"},
+		"restore: the old side serves":              {states{founding(other(restored)), old(), at(original, led("cab", 3))}, starting, "reports"},
+		"restore: during an election":               {states{founding(other(restored)), old(), old()}, nil, "reports"},
+		"restore: a drill":                          {states{at(restored, foreign(led("a", 1))), old(), old()}, starting, "reports"},
+		"restore: a founding without a restore":     {states{founding(other(unrelated)), old(), old()}, starting, "reports"},
+		"restore: as the restored one":              {states{founding(other(original)), at(restored, leaderless(led("b", 3))), nil}, starting, "reports"},
+		"only voter: an old copy":                   {states{waiting(original), at(copied, led("b", 1))}, nil, "stops"},
+		"only voter: an old copy that was raised":   {states{waiting(original), raised(at(copied, led("b", 1)))}, nil, "stops"},
+		"only voter: an old copy of a lone member":  {states{waiting(original), at(copied, alone("ba"))}, nil, "stops"},
+		"only voter: an old copy with own writes":   {states{at(original, alone("ab")), at(forked, led("b", 1))}, nil, "stops"},
+		"only voter: own writes, and it is removed": {states{accuses(at(original, led("a", 1))), at(forked, led("b", 1))}, nil, "stops"},
+		"only voter: beside an old copy":            {states{at(copied, led("a", 1)), at(original, alone("ba"))}, nil, "reports"},
+		"only voter: beside one with own writes":    {states{at(forked, led("a", 1)), at(original, alone("ba"))}, nil, "reports"},
+		"only voter: the member may be catching up": {states{waiting(original), at(copied, led("b", 1))}, notCurrent, "stays"},
+		"only voter: a peer that it has removed":    {states{waiting(original), at(copied, led("b", 1))}, removedA, "stays"},
+		"only voter: a peer that is behind":         {states{waiting(copied), at(original, alone("ba"))}, nil, "stays"},
+		"only voter: writes that were given up":     {states{waiting(original), at(copied.Waive(original.Point()), led("b", 1))}, nil, "stays"},
+		"only voter: both have gone on alone":       {states{at(original, alone("ab")), at(copied, alone("ba"))}, nil, "stays"},
+		"only voter: its own recovery goes first":   {states{waiting(original), at(copied, led("b", 2, recoveryOf(1, "a")))}, nil, "stays"},
+		"only voter: a peer without a lineage":      {states{raised(waiting(nil)), at(copied, led("b", 1))}, nil, "stays"},
+		"only voter: a member without a lineage":    {states{waiting(original), led("b", 1)}, nil, "stays"},
+		"leader: a leader of another history":       {states{at(forked, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
+		"leader: before it knows that leader":       {states{at(forked, led("abc", 3)), at(original, leaderless(led("abc", 3))), nil}, nil, "stops"},
+		"leader: a fork before the first write":     {states{at(unrelated, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
+		"leader: a leader that it has removed":      {states{at(forked, alone("ab")), at(original, leaderless(led("cb", 2))), nil}, removedA, "reports"},
+		"leader: a leader that lacks it":            {states{at(forked, led("ac", 3)), at(original, leaderless(led("abd", 3))), nil}, nil, "yields"},
+		"only voter: removed, while it is alone":    {states{accuses(at(original, leaderless(led("ac", 2)))), at(forked, alone("ba"))}, nil, "stops"},
+		"leader: the partner leads alone":           {states{at(forked, alone("ab")), waiting(original)}, nil, "stops"},
+		"leader: both are alone":                    {states{at(forked, alone("ab")), at(original, leaderless(alone("ba")))}, nil, "reports"},
+		"leader: as that leader":                    {states{at(original, led("bac", 3)), at(forked, led("bac", 3)), nil}, nil, "stays"},
+		"leader: beside a forked follower":          {states{at(original, led("cab", 3)), at(forked, led("cab", 3)), at(forked, led("cab", 3))}, nil, "stays"},
+		"leader: behind the leader":                 {states{at(original, led("abc", 3)), at(copied, led("abc", 3)), nil}, nil, "stays"},
+		"leader: ahead of the leader's answer":      {states{at(copied, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stays"},
+		"leader: a leader without a lineage":        {states{led("abc", 3), at(original, led("abc", 3)), nil}, nil, "stays"},
+		"leader: a leader that adopted the log":     {states{at(lineage.Adopt(9, 30), led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stays"},
 	} {
 		if got := outcome(c.states, 1, c.change); got != c.want {
 			t.Errorf("%s: the member %s, want that it %s", name, got, c.want)
@@ -138,7 +138,7 @@ func TestJudgeByLineage(t *testing.T) {
 	}
 }
 
-// Only a starting member of a pair does not wait for H4, and only beside another restore of its own store (H7).
+// Only a starting member of a pair yields at once to an unranked rival, and only beside another restore of its own store.
 func TestStartingPairYieldsAtOnceToAnotherRestore(t *testing.T) {
 	for name, c := range map[string]struct {
 		rival          *lineage.Lineage
@@ -157,7 +157,7 @@ func TestStartingPairYieldsAtOnceToAnotherRestore(t *testing.T) {
 	}
 }
 
-// The lineage forks in a recovery too. The operator must not be told of a rollback then (H3, H9).
+// The lineage forks in a recovery too. The operator must not be told of a rollback then.
 func TestYieldTellsARecoveryFromARollback(t *testing.T) {
 	for want, a := range map[string]*peerspb.State{
 		"recovered without this member": with(accuses(at(forked, led("a", 3))), func(s *peerspb.State) { s.Revision += headroom.Revisions }),
@@ -192,7 +192,7 @@ func statesOf(member, peer string) map[string]*peerspb.State {
 	return all
 }
 
-// The lineage never stops both members. It stops neither if one has no lineage. Only H4 may stop both, after a while.
+// The lineage never stops both members. It stops neither if one has no lineage. Only the majority rule may stop both, after a while.
 func TestLineageStopsOneSideAtMost(t *testing.T) {
 	for _, cluster := range []uint64{1, 2} {
 		stops, peers := 0, statesOf("b", "a")

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// MachineList takes the place of --peers for a server with --pki-dir. It changes while the server runs. The rules LS1 to LS4 are in
+// MachineList takes the place of --peers for a server with --pki-dir. It changes while the server runs. See "The list of peers" in
 // internal/cluster/trust/DESIGN.md.
 type MachineList struct {
 	Peers Peers
@@ -26,7 +26,10 @@ func SizeFor(machines int, witness bool) int {
 	return max(1, machines-1+machines%2)
 }
 
-// Resize implements rule LS3. It returns the size that should follow the wanted one. runs reports whether a peer is a member, or answers.
+// Resize returns the size that should follow the wanted one. runs reports whether a peer is a member, or answers.
+//
+// The size grows only once all machines of the new size run, so that the cluster does not stop at an even number of voters. It shrinks only
+// if fewer machines are left, never because one is silent.
 func (r MachineList) Resize(wanted int, witness bool, runs func(Peer) bool) int {
 	size := SizeFor(r.Staying, witness)
 	if size > wanted && !slices.ContainsFunc(r.Peers[:size], func(p Peer) bool { return !runs(p) }) {
@@ -44,12 +47,7 @@ func (s Survey) Spare(rank, size int) error {
 		return SpareError{fmt.Errorf("this machine is a spare, with no vote and no data, because an even number of voters would tolerate no more failures than a cluster of %d. "+
 			"It gets a vote when another machine joins. To add one, run keelson member invite", size)}
 	}
-	var silent []string
-	for _, a := range s[:size] {
-		if a.State == nil {
-			silent = append(silent, a.Name)
-		}
-	}
+	silent := s[:size].Silent().Names()
 	if len(silent) == 0 {
 		return fmt.Errorf("the cluster is about to grow to %d voters. If this persists, check that the leader can reach the peer ports of all machines", size)
 	}

@@ -138,7 +138,9 @@ func (q lostQuorum) outage(why string) Outage {
 	if q.Pair {
 		why += ". In a pair the other member may have taken over, so a recovery needs --accept-loss"
 	}
-	o := Outage{Why: why, Newest: q.newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0 || q.Pair, Backup: backup}
+	// A recovery would bury newer writes in the backup, on a server that does not serve, or on a partner that has taken over.
+	mayBeNewerElsewhere := backup != nil || len(kept)+len(damaged) > 0 || q.Pair
+	o := Outage{Why: why, Newest: q.newest.State.Member, Lossy: mayBeNewerElsewhere, Backup: backup}
 	o.Plan = q.withoutLoss(backup).Or(q.withLoss(o))
 	return o
 }
@@ -235,7 +237,8 @@ func (q lostQuorum) howToShrink() string {
 	return "Only keelson member resize shrinks the cluster"
 }
 
-// byAge orders the members of one history. The last one has the newest data.
+// byAge orders the members of one history, as an election of Raft does. The last one has the newest data. The name breaks a tie, so that
+// all servers name the same member, and only one recovers.
 func byAge(a, b Answer) int {
 	x, y := a.State, b.State
 	return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.LastIndex, y.LastIndex), strings.Compare(b.Name, a.Name))

@@ -3,7 +3,6 @@ package selfmanage
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
@@ -28,9 +27,11 @@ type Remains struct {
 // ErrAhead means that a damaged server has a committed batch which its cluster lacks.
 var ErrAhead = errors.New("writes that the cluster lacks")
 
-// CoveredBy returns nil if a leader's history has all the writes of the damaged data (D2). The survey must have asked about r.End.
+// CoveredBy returns nil if a leader's history has all the writes of the damaged data. The survey must have asked about r.End.
+//
+// The server sets its data aside after a nil. So each case that cannot prove the writes to be elsewhere is an error: the other members
+// may run on old copies, or may have been recovered, and then the damaged data has the only copy of some writes.
 func (r Remains) CoveredBy(leader *peerspb.State) error {
-	sameFork := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
 	switch {
 	case r.Doubt != nil:
 		return r.Doubt
@@ -42,13 +43,13 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 		return errors.New("this data no longer says which cluster it belongs to")
 	case r.Cluster != leader.Cluster || r.Origin != nil && *r.Origin != leader.GetOrigin():
 		return fmt.Errorf("%s leads a different cluster than the one that this data belongs to", leader.Name)
-	case !slices.EqualFunc(r.Forks, leader.Forks, sameFork):
+	case !sameForks(r.Forks, leader.Forks):
 		return errors.New("the cluster was recovered after this data was written, so the cluster may lack the last writes in this data")
 	case lineageOf(leader).Judge(r.Point).Lost():
 		return fmt.Errorf("this server has %w", ErrAhead)
 	case leader.GetLacksEnd(): // the histories have parted, and the lineage does not show entries that are unreadable or unapplied
 		return fmt.Errorf("this server may have %w", ErrAhead)
-	case r.Diverged && !lineageOf(leader).Judge(r.Point).Settled():
+	case r.Diverged && !lineageOf(leader).Judge(r.Point).Settled(): // Raft has met another history, so only the lineage can clear it
 		return fmt.Errorf("this server may have %w", ErrAhead)
 	}
 	return nil

@@ -9,7 +9,15 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
-// This file decides which of two histories serves. DESIGN.md has the rules H1 to H11.
+// This file decides which of two histories serves. "Two histories" in DESIGN.md lists the rules.
+//
+// A cluster gets a second history if some members are recovered, forced, restored or put back on old disks while the others are down.
+// When the others return, both sides could elect a leader and acknowledge writes (split brain). So each member compares its own history
+// with that of every peer, and stops if it is on the side that must give way. Both sides run the same rules on their own surveys.
+//
+// The strongest evidence decides. First comes a recovery or a restore, which an operator has ordered. Next comes the lineage, which can
+// prove that a member runs on an old copy. If neither ranks the two sides, the majority of the peers does. Giving way deletes nothing:
+// package start decides later whether the member's data is still needed.
 
 // History is what a member knows of its own history. The member must have the entry that adds it.
 type History struct {
@@ -18,11 +26,12 @@ type History struct {
 	Has func(*peerspb.Fork) bool
 	// Removed reports whether the member's log has removed a member.
 	Removed func(id uint64) bool
-	// Current is set if the member has shown since the survey that it has all writes of its history. Only H8 needs that.
+	// Current is set if the member has shown since the survey that it has all writes of its history. Without that proof, a member that is
+	// still applying its own log would take itself for an old copy.
 	Current bool
-	// StartingPair is set for a member of a pair that does not serve yet (H7).
+	// StartingPair is set for a member of a pair that does not serve yet.
 	StartingPair bool
-	// Starting is set for a member that has neither served nor followed a leader since its start (H11).
+	// Starting is set for a member that has neither served nor followed a leader since its start.
 	Starting bool
 }
 
@@ -36,7 +45,7 @@ type Reaction struct {
 	Yield *peerspb.Supersession
 	// Ranked is set if a recovery or the lineage is the reason to yield. Any other reason must last for a while, because a survey is not one moment.
 	Ranked bool
-	// BeforeServing is set if a starting member yields at once although nothing ranks the two: another restore of its store serves (H7).
+	// BeforeServing is set if a starting member yields at once although nothing ranks the two: another restore of its store serves.
 	BeforeServing bool
 }
 
@@ -53,42 +62,60 @@ type relation struct {
 	unrecorded bool
 }
 
+// forked reports whether one of the two histories has a fork that the other lacks.
+func (r relation) forked() bool { return len(r.theirs)+len(r.ours) > 0 }
+
 const whyRestored = "the cluster was restored without this member, and %s has the restored data"
 
+// relate compares this member's history with that of the member x.
 func (h History) relate(x *peerspb.State) (r relation) {
-	if x.Cluster != h.Cluster || x.Origin != nil && x.GetOrigin() != h.GetOrigin() {
+	otherCluster := x.Cluster != h.Cluster
+	otherOrigin := x.Origin != nil && x.GetOrigin() != h.GetOrigin()
+	if otherCluster || otherOrigin {
 		r = relation{apart: true, foreign: true}
-		if r.loses = h.StartingPair && x.Cluster != h.Cluster && x.Leader != 0 && !x.Founding && restoredWithout(x, h.State); r.loses {
-			r.why = whyRestored
+		// The partner was restored while this member was down. This member could go on alone, and would then serve the old data.
+		serves := x.Leader != 0 && !x.Founding
+		if h.StartingPair && otherCluster && serves && restoredWithout(x, h.State) {
+			r.loses, r.why = true, whyRestored
 		}
 		return r
 	}
+
+	// A recovery is the operator's order to go on without the others. It wins unless the other side has a fork of its own.
 	r.theirs = filter(x.Forks, func(f *peerspb.Fork) bool { return len(f.Removals) > 0 && !h.Has(f) })
 	r.ours = filter(h.Forks, func(f *peerspb.Fork) bool { return slices.Contains(x.Lacks, f.Id) || removes(f, x.Member) })
-	if len(r.theirs)+len(r.ours) > 0 {
+	if r.forked() {
 		theirs, ours := forksInForce(r.theirs, r.ours), forksInForce(r.ours, r.theirs)
 		r.apart = true
 		r.wins = len(theirs) == 0 && slices.ContainsFunc(ours, (*peerspb.Fork).GetRecovery)
 		r.loses = len(ours) == 0 && slices.ContainsFunc(theirs, (*peerspb.Fork).GetRecovery)
 		return r
 	}
-	// An older version records no fork. Its recovery shows in the revision (H3).
-	r.apart = x.CallerRemoved || h.Removed(x.Member) || haveUnknownLeaders(h.State, x)
-	r.wins = h.Removed(x.Member) && lists(x, h.Member) && lineage.GuessRaised(x.Revision, h.Revision)
-	r.loses = x.CallerRemoved && lists(h.State, x.Member) && lineage.GuessRaised(h.Revision, x.Revision)
-	if r.unrecorded = r.loses; r.wins || r.loses {
+
+	// An older version records no fork. Its recovery shows in a removal that the removed member has missed, and in the raised revision.
+	weRemovedThem, theyRemovedUs := h.Removed(x.Member), x.CallerRemoved
+	r.apart = theyRemovedUs || weRemovedThem || haveUnknownLeaders(h.State, x)
+	r.wins = weRemovedThem && lists(x, h.Member) && lineage.GuessRaised(x.Revision, h.Revision)
+	r.loses = theyRemovedUs && lists(h.State, x.Member) && lineage.GuessRaised(h.Revision, x.Revision)
+	r.unrecorded = r.loses
+	if r.wins || r.loses {
 		return r
 	}
+
+	// Nobody has recovered, but a disk may have been put back. Raft cannot notice that, and the lineage can.
+	theyLead := x.Leader == x.Member
 	switch {
-	case h.Current && !h.Removed(x.Member) && isOldCopy(h.State, x, x.CallerRemoved):
+	case h.Current && !weRemovedThem && isOldCopy(h.State, x, theyRemovedUs):
 		r.apart, r.loses, r.why = true, true, "this member runs on an old copy of its disk, and %s has later writes"
-	case !x.CallerRemoved && isOldCopy(x, h.State, h.Removed(x.Member)):
+	case !theyRemovedUs && isOldCopy(x, h.State, weRemovedThem):
 		r.wins = true
-	case x.Leader != x.Member || !lineage.Compare(lineageOf(h.State), lineageOf(x)).Parted():
-	case wouldFollow(h.State, x) && !h.Removed(x.Member): // H9
+	case !theyLead || !lineage.Compare(lineageOf(h.State), lineageOf(x)).Parted():
+		// Members of one history differ only in how far they are. A follower whose lineage has forked gives way by itself.
+	case wouldFollow(h.State, x) && !weRemovedThem:
+		// The majority was rolled back, and has written since. Its leader would overwrite writes that only this member has.
 		r.apart, r.loses, r.why = true, true, "the other members were rolled back, and %s leads a diverged history"
 	case h.Leader == 0:
-		r.apart = true
+		r.apart = true // the forked leader is a rival, and givesWay decides
 	}
 	return r
 }
@@ -96,15 +123,18 @@ func (h History) relate(x *peerspb.State) (r relation) {
 // wouldFollow reports whether the leader b is a's, or is about to be. It is not if it does not know a. Nor is a server that leads only
 // itself, if a has a majority without it.
 func wouldFollow(a, b *peerspb.State) bool {
-	voters := len(filter(a.Members, func(m *peerspb.Member) bool { return !m.Learner }))
 	switch {
 	case a.Leader == a.Member, IsOnlyVoter(a):
 		return false
 	case a.Leader == b.Member:
 		return true
 	}
-	leadsOnlyItself := IsOnlyVoter(b) && voters > 2
+	leadsOnlyItself := IsOnlyVoter(b) && countVoters(a) > 2
 	return a.Leader == 0 && lists(b, a.Member) && !leadsOnlyItself
+}
+
+func countVoters(s *peerspb.State) int {
+	return len(filter(s.Members, func(m *peerspb.Member) bool { return !m.Learner }))
 }
 
 func lineageOf(s *peerspb.State) *lineage.Lineage { return lineage.Decode(s.GetLineage()) }
@@ -114,8 +144,11 @@ func Lacks(member, other *peerspb.State) bool {
 	return lineageOf(member).Judge(lineageOf(other).Point()).Lost()
 }
 
-// isOldCopy implements H8. a must not have removed b, and removed says that b has removed a.
-// Two members that have both gone on alone are left to the rules of a pair.
+// isOldCopy reports whether a is an only voter whose disk was put back. An only voter has every write of its history, so a peer with more
+// writes shows that a is a copy. a must not have removed b, and removed says that b has removed a.
+//
+// If both have writes of their own, the members must show which of the two came later. Two members that have both gone on alone are left to
+// the rules of a pair.
 func isOldCopy(a, b *peerspb.State, removed bool) bool {
 	bothAlone := IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member)
 	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || bothAlone {
@@ -156,6 +189,10 @@ func forksInForce(forks, others []*peerspb.Fork) []*peerspb.Fork {
 	})
 }
 
+func sameForks(a, b []*peerspb.Fork) bool {
+	return slices.EqualFunc(a, b, func(x, y *peerspb.Fork) bool { return x.Id == y.Id })
+}
+
 func removes(f *peerspb.Fork, member uint64) bool {
 	return slices.ContainsFunc(f.Removals, func(r *peerspb.Removal) bool { return r.Member == member })
 }
@@ -186,32 +223,40 @@ func (h History) Judge(s Survey, peers Peers) (v Reaction) {
 		if h.isAwaitedByRestore(a, s) {
 			r.loses, r.why = true, whyRestored
 		}
+		// A removed member has no leader either. It leaves as a former member, unless a fork or the lineage lies behind the removal.
+		removed := h.Leader == 0 && a.State.CallerRemoved
 		byFork := len(r.ours) > 0 || r.split(h.Member) != nil || r.unrecorded
 		byLineage := r.why != ""
-		if h.Leader == 0 && a.State.CallerRemoved && !byFork && !byLineage {
+		if removed && !byFork && !byLineage {
 			continue // an ordinary removal, whatever has happened since
 		}
-		v.Forked = v.Forked || len(r.theirs)+len(r.ours) > 0
+		v.Forked = v.Forked || r.forked()
 		// A removed member names its old leader for a moment. A cluster that is being founded serves nobody, so it stops no leader.
-		serves := a.State.Leader != 0 && !h.ledBy(r, a.State) && (!a.State.Founding || h.Leader == 0)
+		hasOwnLeader := a.State.Leader != 0 && !h.ledBy(r, a.State)
+		serves := hasOwnLeader && (!a.State.Founding || h.Leader == 0)
 		if serves {
 			v.Rivals = append(v.Rivals, a)
 		}
 		switch {
-		case v.Ranked:
+		case v.Ranked: // an earlier peer has given the strongest reason
 		case r.loses:
 			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the recovered data"), a.Name))
 			v.Ranked = true
 		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
 			v.Yield = r.yield(h, a, fmt.Sprintf("the member %s serves a diverged history (cluster %x, revision %d), and this member's side has no quorum of the peers",
 				a.Name, a.State.Cluster, a.State.Revision))
-			v.BeforeServing = h.StartingPair && a.State.Cluster != h.Cluster && lineageOf(h.State).Related(lineageOf(a.State).Point())
+			if h.StartingPair && a.State.Cluster != h.Cluster {
+				// Another restore of the same store serves. This member could go on alone while it waits for the finding to last.
+				v.BeforeServing = lineageOf(h.State).Related(lineageOf(a.State).Point())
+			}
 		}
 	}
 	return v
 }
 
-// isAwaitedByRestore implements H11.
+// isAwaitedByRestore reports whether the peer a has a restore that is meant to replace this starting member's cluster. The operator has
+// restored one machine, and the others have come back with their old data. They are the majority, so they would otherwise elect a leader
+// and undo the restore. A cluster that still serves is never stopped, because the restore may be a drill.
 func (h History) isAwaitedByRestore(a Answer, s Survey) bool {
 	x := a.State
 	if !h.Starting || x.Cluster == h.Cluster || !restoredWithout(x, h.State) {
@@ -225,8 +270,9 @@ func (h History) isAwaitedByRestore(a Answer, s Survey) bool {
 // ledBy reports whether another server names a leader of this history. After an ordinary removal that may be any member of it: the
 // removed server hears of no later election.
 func (h History) ledBy(r relation, x *peerspb.State) bool {
-	ordinary := !r.foreign && len(r.theirs)+len(r.ours) == 0 && !r.wins && !x.CallerRemoved && h.Removed(x.Member)
-	return x.Leader == h.Leader || ordinary && lists(h.State, x.Leader)
+	sameHistory := !r.foreign && !r.forked() && !r.wins
+	ordinaryRemoval := sameHistory && h.Removed(x.Member) && !x.CallerRemoved
+	return x.Leader == h.Leader || ordinaryRemoval && lists(h.State, x.Leader)
 }
 
 // split returns the fork that removed a member, if that member's history has not forked itself. Raft's terms can be compared only then.
@@ -237,6 +283,7 @@ func (r relation) split(member uint64) *peerspb.Fork {
 	return nil
 }
 
+// yield returns the note of a member that gives way. The next start needs it to tell whether the other history has all its writes.
 func (r relation) yield(h History, to Answer, why string) *peerspb.Supersession {
 	y := &peerspb.Supersession{Why: why, Split: r.split(h.Member), Revision: to.State.Revision, Lineage: to.State.Lineage, Ranked: r.loses}
 	for _, f := range r.theirs {
@@ -245,7 +292,8 @@ func (r relation) yield(h History, to Answer, why string) *peerspb.Supersession 
 	return y
 }
 
-// givesWay implements rules H4 and H5, and the tie of H7, for a rival that has a leader.
+// givesWay reports whether this member must stop for a rival that has a leader, if nothing ranks the two. Only a side with a majority of
+// the peers may serve. If no side has one, both stop, unless a restore breaks the tie in a pair.
 func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peers) bool {
 	sides := h.sides(rival, s, peers)
 	winner := nobody
@@ -255,13 +303,15 @@ func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peer
 	}
 	switch {
 	case h.Leader != 0:
-		return winner == them || winner == nobody && !(r.foreign && h.isRestoredPair(rival))
+		winsTie := r.foreign && h.isRestoredPair(rival)
+		return winner == them || winner == nobody && !winsTie
 	case winner == them:
 		return true
 	}
 	// A member without a leader follows the fork that removed it, unless its own side is about to elect one.
 	running := s.where(func(a Answer) bool { return h.Shares(a) && isVoter(h.State, a.State.Member) })
-	return r.split(h.Member) != nil && len(running) <= len(filter(h.Members, func(m *peerspb.Member) bool { return !m.Learner }))/2
+	mayElect := len(running) > countVoters(h.State)/2
+	return r.split(h.Member) != nil && !mayElect
 }
 
 // isRestoredPair reports whether this member of a pair was restored without a rival of another cluster. It never holds for both.
@@ -285,10 +335,12 @@ func (h History) sides(rival *peerspb.State, s Survey, peers Peers) []side {
 		if j := slices.IndexFunc(s, func(a Answer) bool { return a.URL == p.URL }); j >= 0 {
 			a = s[j]
 		}
-		switch ours, theirs := votesAt(h.State, p.URL), votesAt(rival, p.URL); {
-		case h.Shares(a), a.State == nil && ours && !theirs:
+		ours, theirs := votesAt(h.State, p.URL), votesAt(rival, p.URL)
+		runsWithRival := a.isMember() && a.State.Cluster == rival.Cluster && lists(rival, a.State.Member)
+		switch {
+		case h.Shares(a), a.isSilent() && ours && !theirs:
 			all[i] = us
-		case a.isMember() && a.State.Cluster == rival.Cluster && lists(rival, a.State.Member), a.State == nil && theirs && !ours:
+		case runsWithRival, a.isSilent() && theirs && !ours:
 			all[i] = them
 		}
 	}
@@ -312,16 +364,18 @@ func votesAt(s *peerspb.State, url string) bool {
 	return slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return !m.Learner && slices.Contains(m.PeerUrls, url) })
 }
 
-// IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more (H6).
+// IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more. That server may then give up its data.
+// The exception is a restore that the cluster has not seen: it was meant to drop those later writes.
 func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
 	led, _ := s.Led() // of several clusters none counts
 	theirs := lineageOf(led)
 	return lineage.Compare(kept, theirs) == lineage.Behind && theirs.KnowsRestoreOf(kept)
 }
 
-// MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.
+// MayRevive returns nil if the superseded server with the state own may recover. The survey must include it. A recovery beside a leader
+// would make a second cluster, and one from any but the newest server would lose writes without need.
 func (s Survey) MayRevive(own *peerspb.State) error {
-	if led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 }); len(led) > 0 {
+	if led := s.where(Answer.hasLeader); len(led) > 0 {
 		return fmt.Errorf("a diverged history is being served: %v. To discard it and use the data of this server, stop those servers first", led)
 	}
 	if newest := slices.MaxFunc(s.keeping(own), byAge); newest.State != own {
@@ -332,10 +386,16 @@ func (s Survey) MayRevive(own *peerspb.State) error {
 
 // keeping returns the superseded servers that have the history of own.
 func (s Survey) keeping(own *peerspb.State) Survey {
-	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
 	return s.where(func(a Answer) bool {
 		x := a.State
-		return x == own || a.isSuperseded() && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
-			lists(own, x.Member) && lists(x, own.Member) && slices.EqualFunc(x.Forks, own.Forks, sameForks)
+		if x == own {
+			return true
+		}
+		if !a.isSuperseded() {
+			return false
+		}
+		sameBeginning := x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin()
+		knowEachOther := lists(own, x.Member) && lists(x, own.Member)
+		return sameBeginning && knowEachOther && sameForks(x.Forks, own.Forks)
 	})
 }

@@ -318,7 +318,7 @@ func (s Site) Choose(c Choice) (plan remedy.Plan) {
 // revive returns the steps that continue with the data of one superseded server, and let all other servers copy it.
 func (s Site) revive(server string, survey Survey) []remedy.Step {
 	steps := []remedy.Step{s.Recover(server, "--accept-loss")}
-	// Another superseded server waits until the revived one has more writes than it has (H6). That may never happen.
+	// Another superseded server waits until the revived one has more writes than it has. That may never happen.
 	waiting := survey.where(func(a Answer) bool { return a.isSuperseded() && a.Name != server }).Names()
 	if len(waiting) > 0 {
 		steps = append(steps, remedy.Wait(server+" serves"))

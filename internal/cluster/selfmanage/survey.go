@@ -23,6 +23,8 @@ type Survey []Answer
 
 func (a Answer) isMember() bool { return a.State.GetPhase() == peerspb.State_MEMBER }
 
+func (a Answer) hasLeader() bool { return a.isMember() && a.State.Leader != 0 }
+
 func (a Answer) isSuperseded() bool { return a.State.GetPhase() == peerspb.State_SUPERSEDED }
 
 func (a Answer) isDamaged() bool { return a.State.GetPhase() == peerspb.State_DAMAGED }
@@ -40,7 +42,7 @@ func (a Answer) String() string {
 		return a.Name + " has no data"
 	case s.Phase == peerspb.State_FORMER:
 		return a.Name + " has the old data of a removed member"
-	case s.Phase == peerspb.State_SUPERSEDED:
+	case a.isSuperseded():
 		return fmt.Sprintf("%s keeps a diverged history up to revision %d, and does not serve", a.Name, s.Revision)
 	case a.isDamaged():
 		return a.Name + " has damaged data"
@@ -67,7 +69,7 @@ func (s Survey) HasMember() bool { return slices.ContainsFunc(s, Answer.isMember
 // Led returns the state of the member that knows the newest leader, or nil. It fails if several clusters have a leader.
 func (s Survey) Led() (*peerspb.State, error) {
 	var newest *peerspb.State
-	led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 })
+	led := s.where(Answer.hasLeader)
 	for _, a := range led {
 		if newest != nil && a.State.Cluster != newest.Cluster {
 			return nil, fmt.Errorf("the peers run more than one cluster (split brain): %v. Choose the data to keep, and empty the data directories of the others", led)
@@ -80,9 +82,10 @@ func (s Survey) Led() (*peerspb.State, error) {
 	return newest, nil
 }
 
-// Vacant returns nil if every peer is empty, is not joining, and has the given terms. That is one half of rule F2.
+// Vacant returns nil if every peer is empty, is not joining, and has the given terms. A silent peer may be a member that is cut off, so a
+// majority of empty peers is not enough.
 func (s Survey) Vacant(terms string) error {
-	if silent := s.where(func(a Answer) bool { return a.State == nil }); len(silent) > 0 {
+	if silent := s.Silent(); len(silent) > 0 {
 		return fmt.Errorf("a cluster may exist, so no new one is bootstrapped until all peers respond: %v", silent)
 	}
 	if former := s.where(func(a Answer) bool { return a.State.Phase == peerspb.State_FORMER }); len(former) > 0 {
@@ -102,7 +105,10 @@ func (s Survey) Vacant(terms string) error {
 
 var errNonceChanged = errors.New("a peer has just restarted, or has tried to join a cluster")
 
-// MayFound implements rule F2. The second survey must have begun after the first had ended.
+// MayFound returns nil if no cluster can exist. The second survey must have begun after the first had ended.
+//
+// One survey is not enough, because the peers answer at different moments: an empty peer could join a member that loses its disk before it
+// answers. A peer takes a new nonce when it starts or asks to join. So equal nonces prove that all peers were empty at one moment.
 func MayFound(first, second Survey, terms string) error {
 	for _, s := range []Survey{first, second} {
 		if err := s.Vacant(terms); err != nil {

@@ -90,7 +90,7 @@ type Answer struct {
 // Vacant has the IDs that a vacant member has computed from its flags.
 type Vacant struct{ Member, Cluster uint64 }
 
-// vacancy sorts the answers for the rules V1 to V4.
+// vacancy sorts the founders' answers for the gate. See Facts.mayRestore.
 type vacancy struct {
 	joinable *Answer  // a running cluster that this member must join, or nil
 	vacant   []string // the names of the other members that are vacant
@@ -283,7 +283,9 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 		return CheckUnpublished(known.Members[i])
 	}
 	other := known.Cluster != founder.Cluster
-	if len(known.Members) == 0 || other && (founder.Origin != 0 || hasNewToken(founder, urls, known)) {
+	restored := founder.Origin != 0
+	wantsNewCluster := other && (restored || hasNewToken(founder, urls, known))
+	if len(known.Members) == 0 || wantsNewCluster {
 		return nil
 	}
 	i = slices.IndexFunc(known.Members, func(m *pb.Member) bool { return overlap(m.PeerURLs, urls) })

@@ -33,7 +33,9 @@ func hold(why error) Step { return wait(Gated{why}) }
 // MayHaveEvidence reports whether the gate has anything to ask. If it has not, the server begins a store at once.
 func (s *Settings) MayHaveEvidence() bool { return s.HasBackup || s.HasPeerPort || s.HasPKI }
 
-// gate comes before every founding and every automatic restore. A store begins only if nothing shows an earlier one. The evidence is:
+// gate comes before every founding and every automatic restore. An empty data directory looks the same at a first start and after the loss
+// of a disk. In the second case a new store would show clients no keys, or old ones, while the real data is elsewhere. So a store begins
+// only if nothing shows an earlier one. The evidence is:
 //
 //   - a member with data that answers, or that calls the peer port. A founder that has no data yet is no evidence.
 //   - a backup of any kind in the destination, or a destination that cannot be read.
@@ -61,7 +63,9 @@ func (f *Facts) gate() Step {
 	backup, v := cmp.Or(f.Backup, new(Backup)), f.Founders.vacancy()
 	beginsAlone, called := f.HasPeerPort && f.Others == 0, f.Dir.Has(datadir.Called)
 	switch {
-	case f.RestoreIfEmpty && v.joinable != nil: // V4
+	case f.RestoreIfEmpty && v.joinable != nil:
+		// A running cluster lists this server as a member that has never run. The server gets a copy from the leader, so a late member
+		// needs no backup, and cannot restore another moment than the others did.
 		return f.Founders.join(Begin, []Answer{*v.joinable})
 	case beginsAlone && f.Caller != "" && !called:
 		// The calls end when the operator removes this member. It must not begin a store then, not even after a restart.
@@ -69,7 +73,8 @@ func (f *Facts) gate() Step {
 	case called && f.Others == 0: // the other founders can speak for themselves
 		return hold(fmt.Errorf("a member of an earlier store has called this server, so that store has data elsewhere. %s. "+
 			"If all its members are gone for good, move %s away", replaceMember, datadir.MemberDir(f.DataDir)))
-	case beginsAlone && len(backup.Fellows) > 0: // V5
+	case beginsAlone && len(backup.Fellows) > 0:
+		// The flags name no other member, but the backup does. Those members may only be down.
 		return hold(fmt.Errorf("the backup is of a cluster with %s, which may have newer data. Start those members. "+
 			"If they have lost their data too, restore all members with keelson restore", strings.Join(backup.Fellows, ", ")))
 	case f.RestoreIfEmpty && backup.Found:
@@ -99,7 +104,7 @@ func (f *Facts) mayFound(backup *Backup, v vacancy) Step {
 		return hold(backup.Unusable)
 	case backup.Found:
 		return hold(ErrBackedUp)
-	case len(v.vacant) > 0:
+	case len(v.vacant) > 0: // this server would found an empty cluster while the others restore
 		return hold(fmt.Errorf("this server sees no backup, but %s can see one: give all members the same destination", strings.Join(v.vacant, ", ")))
 	case f.HasPKI && !f.MayBegin:
 		return hold(ErrHadStore)
@@ -113,34 +118,23 @@ func (f *Facts) mayFound(backup *Backup, v vacancy) Step {
 var ErrHadStore = errors.New("its certificates belong to an earlier store, whose clients would find an empty one here")
 
 // mayRestore is the part of the gate for --restore-if-empty with a backup. The store must have stopped: its backup stands still, and no
-// server that the backup names answers. Without --peers the rules V1 to V5 apply too.
+// server that the backup names answers. A restore beside a running store would begin a second history, without the newest writes.
 //
-// A member that has no data and sees a backup is "vacant". It says so on its peer port, until its restore is complete.
-//
-// V1. A member restores only if a majority of --initial-cluster says that it is vacant, with the same members and token. Then the old
-// cluster has lost its quorum. Silence proves nothing, and never counts.
-//
-// V2. A member does not restore while another member answers with data, or while any member calls its peer port. The calls reveal a
-// cluster that --initial-cluster does not describe, such as one that has grown from this server.
-//
-// V3. A majority waits for the silent members for a while, because their data would be newer than the backup.
-//
-// V4. A member joins a running cluster that lists it as a member that has never run, and gets a copy from the leader. So a late member
-// needs no backup, and cannot choose another moment.
-//
-// V5. A server does not restore alone if the backup is of a cluster with several members. The others may only be down.
+// Without --peers the members of --initial-cluster must agree too. A member that has no data and sees a backup is "vacant". It says so on
+// its peer port, until its restore is complete. A member restores only if a majority says that it is vacant, with the same members and
+// token. Then the old cluster has lost its quorum. Silence proves nothing, and never counts.
 //
 // Several members may restore at once. Each lists the backup before it asks the others. A new timeline needs a majority with data,
-// and a member with data never becomes vacant by itself. So a listing that V1 confirms is older than the new timeline, and all those members
-// restore the same log. If their logs differ all the same, the peer port keeps them apart (R8 in package raft).
+// and a member with data never becomes vacant by itself. So a listing that a vacant majority confirms is older than the new timeline,
+// and all those members restore the same log. If their logs differ all the same, the peer port keeps them apart (R8 in package raft).
 func (f *Facts) mayRestore(v vacancy) Step {
 	switch silent := strings.Join(v.silent, ", "); {
 	case f.Backup.Unusable != nil:
 		return hold(f.Backup.Unusable)
 	case !f.HasPeerPort: // nobody else must agree
-	case v.obstacle != nil: // V2: a member answers with data, and does not expect this server
+	case v.obstacle != nil: // a member answers with data, and does not expect this server
 		return hold(v.obstacle)
-	case f.Caller != "":
+	case f.Caller != "": // the calls reveal a cluster that --initial-cluster does not describe, such as one that has grown from this server
 		return hold(fmt.Errorf("a member at %s calls this server, so its cluster still runs. %s", f.Caller, replaceMember))
 	case !f.Founders.VacantMajority():
 		all := f.Others + 1

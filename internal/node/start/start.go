@@ -1,9 +1,9 @@
 // Package start decides what a server does at its start. Read this file from Next downwards. gate.go decides whether a store may
-// begin. facts.go explains the fields, and founders.go and package selfmanage interpret the answers of other servers.
+// begin. Facts explains the fields, and founders.go and package selfmanage interpret the answers of other servers.
 //
 // Next is a pure function of Facts, and returns one step. One loop, in internal/node/process/starter.go, carries the step out, adds what
 // it has learned to the facts, and calls Next again. The scripts in testdata show such conversations. ../README.md has a diagram of
-// the states. The rules F, J, D and H are in internal/cluster/selfmanage/DESIGN.md.
+// the states. The rules for --peers are in internal/cluster/selfmanage/DESIGN.md.
 //
 // The package must not know a clock, a disk or the network.
 package start
@@ -80,7 +80,7 @@ const (
 	// Exit ends the start with the reason. The process exits, unless the reason is a Transition or damage: see After.
 	Exit Action = "exit"
 	// Serve ends the start, and Raft begins. The member still stops if its log shows its own removal, if a founder shows that an empty
-	// Raft log was rolled back (LostData), if the initial corruption check fails, or if its partner has another history (P7, H7).
+	// Raft log was rolled back (LostData), if the initial corruption check fails, or if its partner has another history.
 	// It then runs until it is stopped, or until one of the Transitions in ../README.md.
 	Serve Action = "serve"
 )
@@ -89,6 +89,7 @@ const (
 func (f *Facts) State() State {
 	managed := len(f.Peers) > 0
 	needsData := !f.HasData && f.Admission == nil && !f.MayBeEmpty
+	joins := f.Existing && !f.NoFiles && !f.RestoreIfEmpty // a server that only joins begins nothing, and needs no gate
 	switch {
 	case f.Evicted:
 		return Member // it opens no port, and asks nobody
@@ -100,11 +101,12 @@ func (f *Facts) State() State {
 		return Damaged
 	case managed && needsData && !f.MayFound:
 		return Empty
-	case f.HasData && f.Dir.Has(datadir.Called):
+	case f.HasData && f.Dir.Has(datadir.Called): // it has begun a store in error, and the gate holds it
 		return Beginning
-	case needsData && f.MayHaveEvidence() && !f.Discovers && (!f.Existing || f.NoFiles || f.RestoreIfEmpty): // a server that joins begins nothing
+	case needsData && f.MayHaveEvidence() && !f.Discovers && !joins:
 		return Beginning
 	case managed && (f.Ended.To == Recovering || f.Dir.Has(datadir.Recovering) || f.Dir.Has(datadir.Forcing)):
+		// The notes carry the order across a crash. Half a recovery must not start as an ordinary member.
 		return Recovering
 	case managed && f.Dir.Has(datadir.Superseded):
 		return Superseded
@@ -183,9 +185,10 @@ func (f *Facts) findCluster() Step {
 	case first.HasMember():
 		return wait(Transient{errors.New(first.Outage(selfmanage.Observer{Site: f.Site}).Advice())})
 	}
-	// F1 and F2. All peers must answer, must be empty, and must have the same flags. That must hold in a second survey too.
+	// No member answers. To rule out a second cluster, only the first peer founds, and only if all peers answer, are empty and have the
+	// same flags, in two surveys. It also listens for members that its --peers lacks.
 	switch err := first.Vacant(f.Terms); {
-	case err != nil && f.RestoreIfEmpty && slices.ContainsFunc(first, func(a selfmanage.Answer) bool { return a.State == nil }):
+	case err != nil && f.RestoreIfEmpty && len(first.Silent()) > 0:
 		return wait(Transient{fmt.Errorf("%w. %s", err, selfmanage.RestoreAlone)})
 	case err != nil:
 		return wait(Transient{err})
@@ -229,14 +232,15 @@ func (f *Facts) askToJoin(led *peerspb.State) Step {
 	return Step{Action: AskToJoin, Cluster: led.Cluster, LeaderURLs: urls}
 }
 
-// replaceDamaged implements the rules D2 to D5: the server joins anew only if a leader has all its writes.
+// replaceDamaged lets a damaged server join anew, but only if a leader has all its writes. Joining sets the data aside, and the data may be
+// the only copy. If the leader lacks writes, the server is superseded. In all other cases it waits for the operator.
 func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	led, obstacle := leaderForDamaged(survey)
 	switch {
 	case obstacle != nil:
-	case f.Changed:
+	case f.Changed: // a repair or a late mount may have brought writes that the leader was not asked about
 		obstacle = errors.New("the files have changed since this server read them: restart it")
-	case f.Rejoined && f.Remains.Doubt == nil:
+	case f.Rejoined && f.Remains.Doubt == nil: // a lasting fault would change the members without end, and delete what was set aside
 		obstacle = errors.New("the damage has come back since this server rejoined: examine its disk")
 	default:
 		remains := *f.Remains
@@ -262,7 +266,8 @@ func leaderForDamaged(survey selfmanage.Survey) (*peerspb.State, error) {
 	return led, err
 }
 
-// keepOrGiveUp implements rule H6.
+// keepOrGiveUp is for a member that has given way to another history. It gives up its data only if that history is proved to have all its
+// writes. Otherwise it keeps the data, serves nobody, and waits for the operator.
 func (f *Facts) keepOrGiveUp() Step {
 	switch {
 	case f.Force: // the flag revives nobody, and holds only for the first run
@@ -347,12 +352,16 @@ func (f *Facts) openLog() Step {
 
 // checkStore has the decisions that need the members in the database.
 func (f *Facts) checkStore() Step {
-	s, forced := f.Store, f.Force || f.State() == Recovering
-	named := slices.DeleteFunc(slices.Clone(s.Index.Members()), func(m *mvcc.Member) bool { return m.Name != f.Name })
-	owner, members := s.Index.MemberByID(s.Member), s.Index.Members()
+	s := f.Store
+	forced := f.Force || f.State() == Recovering
+	members := s.Index.Members()
+	named := slices.DeleteFunc(slices.Clone(members), func(m *mvcc.Member) bool { return m.Name != f.Name })
 	neverSaved := len(members) == 0 && s.Index.End.Position == 0
 	hasOthers := len(f.Peers) > 1 || f.Others > 0 || f.Existing
-	switch misplaced := s.HasRaftLog && owner != nil && !forced && f.isAnother(owner, named); {
+	// A server on another member's volume would vote under that member's ID, perhaps beside that member.
+	owner := s.Index.MemberByID(s.Member)
+	misplaced := s.HasRaftLog && owner != nil && !forced && f.isAnother(owner, named)
+	switch {
 	case misplaced && len(f.Peers) == 0:
 		return exit(f.wrongVolume(owner.Name))
 	case misplaced: // it begins again and waits, so that the others can say why
@@ -460,9 +469,13 @@ var damages = []error{
 	ErrBootstrapped, ErrRemovedFounder, ErrAdded, // the Raft log is as a restore left it, but the cluster has gone on
 }
 
-// After takes the error that has ended a run or its start. It returns nil if the process must exit. It implements rule D1.
+// After takes the error that has ended a run or its start. It returns nil if the process must exit.
+//
+// A member that cannot run on its files becomes Damaged, and does not exit. It keeps answering surveys, so the others know that data
+// exists, and it can join anew. An only peer has nobody to join, and --force-new-cluster asks for exactly this data.
 func (f *Facts) After(ended error) *Transition {
-	if f.Claimed && len(f.Peers) > 1 && !f.Force && slices.ContainsFunc(damages, func(d error) bool { return errors.Is(ended, d) }) {
+	mayRejoin := f.Claimed && len(f.Peers) > 1 && !f.Force
+	if mayRejoin && slices.ContainsFunc(damages, func(d error) bool { return errors.Is(ended, d) }) {
 		return &Transition{To: Damaged, Why: ended.Error(), Diverged: errors.Is(ended, drivers.ErrDiverged), Unsaved: errors.Is(ended, errUnsaved)}
 	}
 	t, _ := errors.AsType[*Transition](ended)
