@@ -71,7 +71,7 @@ type Options struct {
 type Self struct {
 	Name                 string
 	PeerURLs, ClientURLs []string
-	// Sockets are the addresses that this server has bound, and that no other can bind meanwhile. See identity.go.
+	// Sockets are the addresses that this server has bound, and that no other can bind meanwhile. See the function seat.
 	Sockets []net.Addr
 }
 
@@ -82,7 +82,7 @@ type Group struct {
 	self   func() Self
 	store  *store.Store // set by Start
 	roster *roster.Roster
-	seat   []byte // set by Identify; see identity.go
+	seat   []byte // set by Identify; see the function seat
 	tenure atomic.Uint64
 
 	conditions *condition.List

@@ -15,7 +15,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// raiseAtStart raises the revision if the log may have gone back while no server remembered it (rule L6 of package loss).
+// raiseAtStart raises the revision if the log may have gone back while no server remembered it. The log records the
+// database in which it lies, its home. Another home means a failover or a dump, after which clients may have seen higher revisions.
 func (e *Group) raiseAtStart(ctx context.Context) (err error) {
 	ctx = sqllog.WithCaller(ctx, mvcc.ServerItself)
 	before, now := e.store.Data.Index(), e.store.Options().Machine.Now

@@ -50,7 +50,7 @@ func (l *link) run(ctx context.Context) error {
 	defer tick.Stop()
 	var probes sync.WaitGroup
 	defer probes.Wait()
-	probed, asked := make(chan error, 1), make(chan bool, 1)
+	probed, frozenAnswer := make(chan error, 1), make(chan bool, 1)
 	for silent, probing, asking := 0, false, false; ; {
 		select {
 		case <-ctx.Done():
@@ -60,7 +60,7 @@ func (l *link) run(ctx context.Context) error {
 				silent = 0
 				l.set(true)
 			}
-		case frozen := <-asked:
+		case frozen := <-frozenAnswer:
 			if asking = false; frozen {
 				silent = 0
 			}
@@ -69,7 +69,7 @@ func (l *link) run(ctx context.Context) error {
 				l.set(false)
 			} else if silent > 1 && !asking {
 				asking = true
-				probes.Go(func() { defer contain.Catch(ctx); asked <- l.frozen(ctx) })
+				probes.Go(func() { defer contain.Catch(ctx); frozenAnswer <- l.frozen(ctx) })
 			}
 			if !probing {
 				probing = true

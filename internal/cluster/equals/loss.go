@@ -68,7 +68,8 @@ func (e *Group) keepMarked(ctx context.Context) error {
 	return nil
 }
 
-// markBeforeStop testifies for a server that stops, because its knowledge ends with it. It may not have noticed a failover yet.
+// markBeforeStop looks for a loss one last time, and marks the log. The server may not have noticed a failover yet, and its knowledge of
+// the lost writes ends with it.
 func (e *Group) markBeforeStop(ctx context.Context) {
 	seen := loss.SeenIn(e.store.Data.Index())
 	if !errors.Is(e.store.Data.Failure(), drivers.ErrDiverged) {

@@ -52,8 +52,11 @@ func (e *scrubRequests) serve(ctx context.Context, scrub func(context.Context) e
 		case <-ctx.Done():
 			return nil
 		case wanted := <-e.asked:
+			if wanted <= e.done.Load() || !e.roster.Keeper() {
+				continue
+			}
 			// After a failure the next announcement brings the request again, or carries the answer.
-			if wanted > e.done.Load() && e.roster.Keeper() && scrub(ctx) == nil {
+			if err := scrub(ctx); err == nil {
 				e.done.Store(wanted)
 				_ = e.announce(ctx)
 			}
@@ -66,12 +69,14 @@ func (e *scrubRequests) ask(ctx context.Context, position int64) error {
 	e.wanted.Store(position)
 	defer e.wanted.CompareAndSwap(position, 0)
 	answers := func(s drivers.Server) bool { return traitsOf(s).GetScrubDone() >= position }
-	for e.announce(ctx) != nil || !slices.ContainsFunc(e.roster.Servers(), answers) {
+	for {
+		if err := e.announce(ctx); err == nil && slices.ContainsFunc(e.roster.Servers(), answers) {
+			return nil
+		}
 		if !wait.Sleep(ctx, peersCheck) {
 			return fmt.Errorf("wait for the leader to delete the compacted entries: %w", ctx.Err())
 		}
 	}
-	return nil
 }
 
 func (e *scrubRequests) announce(ctx context.Context) error {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// LostAfter is how long a machine must have been silent until a newcomer may replace it unasked (JN6). It is longer than a usual reboot.
+// LostAfter is how long a machine must have been silent until a newcomer may replace it unasked. It is longer than a usual reboot.
 const LostAfter = 5 * time.Minute
 
 // absences knows since when each machine has been silent, by its KeyID. It errs towards a short time. It is safe for concurrent use.

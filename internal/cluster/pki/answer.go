@@ -45,7 +45,7 @@ func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
 	case r.Join != nil && bytes.Equal(r.Join.Machine.Cert, cert.Raw):
 		resp, err = k.answerNewcomer(ctx, r.Join)
 		k.logRefusal(conn, err)
-	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // KY2, JN2
+	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // a stranger may only join, or introduce itself and exchange
 		err = unavailable{errors.New("the server does not know the caller's key")}
 	case known.Machines[caller].State == trust.Leaving && r.Swap != nil:
 		err = errors.New("this machine is leaving the cluster: run the command on another")
@@ -135,7 +135,8 @@ func (k *Keeper) answerExchange(r *exchangeRequest) (resp response, _ error) {
 	return resp, nil
 }
 
-// answerNewcomer implements the rules JN3 to JN6.
+// answerNewcomer answers one step of a join. The check changes nothing, the claim binds the token to the newcomer's key, and the enrollment
+// adds the machine to the record. Each step may be repeated, because its response may be lost.
 func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp response, _ error) {
 	id := j.Machine.ID()
 	judge := func(r *trust.Record) error {

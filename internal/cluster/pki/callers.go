@@ -83,7 +83,8 @@ func (c *callers) note(u Use) *Use {
 	return c.uses[key]
 }
 
-// A Gate judges the connections of one port (KY4). It implements listen.Gate.
+// A Gate judges the connections of one port. It implements listen.Gate.
+// It judges by the record in memory, so a revocation takes effect on a full disk too.
 type Gate struct {
 	keeper  *Keeper
 	members bool

@@ -49,7 +49,7 @@ type joinRequest struct {
 	Machine trust.Machine `json:"machine"`
 	// OnlyLost is Newcomer.OnlyLost.
 	OnlyLost bool `json:"only_lost,omitempty"`
-	// ProbePorts asks the member to try the newcomer's ports (JN8).
+	// ProbePorts asks the member to try the newcomer's ports, so that a firewall shows before the token is used up.
 	ProbePorts bool `json:"knock,omitempty"`
 }
 
@@ -102,7 +102,8 @@ var (
 	errNotKeeper = errors.New("the server there was not set up by keelson init or keelson join, so nothing was sent to it")
 )
 
-// call makes one call. It sends the request only to a server that has proved the contact's key (JN1).
+// call makes one call. It sends the request only to a server that has proved the contact's key, because the request may have the secret of
+// a token.
 func (id *identity) call(ctx context.Context, to trust.Contact, requests ...request) (*response, error) {
 	conn, err := id.connect(ctx, to)
 	if err != nil {
@@ -179,7 +180,8 @@ type ledger interface {
 	swap(ctx context.Context, old, next string) (bool, error)
 }
 
-// change implements rule MG4. It calls edit again after a conflict, and returns the record that the log then has.
+// change edits the log's record by compare-and-swap. So all changes have one order, and two newcomers cannot use one invitation. It calls
+// edit again after a conflict, and returns the record that the log then has.
 func change(ctx context.Context, l ledger, edit func(*trust.Record) error) (*trust.Record, error) {
 	for {
 		logged, r, err := l.read(ctx)

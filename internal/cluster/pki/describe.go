@@ -11,13 +11,13 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
-// This file has the call with which a machine describes itself to the others. Packages look and picture give the bytes their meaning.
+// A machine describes itself to the others by one call. Packages look and picture give the bytes their meaning.
 
 // Question asks a machine to describe itself.
 type Question struct {
 	// ProveMS also asks for the overview with the promises, and is the time for their evidence.
 	ProveMS int64 `json:"prove_ms,omitempty"`
-	// Newcomer asks instead how the server reaches a machine that wants to join. Only the keeper itself sets it (JN8).
+	// Newcomer asks instead how the server reaches a machine that wants to join. Only the keeper sets it, after it has checked the token.
 	Newcomer *trust.Machine `json:"-"`
 }
 
@@ -80,7 +80,7 @@ func (a *arrivals) note(caller string, from net.Addr) {
 	a.last.Store(caller, Arrival{time.Now(), ip})
 }
 
-// LastCall returns the last exchange that a machine has begun, or the zero value. A machine without a leader calls every two seconds (MG3).
+// LastCall returns the last exchange that a machine has begun, or the zero value. A machine without a leader calls every two seconds.
 func (k *Keeper) LastCall(m trust.Machine) Arrival {
 	stored, _ := k.arrivals.last.Load(m.ID())
 	last, _ := stored.(Arrival)

@@ -6,7 +6,7 @@
 //     public part in the backup, renews the certificates, judges connections, and answers the calls.
 //   - An Admin makes the calls of the commands, with the key of the machine on which they run.
 //
-// A call is one request and one response in JSON, on a TLS connection of its own (calls.go). It needs no store, so a server that waits
+// A call is one request and one response in JSON, on a TLS connection of its own. It needs no store, so a server that waits
 // answers too.
 //
 // The package must not know the flags, the store or gRPC. No error and no log line may have a key or a secret.

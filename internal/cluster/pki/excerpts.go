@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file keeps the record's public part in the destination of the backup. It implements the rules EX5 to EX7.
+// This file keeps the record's public part in the destination of the backup. A server applies the excerpts that it finds at its
+// start, because its directory may be an old copy. It only reports those that appear later, which may come from a clone of the cluster.
 
 // ExcerptStorage is the destination of a backup. *backup.Dir and *backup.S3 implement it.
 type ExcerptStorage interface {

@@ -33,7 +33,7 @@ func (p slowPlace) ReadObject(context.Context, string, int64, int64) ([]byte, er
 }
 func (slowPlace) PutObject(context.Context, string, []byte) error { return fs.ErrPermission }
 
-// A start waits for a slow destination, but not for one that hangs (EX6).
+// A start waits for a slow destination, but not for one that hangs.
 func TestStartAwaitsTheBackup(t *testing.T) {
 	for _, delay := range []time.Duration{time.Second, time.Minute} {
 		simtime.Test(t, func(t *testing.T) {

@@ -13,8 +13,9 @@ import (
 // exchangeInterval is shorter than the time for which a first machine listens before it founds a cluster, or serves alone.
 const exchangeInterval = 2 * time.Second
 
-// keepExchanging implements the second half of rule MG3. A call that hangs delays no later one, so a machine that comes
-// back is called within exchangeInterval.
+// keepExchanging exchanges copies of the record with each machine that the log does not reach. A machine with an old record would otherwise
+// refuse the new members, and so never get the log that names them. A call that hangs delays no later one, so a machine that comes back is
+// called within exchangeInterval.
 func (k *Keeper) keepExchanging(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -65,7 +66,11 @@ func (k *Keeper) exchange(ctx context.Context, to trust.Contact) {
 	if err != nil || resp.Record == "" {
 		return
 	}
-	if other, err := trust.Decode(resp.Record); err != nil || k.learn(other) != nil {
+	other, err := trust.Decode(resp.Record)
+	if err == nil {
+		err = k.learn(other)
+	}
+	if err != nil {
 		return
 	}
 	if own := k.known.Load().Encode(); own != resp.Record {

@@ -65,7 +65,7 @@ func (w *writer) writeAll(r *trust.Record) error {
 	return w.writeDerived(r)
 }
 
-// writeRecord returns nil only if the record is durable (LS1). A failed or killed write may have left the right file without its sync.
+// writeRecord returns nil only if the record is durable. A failed or killed write may have left the right file without its sync.
 func (w *writer) writeRecord(r *trust.Record) error {
 	err := w.write(trust.RecordFile, []byte(r.Encode()+"\n"))
 	if err == nil && !w.durable {

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
-// The file has the new record once it is renamed. A second attempt must not take that for the success of the first (LS1).
+// The file has the new record once it is renamed. A second attempt must not take that for the success of the first.
 func TestRecordCountsOnlyAfterItsSync(t *testing.T) {
 	d := simdisk.New(t.TempDir(), 1)
 	defer d.Close()

@@ -33,7 +33,7 @@ func (k *Keeper) Changed() { wait.Nudge(k.changed) }
 // retryPause is the pause after a write to the log has failed.
 const retryPause = time.Second
 
-// Follow keeps the server's copy and the log's in line (MG3), until ctx ends or this machine is evicted.
+// Follow keeps the server's copy and the log's in line, until ctx ends or this machine is evicted.
 func (k *Keeper) Follow(ctx context.Context, log Log) error {
 	k.log.Store(&log)
 	defer k.log.Store(nil)
@@ -42,7 +42,7 @@ func (k *Keeper) Follow(ctx context.Context, log Log) error {
 	go k.watchKey(watching)
 	for {
 		var retry <-chan time.Time
-		if !k.reconcile(ctx, log) {
+		if done := k.reconcile(ctx, log); !done {
 			retry = time.After(retryPause)
 		}
 		if k.MachineList().Evicted {
@@ -83,7 +83,9 @@ func (k *Keeper) reconcile(ctx context.Context, log Log) bool {
 		return false // Follow waits until the disk has the eviction
 	}
 	removing := log.Removing()
-	if logged != nil && !removing { // only the log's own copy is in step with its members (LS4)
+	// A leaving machine stays trusted until neither the log nor Raft has its member, because the removal may need its vote. Only the
+	// log's own copy is in step with the log's members.
+	if logged != nil && !removing {
 		for _, m := range logged.List() {
 			if m.State == trust.Leaving && !slices.Contains(members, m.Name) {
 				r.Advance(m.ID(), trust.Evicted)
@@ -93,8 +95,10 @@ func (k *Keeper) reconcile(ctx context.Context, log Log) bool {
 	k.saving.Lock()
 	ca := k.files.ca
 	k.saving.Unlock()
-	if ca != nil && r.Share(ca) != nil {
-		return false
+	if ca != nil {
+		if err := r.Share(ca); err != nil {
+			return false
+		}
 	}
 	next := r.Encode()
 	if next == text {

@@ -24,7 +24,7 @@ func (l *shrunkLog) Swap(_ context.Context, _, next string) (bool, error) {
 	return true, nil
 }
 
-// The last but one member must vote for its own removal, so its key must work until Raft has committed that (LS4).
+// The last but one member must vote for its own removal, so its key must work until Raft has committed that.
 func TestEvictionAwaitsRaft(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

@@ -8,10 +8,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
-// This file judges the CA that an operator gives to a Founder.
-
-// CheckCA returns an error if the given CA is retired, or cannot sign for this machine. The warnings say which clients will not connect.
-// It changes nothing.
+// CheckCA returns an error if the operator's CA is retired, or cannot sign for this machine. The warnings say which clients will not
+// connect. It changes nothing.
 func (f Founder) CheckCA(ctx context.Context) (warnings []string, _ error) {
 	if d, err := f.resume(); d != nil || err != nil {
 		return nil, err

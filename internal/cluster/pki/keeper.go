@@ -56,10 +56,11 @@ type Keeper struct {
 	callers callers
 
 	// saving guards files and stored.
-	saving   wait.Mutex
-	files    writer
-	stored   *trust.Record
-	machines atomic.Pointer[selfmanage.MachineList] // from stored (LS1)
+	saving wait.Mutex
+	files  writer
+	stored *trust.Record
+	// machines comes from stored, and not from known. A list that a crash can undo could let this server found a second cluster.
+	machines atomic.Pointer[selfmanage.MachineList]
 	// unsaved and unmerged say why the directory or the log lags. Each holds nil if it does not.
 	unsaved, unmerged atomic.Pointer[error]
 

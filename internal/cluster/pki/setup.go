@@ -21,7 +21,7 @@ type Founder struct {
 	CA *trust.Signer
 	// Existing is the record of the store in Postgres, if it has one.
 	Existing *trust.Record
-	// ReplaceCA allows a new CA to take the place of all machines and CAs of Existing, if CA is nil (CE8).
+	// ReplaceCA allows a new CA to take the place of all machines and CAs of Existing, if CA is nil.
 	ReplaceCA bool
 	// Excerpts are those in the backups that the server comes from, or continues.
 	Excerpts []*trust.Excerpt
@@ -208,7 +208,7 @@ func (n Newcomer) Check(ctx context.Context) (Outlook, error) {
 	return *resp.Outlook, nil
 }
 
-// ProbePorts asks a member to connect to this machine's ports, on which the caller listens (JN8). It returns the member's view.
+// ProbePorts asks a member to connect to this machine's ports, on which the caller listens. It returns the member's view.
 func (n Newcomer) ProbePorts(ctx context.Context) (view []byte, _ error) {
 	n.probePorts = true
 	resp, err := n.check(ctx)

@@ -31,7 +31,7 @@ type Value struct {
 
 const upgrade = "install the cluster's release of Keelson on this machine"
 
-// Decode reads the result of Encode, under rule 4. Its errors show no value, because that may be a secret.
+// Decode reads the result of Encode, and trusts nothing in it. Its errors show no value, because that may be a secret.
 func Decode(data []byte) (Settings, error) {
 	var m message
 	switch err := json.Unmarshal(data, &m); {

@@ -14,7 +14,7 @@ import (
 	"filippo.io/age"
 )
 
-// maxChain is how many rotations a client's ca.crt may lag behind (CE4).
+// maxChain is how many rotations a client's ca.crt may lag behind.
 const maxChain = 4
 
 // Authority is a CA of the clients and of the servers' client ports.
@@ -48,11 +48,20 @@ func (a Authority) certificate() *x509.Certificate {
 // New returns the record of a cluster's first machine.
 func New(first Machine, ca *Signer) (*Record, error) {
 	r := (&Record{Version: version}).Clone()
-	r.CAs[ca.ID()] = Authority{Cert: ca.Cert.Raw, Chain: ca.Chain, Generation: 1, Sealed: map[string][]byte{}}
+	r.addCA(ca)
 	if err := r.Add(first); err != nil {
 		return nil, err
 	}
 	return r, r.Share(ca)
+}
+
+// addCA enters a CA as the newest one.
+func (r *Record) addCA(ca *Signer) {
+	generation := 1
+	if len(r.CAs) > 0 {
+		generation = r.CAs[r.NewestCA()].Generation + 1
+	}
+	r.CAs[ca.ID()] = Authority{Cert: ca.Cert.Raw, Chain: ca.Chain, Generation: generation, Sealed: map[string][]byte{}}
 }
 
 // TrustedCAs returns the fingerprints of the CAs that are not retired, the newest first.
@@ -60,7 +69,7 @@ func (r *Record) TrustedCAs() []string {
 	return slices.DeleteFunc(r.newestFirst(), func(id string) bool { return r.CAs[id].Retired })
 }
 
-// Stranded reports whether a backup has retired all CAs of the record (EX3).
+// Stranded reports whether a backup has retired all CAs of the record.
 func (r *Record) Stranded() bool { return len(r.TrustedCAs()) == 0 }
 
 // NewestCA returns the fingerprint of the CA that signs.
@@ -75,7 +84,8 @@ func (r *Record) newestFirst() []string {
 // Rotating reports whether a rotation awaits its second step.
 func (r *Record) Rotating() bool { return len(r.TrustedCAs()) > 1 }
 
-// Share seals the newest CA's key for each active machine that lacks it (KY3). It does nothing if ca is an older one.
+// Share seals the newest CA's key for each active machine that lacks it. A machine that is leaving may be stolen, and gets no key. Share
+// does nothing if ca is an older one.
 func (r *Record) Share(ca *Signer) error {
 	if ca.ID() != r.NewestCA() {
 		return nil
@@ -144,7 +154,8 @@ func (r *Record) Unseal(machine string, identity age.Identity) (*Signer, error) 
 	return SignerOf(certs, key)
 }
 
-// Rotate takes the first step of a rotation (CE3). old must be the newest CA.
+// Rotate takes the first step of a rotation. A new CA signs from then on, and the old one stays trusted, so that no client is locked out
+// before it has a new certificate. old must be the newest CA.
 func (r *Record) Rotate(old *Signer) error {
 	if leaving := r.Leaving(); len(leaving) > 0 {
 		return fmt.Errorf("the machine %s is still leaving the cluster, and could read the record: run keelson member evict %[1]s until it succeeds", leaving[0].Name)
@@ -156,7 +167,7 @@ func (r *Record) Rotate(old *Signer) error {
 	if err != nil {
 		return err
 	}
-	r.CAs[next.ID()] = Authority{Cert: next.Cert.Raw, Chain: next.Chain, Generation: r.CAs[r.NewestCA()].Generation + 1, Sealed: map[string][]byte{}}
+	r.addCA(next)
 	r.voidInvitations()
 	r.settle()
 	return r.Share(next)
@@ -172,12 +183,13 @@ func (r *Record) Retire() {
 	r.settle()
 }
 
-// ReplaceAll evicts every machine, retires every CA, and enters a first machine with a new CA (CE8).
+// ReplaceAll evicts every machine, retires every CA, and enters a first machine with a new CA. It is for a store in Postgres whose machines
+// and CA are all lost. The result is a later copy of the same record, so an old machine that comes back reads its eviction.
 func (r *Record) ReplaceAll(first Machine, ca *Signer) error {
 	for id := range r.Machines {
 		r.Advance(id, Evicted)
 	}
-	r.CAs[ca.ID()] = Authority{Cert: ca.Cert.Raw, Chain: ca.Chain, Generation: r.CAs[r.NewestCA()].Generation + 1, Sealed: map[string][]byte{}}
+	r.addCA(ca)
 	r.Retire()
 	if err := r.Add(first); err != nil {
 		return err

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// This file orders the certificates above a CA (CE4, CE5).
+// The certificates above a CA are those of the operator's root, and the cross-signed ones of earlier rotations.
 
 // chainAbove returns the certificates of the pool that lead from ca towards a root, in that order. The chain of a self-signed CA
 // begins with its cross-signed certificate.

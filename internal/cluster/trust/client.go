@@ -86,7 +86,7 @@ func (r *Record) Revoke(serial string, c Client) {
 	r.Clients[serial] = c
 }
 
-// These errors are the refusals of rule KY4.
+// These errors say why a server refuses a certificate that has a valid signature.
 var (
 	ErrRevoked = errors.New("the certificate was revoked with keelson cert revoke")
 	ErrRetired = errors.New("the certificate's CA was retired with keelson cert rotate-ca")

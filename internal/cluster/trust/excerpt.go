@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// This file implements the rules EX1 to EX4.
+// This file has the part of the record that is kept beside the backup. If all directories are lost or rolled back, a restored cluster
+// would otherwise accept revoked certificates and evicted machines again.
 
 const excerptVersion = 1
 
@@ -148,7 +149,8 @@ func (e *Excerpt) succeeds(ca *x509.Certificate) bool {
 	return KeyID(ca) != KeyID(e.line[0]) && slices.ContainsFunc(e.line[1:], func(link *x509.Certificate) bool { return signedBy(link, ca) })
 }
 
-// speaksFor reports whether the excerpt was signed by ca, or by a successor of ca (EX2).
+// speaksFor reports whether the excerpt was signed by ca, or by a successor of ca. No other excerpt counts, so neither access to the backup
+// nor the key of a retired CA gives power over a cluster.
 func (e *Excerpt) speaksFor(ca *x509.Certificate) bool {
 	return KeyID(ca) == KeyID(e.line[0]) || e.succeeds(ca)
 }
@@ -168,7 +170,8 @@ func (e *Excerpt) Covers(other *Excerpt) bool {
 	return e.speaksFor(other.line[0]) && !slices.ContainsFunc(other.Links, lacksLink) && !slices.ContainsFunc(other.Evicted, lacksEviction)
 }
 
-// Heed revokes, retires and evicts as the excerpts say. It adds no CA and no machine (EX3).
+// Heed revokes, retires and evicts as the excerpts say. It adds no CA and no machine, because the holder of an old CA's key could forge a
+// successor.
 func (r *Record) Heed(excerpts []*Excerpt) {
 	for _, e := range excerpts {
 		if e.speaksFor(r.CAs[r.NewestCA()].certificate()) {
@@ -213,7 +216,7 @@ func (r *Record) heedFor(id string, e *Excerpt) {
 	}
 }
 
-// evictAll begins the eviction of the active machines among these KeyIDs, unless no machine would stay (EX4).
+// evictAll begins the eviction of the active machines among these KeyIDs, unless no machine would stay.
 func (r *Record) evictAll(ids []string) {
 	staying := r.Staying()
 	going := slices.DeleteFunc(slices.Clone(staying), func(m Machine) bool { return !slices.Contains(ids, m.ID()) })

@@ -55,7 +55,7 @@ func TestExcerptOfEachKindOfKey(t *testing.T) {
 	}
 }
 
-// A copy of a cluster that has only the old CA's key must have no say about the new CA, or about the machines (EX2).
+// A copy of a cluster that has only the old CA's key must have no say about the new CA, or about the machines.
 func TestExcerptNeedsAuthority(t *testing.T) {
 	c := newCluster(t, "a", "b")
 	stale, foreign := c.copy(), newCluster(t, "a")
@@ -85,7 +85,7 @@ func TestClientIsNoSuccessor(t *testing.T) {
 	}
 }
 
-// The links of a rotation are public, and lead from a client's certificate to the old CA too (EX2).
+// The links of a rotation are public, and lead from a client's certificate to the old CA too.
 func TestClientCannotSignAnExcerpt(t *testing.T) {
 	c, key := newCluster(t, "a"), must(NewKey())
 	assert.OK(t, c.Rotate(c.signer()))
@@ -102,7 +102,7 @@ func TestRecordThatRefusesNothingHasNoExcerpt(t *testing.T) {
 	}
 }
 
-// A copy that has missed rotations keeps its CA until that is retired. It is stranded then (EX3).
+// A copy that has missed rotations keeps its CA until that is retired. It is stranded then.
 func TestOldCopyLearnsOfRotations(t *testing.T) {
 	c := newCluster(t, "a")
 	c.revokeNew("alice")

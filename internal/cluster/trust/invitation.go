@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// MaxInvitationTime is how long an invitation may hold (JN4).
+	// MaxInvitationTime is how long an invitation may hold.
 	MaxInvitationTime = time.Hour
 	// clockSlack is how far the clock of the member that is asked may be behind that of the inviting one.
 	clockSlack = 5 * time.Minute
@@ -26,7 +26,7 @@ type Invitation struct {
 	Number  int       `json:"number"`
 	Made    time.Time `json:"made"`
 	Expires time.Time `json:"expires"`
-	// ClaimedBy is the KeyID of the newcomer (JN3).
+	// ClaimedBy is the KeyID of the newcomer. Only that newcomer may use the invitation again, as after an interrupted join.
 	ClaimedBy string `json:"claimed_by,omitempty"`
 	Void      bool   `json:"void,omitempty"`
 }
@@ -69,7 +69,7 @@ var (
 	ErrExpiredToken = errors.New("the token has expired" + inviteAgain)
 )
 
-// Claim binds an invitation to the newcomer with that KeyID (JN3, JN4).
+// Claim binds an invitation to the newcomer with that KeyID. now is the clock of the member, because the newcomer's may be unset.
 func (r *Record) Claim(secret []byte, newcomer string, now time.Time) error {
 	id := Fingerprint(secret)
 	switch in, known := r.Invitations[id]; {
@@ -91,7 +91,7 @@ func (r *Record) Claim(secret []byte, newcomer string, now time.Time) error {
 	}
 }
 
-// voidInvitations implements rule JN7.
+// voidInvitations is called after an eviction or a rotation, because the thief of a machine may have made invitations.
 func (r *Record) voidInvitations() {
 	for id, in := range r.Invitations {
 		in.Void = true

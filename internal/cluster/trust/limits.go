@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// This file finds out what an operator's CA may sign. It signs trial certificates, and verifies them as a client would (CE6).
+// This file finds out what an operator's CA may sign. It signs trial certificates, and verifies them as a client would.
 
 // try verifies a trial certificate along a path, whose last certificate is the trusted one. The host may be "". It ignores the dates.
 func (s *Signer) try(path []*x509.Certificate, usage x509.ExtKeyUsage, host string) error {
@@ -175,7 +175,8 @@ type ServerNames struct {
 	Omitted, Forbidden []string
 }
 
-// ServerNames chooses the names for a machine that advertises these hosts. ca must be the newest CA (CE7).
+// ServerNames chooses the names for a machine that advertises these hosts. ca must be the newest CA. One forbidden name voids a whole
+// certificate, so it leaves out each name that a CA in the chain forbids.
 func (r *Record) ServerNames(ca *Signer, name string, advertised []string) ServerNames {
 	n := ServerNames{Name: name}
 	binding := !IsOwnCA(ca.Cert) || slices.ContainsFunc(r.TrustedCAs(), func(id string) bool { return !IsOwnCA(r.CAs[id].certificate()) })

@@ -85,7 +85,7 @@ func (m Machine) ID() string {
 
 func (m Machine) check(id string) error {
 	cert, err := x509.ParseCertificate(m.Cert)
-	if err != nil || KeyID(cert) != id || cert.IsCA || cert.Version != 3 { // a CA could sign further members (KY1)
+	if err != nil || KeyID(cert) != id || cert.IsCA || cert.Version != 3 { // a CA could sign further members
 		return fmt.Errorf("the machine %.64q has a wrong certificate", m.Name)
 	}
 	signed := cert.Subject.CommonName == m.Recipient && cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
@@ -167,7 +167,7 @@ func (r *Record) MachineList(self string) selfmanage.MachineList {
 	return list
 }
 
-// MayAdd returns an error unless a new machine can have this name and address. It may replace a machine of that name (JN6).
+// MayAdd returns an error unless a new machine can have this name and address. It may replace a machine of that name.
 func (r *Record) MayAdd(name string, at Address) error {
 	if err := cmp.Or(CheckName(name), at.Check()); err != nil {
 		return err
@@ -243,7 +243,8 @@ func (r *Record) Move(id string, to Address) error {
 	return nil
 }
 
-// Evict begins to remove a machine for good (LS4).
+// Evict begins to remove a machine for good. The machine of a member is first Leaving, and stays trusted, because Raft may need its vote
+// for its own removal.
 func (r *Record) Evict(name string) error {
 	m, listed := r.Named(name)
 	switch {

@@ -24,11 +24,11 @@ type Record struct {
 	Machines map[string]Machine   `json:"machines"`
 	CAs      map[string]Authority `json:"cas"`
 	Clients  map[string]Client    `json:"clients,omitempty"`
-	// Invitations has the hash of the secret as its key (MG5).
+	// Invitations has the hash of the secret as its key. Only the log's copy has any, so a restore voids them.
 	Invitations map[string]Invitation `json:"invitations,omitempty"`
 }
 
-// ErrForeign means that two records have no CA in common (MG2).
+// ErrForeign means that two records have no CA in common.
 var ErrForeign = errors.New("the records belong to different clusters")
 
 // Decode parses a record. It returns nil for an empty text.
@@ -92,7 +92,8 @@ func cloned[V any](m map[string]V) map[string]V {
 	return c
 }
 
-// Merge returns a new record with all that r and other have (MG1). It has only the invitations of r. other may be nil.
+// Merge returns a new record with all that r and other have. An eviction, a revocation or a retirement is never undone, so an old copy does
+// no harm, and the order of merges does not matter. The result has only the invitations of r. other may be nil.
 func (r *Record) Merge(other *Record) (*Record, error) {
 	merged := r.Clone()
 	if other == nil {

@@ -17,14 +17,14 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// MemberName is the only name in a peer certificate (KY1).
+// MemberName is the only name in a peer certificate. Members trust each other by their keys, so a machine can change its address.
 const MemberName = "keelson-member"
 
-// ServerLifetime is how long a machine's certificates for the client port are valid (CE2).
+// ServerLifetime is how long a machine's certificates for the client port are valid.
 const ServerLifetime = 365 * 24 * time.Hour
 
 var (
-	// always is where a clock begins that was never set. rustls cannot parse an earlier date (CE1).
+	// always is where a clock begins that was never set. rustls cannot parse an earlier date.
 	always = time.Unix(0, 0).UTC()
 	// never is the end that RFC 5280 reserves for a certificate that does not expire.
 	never = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
@@ -82,7 +82,7 @@ func caTemplate(subject pkix.Name) *x509.Certificate {
 	}
 }
 
-// SignerOf finds the certificate of a key, and checks that it is a CA's. The other certificates, in any order, may make its chain (CE5).
+// SignerOf finds the certificate of a key, and checks that it is a CA's. The other certificates, in any order, may make its chain.
 func SignerOf(certs [][]byte, key any) (*Signer, error) {
 	pool := parseAll(certs)
 	private, _ := key.(crypto.Signer)
@@ -103,7 +103,7 @@ func SignerOf(certs [][]byte, key any) (*Signer, error) {
 // ID returns the CA's fingerprint.
 func (s *Signer) ID() string { return Fingerprint(s.Cert.Raw) }
 
-// successor makes a CA whose chain leads to s (CE4).
+// successor makes a CA whose chain leads to s. So a client that knows only s still verifies the servers after a rotation.
 func (s *Signer) successor() (*Signer, error) {
 	next, err := NewSigner()
 	if err != nil {
@@ -156,7 +156,8 @@ func (s *Signer) Sign(l Leaf) (*x509.Certificate, error) {
 	return x509.ParseCertificate(der)
 }
 
-// OwnExpiry returns the end of a certificate that a machine signs for itself now (CE2).
+// OwnExpiry returns the end of a certificate that a machine signs for itself now. With an unset clock the certificate never expires,
+// because it would already have expired for clients that know the real date.
 func OwnExpiry(now time.Time) time.Time {
 	if walltime.Unset(now.UnixMilli()) {
 		return never

@@ -7,7 +7,8 @@ import (
 	"crypto/x509"
 )
 
-// This file implements rule KY5.
+// Vouchers let a machine hear others that its record lacks. It may have been off for years, or run on an old copy of its directory.
+// The machine that enrolls a newcomer signs the newcomer's key, and those signatures lead back to a machine that the old record trusts.
 
 // maxVouchers limits an introduction. A machine that has missed so many generations of machines must join again.
 const maxVouchers = 100

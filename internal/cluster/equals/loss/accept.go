@@ -28,8 +28,10 @@ type Accepted struct {
 	Standby bool
 }
 
-// Accept settles the loss of a log (L4). seen is a lost revision that the caller knows of by other means, or 0.
-// Without that and without a mark, Accept changes nothing.
+// Accept settles the loss of a log. It raises the revision, compacts there and removes the marks in one batch, so that a crash cannot leave
+// an unmarked log at the old revision.
+//
+// seen is a lost revision that the caller knows of by other means, or 0. Without that and without a mark, Accept changes nothing.
 func Accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (a Accepted, err error) {
 	for range acceptAttempts {
 		if a, err = accept(ctx, log, seen, now); !errors.Is(err, drivers.ErrConflict) {
@@ -80,7 +82,7 @@ func accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (Ac
 	requests = append(requests, &mvcc.Bump{By: max(a.Revision, a.Kept+1, a.Seen+1) - ix.Rev}) // a standby only notes that revision
 	if db, ok := log.(interface {
 		Home(context.Context) (int64, error)
-	}); ok { // or the next start would raise again (L6)
+	}); ok { // or the next start would raise again
 		name, err := db.Home(ctx)
 		if err != nil {
 			return Accepted{}, err

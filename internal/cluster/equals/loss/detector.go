@@ -94,9 +94,9 @@ func (w *Detector) MarkIfLost(ctx context.Context) (revision int64, err error) {
 	case !due:
 		return w.marked(), nil
 	case w.end.Position == 0:
-		return 0, errEmpty // L5
+		return 0, errEmpty // the log may be a dump that is still being read in, and a mark would break that
 	}
-	// The turn keeps a busy server from winning every race for the append.
+	// The second check runs while no other server can append. So a busy server cannot win every race for the append.
 	turn, err := w.log.Hold(ctx)
 	if err != nil {
 		return 0, err
@@ -113,7 +113,7 @@ func (w *Detector) MarkIfLost(ctx context.Context) (revision int64, err error) {
 	return max(w.marked(), w.seen.Revision), nil
 }
 
-// Await testifies again and again, and passes each result to report. So a mark that is lost or removed comes back.
+// Await calls MarkIfLost again and again, and passes each result to report. So a mark that is lost or removed comes back.
 // It returns ErrSettled when no loss is left, or the error of ctx.
 func (w *Detector) Await(ctx context.Context, report func(revision int64, err error)) error {
 	for {
@@ -130,15 +130,22 @@ func (w *Detector) Await(ctx context.Context, report func(revision int64, err er
 	}
 }
 
-// markDue reads the log up to an end, and reports whether it needs this detector's mark (L2, L3).
+// markDue reads the log up to an end, and reports whether it needs this detector's mark.
 func (w *Detector) markDue(ctx context.Context, end drivers.End) (bool, error) {
 	if err := w.read(ctx, end); err != nil {
 		return false, err
 	}
-	switch seen := w.seen.Revision; {
-	case w.home.Settles(w.raised) > seen, w.marked() >= min(seen, maxRevision):
+	seen := w.seen.Revision
+	// A loss is settled once the revision was raised above the detector's: by Accept, by a restore, or by a server whose backup shows the
+	// loss and that reports buried_writes. A late detector must not stop the store again. A standby has the raise in its record instead.
+	settled := w.home.Settles(w.raised) > seen
+	alreadyMarked := w.marked() >= min(seen, maxRevision)
+	if settled || alreadyMarked {
 		return false, nil
-	case w.revision < seen, w.descent.Lineage(w.end).Judge(w.seen.Point).Lost():
+	}
+	// New writes may have overtaken the lost ones, so the revision alone is not enough. The batch shows the loss until it is scrubbed,
+	// and the lineage from then on.
+	if w.revision < seen || w.descent.Lineage(w.end).Judge(w.seen.Point).Lost() {
 		return true, nil
 	}
 	return Lacks(ctx, w.log, w.seen.End)

@@ -13,7 +13,7 @@ import (
 
 // The member ID of a mark has a tag in its top 16 bits, and the revision below. Another format needs another tag.
 const (
-	markTag     = 0x4c31 << 48 // "L1"
+	markTag     = 0x4c31 << 48 // the two ASCII characters L and 1
 	maxRevision = 1<<48 - 1    // a higher revision is stored as this one
 )
 
