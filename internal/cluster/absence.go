@@ -13,9 +13,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has the plans for a missing leader, and for missing members.
-
-// Absence implements store.Redundancy.
+// Absence implements store.Redundancy. It returns the plans for a missing leader, and for missing members.
 func (c *Cluster) Absence() store.Absence {
 	a := store.Absence{Founding: c.role() == founding}
 	away := c.away()
@@ -32,7 +30,7 @@ func (c *Cluster) Absence() store.Absence {
 			a.WhyNoLeader, a.OfLeader, a.OfMembers = outage.Why, outage.Plan, remedy.Do(remedy.Follow(condition.NoLeader))
 		}
 	case len(away) == 0:
-	case leader == 0 && c.lacksQuorum():
+	case leader == 0 && !c.isMajority(c.ActiveSince):
 		a.OfMembers, a.OfLeader = a.OfLeader, a.OfLeader.Or(c.planWithout(away))
 	default:
 		a.OfMembers = a.OfLeader
@@ -70,20 +68,6 @@ func (c *Cluster) away() selfmanage.Peers {
 	return slices.DeleteFunc(c.memberPeers(c.Self().Member), func(p selfmanage.Peer) bool {
 		return slices.ContainsFunc(members, func(m *mvcc.Member) bool { return c.nameOf(m.ID) == p.Name && !c.ActiveSince(m.ID).IsZero() })
 	})
-}
-
-// lacksQuorum reports whether this member is connected to too few voters for an election.
-func (c *Cluster) lacksQuorum() bool {
-	var voters, connected int
-	for _, m := range c.log.Members() {
-		if m.Learner {
-			continue
-		}
-		if voters++; m.ID == c.Self().Member || !c.ActiveSince(m.ID).IsZero() {
-			connected++
-		}
-	}
-	return connected <= voters/2
 }
 
 // planWithout returns the ways of a static cluster whose quorum is lost for good.

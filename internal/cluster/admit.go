@@ -46,6 +46,7 @@ func (a admissionService) Hello(ctx context.Context, r *peerspb.HelloRequest) (*
 	return a.m.state(ctx, r)
 }
 
+// state returns this member's answer to a survey. caller is nil if the member asks itself.
 func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*peerspb.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -124,38 +125,47 @@ func (a admissionService) Join(ctx context.Context, r *peerspb.JoinRequest) (adm
 	return admission, nil
 }
 
-// admit implements the rules J1 to J5, and J7. It calls other servers only outside the turn, because they may be slow.
+// admit makes a peer a learner, after it has removed the members that are in the peer's way.
+//
+// Each step needs a call to another server first. Those calls may be slow, so admit makes them without membersLock. The members may
+// change meanwhile, so it then decides again, and acts only if the calls have covered that decision.
 func (m *manager) admit(ctx context.Context, p selfmanage.Peer, r *peerspb.JoinRequest) (admission *peerspb.Admission, err error) {
-	var old *selfmanage.Member
-	// next adds the peer if nobody is in its way, and if that has been checked.
-	next := func(checked bool, silent uint64) error {
+	var (
+		old     *selfmanage.Member // the member that must be removed first, or nil
+		joining bool               // the server at the peer's URL has confirmed the request
+		silent  uint64             // a member that has not answered under its ID
+	)
+	step := func() error {
 		v, err := m.currentView(ctx)
 		if err != nil {
 			return err
 		}
+		// A member gets a copy of all keys, so a join without a certificate would bypass the authentication.
 		if m.store.Index().AuthEnabled() && !hasVerifiedCertificate(ctx) {
 			return errNoCertificate
 		}
-		switch old, err = v.Admit(p, int(r.Rank)); {
-		case err != nil || !checked || old != nil && old.ID != silent:
+		if old, err = v.Admit(p, int(r.Rank)); err != nil || !joining {
 			return err
-		case old != nil:
+		}
+		switch {
+		case old == nil:
+			admission, err = m.addLearner(ctx, p)
+		case old.ID == silent:
 			m.logger.Warn("removing a member that does not respond under its ID", "name", old.Name, "member", fmt.Sprintf("%x", old.ID), "for", p.Name)
 			_, err = m.member.Change(ctx, &mvcc.RemoveMember{ID: old.ID})
 			old = nil
-		default:
-			admission, err = m.addLearner(ctx, p)
 		}
 		return err
 	}
-	for checked, silent := false, uint64(0); ; {
-		if err := m.membersLock.with(ctx, func() error { return next(checked, silent) }); err != nil || admission != nil {
+	for {
+		if err := m.membersLock.with(ctx, step); err != nil || admission != nil {
 			return admission, err
 		}
 		if err := m.checkJoining(ctx, p, r.Nonce); err != nil {
 			return nil, err
 		}
-		if checked = true; old != nil {
+		joining = true
+		if old != nil {
 			if err := m.checkSilent(ctx, *old, p); err != nil {
 				return nil, err
 			}
@@ -177,7 +187,8 @@ func hasVerifiedCertificate(ctx context.Context) bool {
 	return ok && len(tls.State.VerifiedChains) > 0
 }
 
-// checkJoining implements rule J2.
+// checkJoining returns an error unless the server at the peer's URL is still waiting for the answer to this request. A request may arrive
+// late, after its sender has joined by another one. It would then remove that healthy member.
 func (m *manager) checkJoining(ctx context.Context, p selfmanage.Peer, nonce uint64) error {
 	switch s, err := m.surveyor().hello(ctx, p.URL); {
 	case err != nil:
@@ -206,7 +217,8 @@ func (m *manager) checkSilent(ctx context.Context, old selfmanage.Member, succes
 // newMemberID avoids 0 and the highest IDs, which Raft reserves.
 func newMemberID() uint64 { return rand.Uint64N(math.MaxInt64) + 1 }
 
-// addLearner implements rule J4. The caller holds membersLock.
+// addLearner adds the peer under a new random ID. Only this one answer has the ID. So a server that loses its disk can never vote again
+// under an ID whose votes it has forgotten. The caller holds membersLock.
 func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.Admission, error) {
 	id := newMemberID()
 	self := m.Self()

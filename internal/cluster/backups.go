@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file compares a member that has no leader with the backups. The place may hang, so a goroutine of its own reads it.
+// A member without a leader compares its data with the backups. A recovery from a member that is behind the backup would bury writes
+// that a restore could save. The destination may hang, so a goroutine of its own reads it.
 
 const (
 	// A member that cannot be reached may still upload, so a comparison is soon out of date. The time from one to the next is
@@ -70,7 +71,9 @@ func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
 			}
 			return
 		}
-		if w.backup.Store(c.result); time.Since(c.began) < min(max(c.took*refreshFactor, minRefresh), maxAge) {
+		w.backup.Store(c.result)
+		freshFor := min(max(c.took*refreshFactor, minRefresh), maxAge)
+		if time.Since(c.began) < freshFor {
 			return
 		}
 	}
@@ -106,7 +109,8 @@ func (w *backupWatch) compareNow(ctx context.Context) {
 
 // forgetComparison is called while the member has a leader, and so gets new data.
 func (w *backupWatch) forgetComparison() {
-	if w.comparison = nil; w.compareBackup != nil {
+	w.comparison = nil
+	if w.compareBackup != nil {
 		w.backup.Store(backupUncompared)
 		w.conditions.Clear(condition.NewerBackup)
 	}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -31,12 +30,8 @@ func (c *Cluster) Contacts() (all []Contact, _ peer.Dialing) {
 		if id == c.Self().Member || ix.Removed(id) {
 			continue
 		}
-		name := fmt.Sprintf("%x", id)
-		if m := ix.MemberByID(id); m != nil && m.Name != "" {
-			name = m.Name
-		}
 		for _, url := range routes[id] {
-			all = append(all, Contact{ID: id, Name: name, URL: url, Connected: c.Conn(id) != nil})
+			all = append(all, Contact{ID: id, Name: c.nameOf(id), URL: url, Connected: c.Conn(id) != nil})
 		}
 	}
 	return all, c.dialing

@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// copyJudge implements raft.CopyJudge by the lineage.
+// copyJudge implements raft.CopyJudge by the lineage. A member that is far behind replaces its database with a copy of the leader's. If the
+// majority was rolled back, that would destroy the only copy of some writes.
 type copyJudge struct {
 	mvcc.LineageReader
 	own    func() *mvcc.Index

@@ -22,8 +22,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file reads the data of a server with --peers that are damaged, or were rolled back. The rules D1 to D5 are in
-// internal/cluster/selfmanage/DESIGN.md.
+// This file is for a server with --peers whose data is damaged, or was rolled back. Such a server may join anew only if the
+// leader has all its writes, so it must find out what its newest write is. See "Damaged data" in internal/cluster/selfmanage/DESIGN.md.
 
 // ListFiles returns a text that changes with the database or the Raft log. A file that cannot be listed counts as missing.
 func ListFiles(o datadir.Dirs) string {
@@ -69,6 +69,7 @@ func ExamineDamaged(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains,
 	if log.Member != 0 {
 		r.Origin = new(log.Origin)
 	}
+	// In each of these cases the newest batch may be in the leader's log, although the files have other writes that the leader lacks.
 	switch {
 	case contents.Has(datadir.Superseded):
 		r.Doubt = errors.New("this server may have writes that the cluster lacks")
@@ -119,7 +120,8 @@ func clusterOf(db *salvage.Database) (id uint64) {
 	return id
 }
 
-// lacksEnd is the leader's side of rule D2. It returns nil if it cannot tell.
+// lacksEnd tells a damaged server whether this leader lacks that server's newest batch. It returns nil if it cannot tell. The server gives
+// up its data after a "no", so a leader that a majority does not confirm must not answer.
 func (m *manager) lacksEnd(ctx context.Context, end *peerspb.End) *bool {
 	// A fork is among the forks of a state only once it is complete.
 	if len(end.Batch) != len(drivers.BatchID{}) || m.notes.Load().Forking != nil {

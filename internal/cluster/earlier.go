@@ -84,7 +84,10 @@ func (c *Cluster) watchForEarlier(ctx context.Context, ix *mvcc.Index) error {
 	}
 	var givingWay atomic.Bool // a sync.Once would be a lock that is held across a wait for the disk
 	called := func(cluster uint64) {
-		if cluster == c.Self().Cluster && !givingWay.Swap(true) { // a stray peer of another cluster must not stop this one
+		if cluster != c.Self().Cluster {
+			return // a stray peer of another cluster must not stop this one
+		}
+		if already := givingWay.Swap(true); !already {
 			c.giveWay(ctx, 0)
 		}
 	}

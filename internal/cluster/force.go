@@ -26,6 +26,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// This file makes a member a cluster of its own, by --force-new-cluster or by "keelson member recover". The member then commits without
+// the others. If they still had a quorum, or got one later, two clusters would acknowledge writes. So the steps are:
+//
+//  1. checkForcing refuses while another member answers, before any file is changed. A recovery has surveyed the others already.
+//  2. raft.Log.ForceNew makes this member the only voter, and marks the Raft log as being forced.
+//  3. removeOthers removes the other members from the store's log, and raises the revision. With --peers it also notes the fork, by which
+//     a member that comes back learns that it must give way.
+//  4. raft.Log.EndForcing removes the mark. A start after a crash before that must force again.
+//
+// The server serves no client before the last step.
+
 var errOthersRunning = errors.New("--force-new-cluster requires that no other member runs; stop these first")
 
 const probeTimeout = 3 * time.Second
@@ -171,6 +182,8 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if self == nil || len(self.PeerURLs) == 0 {
 		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
 	}
+	// The operator has revived a superseded member, and so has given up the writes of the other history. The lineage must say so, or that
+	// history would later count as newer data.
 	if other := lineage.Decode(c.forcing.revived.GetLineage()); other != nil {
 		requests = append(requests, &mvcc.Waive{Other: other})
 	}
@@ -200,35 +213,26 @@ func (c *Cluster) logForcedRevision() {
 		"Restart every client that watches, or start again with --force-new-cluster --force-new-cluster-bump-revision=1000000000", "revision", rev)
 }
 
-// fork calls the function that removes the other members. Only a managed cluster keeps a note of that.
-func (c *Cluster) fork(ctx context.Context, removeOthers func() error) error {
-	if c.manager == nil {
-		return removeOthers()
-	}
-	if c.pair != nil { // a pair notes a forced start even if it removes nobody. P10 would otherwise stop the next start
-		if err := c.addPlaceholder(ctx); err != nil {
-			return err
-		}
-	}
-	return c.manager.fork(ctx, removeOthers)
-}
-
 // removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
 // Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
 func (c *Cluster) removeOthers(ctx context.Context) error {
 	if wait.Closed(c.forcing.done) {
 		return nil
 	}
-	err := c.fork(ctx, func() error {
-		for _, request := range c.forcingRequests(c.store.Index()) {
-			if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
-				return err
-			}
+	if c.manager != nil { // only a managed cluster keeps a note of the fork
+		if err := c.manager.nameRemovals(ctx); err != nil {
+			return err
 		}
-		return nil
-	})
-	if err != nil {
-		return err
+	}
+	for _, request := range c.forcingRequests(c.store.Index()) {
+		if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
+			return err
+		}
+	}
+	if c.manager != nil {
+		if err := c.manager.endFork(c.store.Index()); err != nil {
+			return err
+		}
 	}
 	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering} {
 		if err := datadir.Remove(note.In(c.flags.DataDir)); err != nil {

@@ -42,7 +42,7 @@ type role int
 const (
 	voter role = iota
 	learner
-	founding // with --peers: the cluster has never had all its members (F4)
+	founding // with --peers: the cluster has never had all its members
 	unlisted // with --peers: the member has not got the entry that adds it, or was removed
 )
 

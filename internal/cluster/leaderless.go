@@ -68,7 +68,9 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	if leader, _, _, _ := m.log.Leader(); err != nil || leader != 0 || ctx.Err() != nil {
 		return
 	}
-	if slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }) {
+	// A member that was removed while it was down has no leader either. Only a server that has a leader is believed.
+	saysRemoved := func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }
+	if slices.ContainsFunc(survey, saysRemoved) {
 		m.leaveUnlessForked(ctx, survey)
 	}
 	outage := m.outage(survey)
@@ -76,6 +78,8 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	switch {
 	case lasted < QuietTime || m.member.ended() != nil:
 	case own.LastIndex == 0:
+		// The cluster has lost its leader, or its data, just after it admitted this member. The member has acknowledged nothing, so it can
+		// safely become empty. As a member it would keep the peers from ever founding again.
 		m.member.end(&start.Transition{To: start.Empty, Why: "this member never got its data, and has no leader"})
 	default:
 		if advice := outage.Advice(); m.advice.Due(advice) {

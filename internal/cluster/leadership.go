@@ -29,19 +29,10 @@ func (c *Cluster) run(ctx context.Context) error {
 		// Update the connections in every iteration, because Raft's configuration can change without a new entry in the store's log.
 		c.connect(c.store.Index())
 		check := time.After(leaderCheck)
-		switch {
-		case leading && c.stepDownIfUnfit(ctx):
+		if !leading {
 			c.lessor.Demote()
-		case leading && c.leaveLowTerm(ctx, term):
-		case leading:
-			err := c.assumeLeadership(ctx, term)
-			if err == nil && c.small && c.log.Alone() {
-				check = nil
-			} else if err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrNotLeader) {
-				c.logger.Warn("this member has become the leader, but cannot finish the first tasks of a leader yet", "error", err)
-			}
-		default:
-			c.lessor.Demote()
+		} else if settled := c.actAsLeader(ctx, term); settled && c.small && c.log.Alone() {
+			check = nil // one of many stores in a process saves the wakeups
 		}
 		c.logger.Debug("the lead", "leader", fmt.Sprintf("%x", leader), "term", term, "leading", leading)
 		select {
@@ -59,6 +50,23 @@ func (c *Cluster) run(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// actAsLeader gives the leadership up if this member must not have it, and otherwise does a leader's tasks. It reports whether those
+// tasks are done.
+func (c *Cluster) actAsLeader(ctx context.Context, term uint64) (settled bool) {
+	if steppedDown := c.stepDownIfUnfit(ctx); steppedDown {
+		c.lessor.Demote()
+		return false
+	}
+	if electing := c.leaveLowTerm(ctx, term); electing {
+		return false
+	}
+	err := c.assumeLeadership(ctx, term)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrNotLeader) {
+		c.logger.Warn("this member has become the leader, but cannot finish the first tasks of a leader yet", "error", err)
+	}
+	return err == nil
 }
 
 // leaderCheck is how often the leader compares Raft's configuration with the members in the log.
@@ -225,7 +233,10 @@ func (c *Cluster) resign(ctx context.Context) {
 func (c *Cluster) canLead(id uint64) bool { return !c.isCorrupt(id) && !c.ActiveSince(id).IsZero() }
 
 // Quorate reports whether a majority of Raft's voters is connected, counting this member.
-func (c *Cluster) Quorate() bool {
+func (c *Cluster) Quorate() bool { return c.isMajority(c.connections().ActiveSince) }
+
+// isMajority reports whether this member and the voters with an open connection are a majority.
+func (c *Cluster) isMajority(activeSince func(id uint64) time.Time) bool {
 	self := c.Self().Member
 	voters, connected := 0, 0
 	for _, m := range c.log.Members() {
@@ -233,7 +244,7 @@ func (c *Cluster) Quorate() bool {
 			continue
 		}
 		voters++
-		if m.ID == self || !c.connections().ActiveSince(m.ID).IsZero() {
+		if m.ID == self || !activeSince(m.ID).IsZero() {
 			connected++
 		}
 	}

@@ -8,12 +8,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has what the leader does if --pki-dir has the list of peers. The rules are in internal/cluster/trust/DESIGN.md.
+// With --pki-dir, the list of machines takes the place of --peers. The rules are in internal/cluster/trust/DESIGN.md.
 
 var (
 	errSizeByMachines = status.Error(codes.FailedPrecondition, "keelson: the size of this cluster depends on its number of machines: "+
@@ -21,7 +20,8 @@ var (
 	errMachineListLags = errors.New("the leader's --pki-dir lacks the newest list of machines")
 )
 
-// checkMachineList implements rule LS2.
+// checkMachineList returns an error while the leader's disk lacks the newest list of machines. The leader changes no member meanwhile. If
+// it admitted a machine and then lost its data, its old list would let it found a second cluster without asking that machine.
 func (m *manager) checkMachineList(ix *mvcc.Index) error {
 	if m.flags.MachineList != nil && m.flags.MachineList().Logged != ix.Trust() {
 		return errMachineListLags
@@ -29,7 +29,7 @@ func (m *manager) checkMachineList(ix *mvcc.Index) error {
 	return nil
 }
 
-// resizeForMachines implements rule LS3. The caller holds membersLock.
+// resizeForMachines makes the wanted size follow the number of machines. The caller holds membersLock.
 func (m *manager) resizeForMachines(ctx context.Context, ix *mvcc.Index) error {
 	wanted := ix.WantedSize().Members
 	if m.flags.MachineList == nil || wanted == 0 || m.checkMachineList(ix) != nil {
@@ -37,21 +37,16 @@ func (m *manager) resizeForMachines(ctx context.Context, ix *mvcc.Index) error {
 	}
 	survey := m.lastSurvey.Load()
 	size := m.flags.MachineList().Resize(wanted, m.flags.hasWitness, func(p selfmanage.Peer) bool {
-		return slices.ContainsFunc(ix.Members(), func(x *mvcc.Member) bool { return x.Name == p.Name }) ||
-			survey != nil && slices.ContainsFunc(*survey, func(a selfmanage.Answer) bool { return a.Peer == p && a.State != nil })
+		answers := survey != nil && slices.ContainsFunc(*survey, func(a selfmanage.Answer) bool { return a.Peer == p && a.State != nil })
+		return answers || hasMember(ix, p.Name)
 	})
 	if size == wanted {
 		return nil
 	}
-	if _, err := m.store.Do(ctx, &mvcc.Resize{Members: size}, 0); err != nil {
-		return err
-	}
-	m.logger.Info("the wanted size has changed", "from", wanted, "to", size)
-	wait.Nudge(m.wakeup)
-	return nil
+	return m.changeWantedSize(ctx, wanted, size)
 }
 
-// RefusesUpdate keeps a client from changing a peer URL. A URL without TLS would lead the Raft log past the members' keys (KY1).
+// RefusesUpdate keeps a client from changing a peer URL. A URL without TLS would lead the Raft log past the members' keys.
 func (c *Cluster) RefusesUpdate() error {
 	if c.flags.MachineList == nil {
 		return nil

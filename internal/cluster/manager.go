@@ -23,7 +23,7 @@ import (
 )
 
 // This file has what the leader does with --peers. admit.go answers other servers, and leaderless.go is for a member without a leader.
-// The rules, such as F4, are in internal/cluster/selfmanage/DESIGN.md.
+// The rules are in internal/cluster/selfmanage/DESIGN.md.
 
 const (
 	// The manager looks at the cluster every busyInterval while something is changing, and else every idleInterval.
@@ -49,7 +49,7 @@ type manager struct {
 	backups *backupWatch
 
 	checksPeers bool // the peer port demands certificates
-	// restoredAlone is set if "keelson restore --alone" has waived the founding (F5).
+	// restoredAlone is set if "keelson restore --alone" has made this server a cluster that serves without waiting for its peers.
 	restoredAlone bool
 	isPair        func() bool
 
@@ -58,11 +58,13 @@ type manager struct {
 	// lastOutage says why there is no leader, and lastSurvey has the servers that are not connected. Either may be nil.
 	lastOutage atomic.Pointer[selfmanage.Outage]
 	lastSurvey atomic.Pointer[selfmanage.Survey]
-	// asked is set once the starting member has asked its peers, and may vote (H1).
+	// asked is set once the starting member has asked its peers, and may vote. Old members that voted earlier could elect a leader before
+	// they hear of a recovery or a restore.
 	asked atomic.Bool
-	// led is set once the member has known a leader (H11).
+	// led is set once the member has known a leader. From then on its cluster has served, and a restore elsewhere does not stop it at once.
 	led atomic.Bool
-	// compared is set once the starting member may follow a leader that it does not know (H1).
+	// compared is set once the starting member may follow a leader that it does not know. Such a leader may be of another history, and
+	// would overwrite this member's log.
 	compared atomic.Bool
 	// givingWay guards the note of a supersession, and ranked, which is its field of that name.
 	givingWay wait.Mutex
@@ -112,7 +114,7 @@ func (m *manager) launch(spawn func(store.Task)) {
 	}
 }
 
-// wantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
+// wantedMembers also counts the machines that have joined, but cannot get their votes yet. So the status misses them.
 func (m *manager) wantedMembers() int {
 	wanted := m.store.Index().WantedSize().Members
 	if m.flags.MachineList != nil && wanted > 0 {
@@ -121,7 +123,8 @@ func (m *manager) wantedMembers() int {
 	return wanted
 }
 
-// role implements rule F4.
+// role implements kind. A new cluster serves no client until it has all its voters. A write before that would be on the founder's disk
+// alone.
 func (m *manager) role() role {
 	ix := m.store.Index()
 	switch self := ix.MemberByID(m.Self().Member); {
@@ -164,7 +167,7 @@ func (m *manager) run(ctx context.Context) error {
 		}
 		if !leading {
 			m.troubleSince = time.Time{}
-		} else if m.lead(ctx) {
+		} else if busy := m.lead(ctx); busy {
 			pause = busyInterval
 		}
 		for _, c := range m.checkFlags() { // the condition needs a whole cluster
@@ -182,7 +185,7 @@ func (m *manager) run(ctx context.Context) error {
 }
 
 // callFirstPeer keeps calling the first peer while that is no member. The calls keep it from founding, even if its --peers lacks this
-// member (A2). Raft's own calls do the same for a first peer that is a member.
+// member. Raft's own calls do the same for a first peer that is a member.
 func (m *manager) callFirstPeer(ctx context.Context) error {
 	for {
 		first, all := m.flags.Peers()[0].URL, m.store.Index().Members()
@@ -343,7 +346,8 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
 		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
-		if seen[x.ID] = m.lastSeen[x.ID]; connected || seen[x.ID].IsZero() {
+		seen[x.ID] = m.lastSeen[x.ID]
+		if connected || seen[x.ID].IsZero() {
 			seen[x.ID] = now
 		}
 		v.Members = append(v.Members, selfmanage.Member{
@@ -351,7 +355,8 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 			CaughtUp: m.caughtUp(x, p), Absent: slices.Contains(absent, x.ID),
 		})
 	}
-	if m.lastSeen = seen; now.Sub(m.markedAt) > catchUpTime {
+	m.lastSeen = seen
+	if now.Sub(m.markedAt) > catchUpTime {
 		m.mark = s.Commit
 		m.markedAt = now
 	}
@@ -417,17 +422,25 @@ func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size
 			if m.flags.MachineList != nil {
 				return errSizeByMachines
 			}
-			if _, err := m.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
+			if err := m.changeWantedSize(ctx, v.Wanted, members); err != nil {
 				return err
 			}
-			m.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
 			v.Wanted = members
-			wait.Nudge(m.wakeup)
 		}
 		size = v.Size()
 		return nil
 	})
 	return size, err
+}
+
+// changeWantedSize commits another wanted size. The caller holds membersLock.
+func (m *manager) changeWantedSize(ctx context.Context, from, to int) error {
+	if _, err := m.store.Do(ctx, &mvcc.Resize{Members: to}, 0); err != nil {
+		return err
+	}
+	m.logger.Info("the wanted size has changed", "from", from, "to", to)
+	wait.Nudge(m.wakeup)
+	return nil
 }
 
 var errManaged = status.Error(codes.FailedPrecondition, "keelson: the members of this cluster manage themselves: list the new server in --peers, start it, and run keelson member resize")

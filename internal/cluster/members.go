@@ -68,8 +68,11 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		}
 	}
 	absent := c.absent(c.store.Index())
-	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member && len(absent) > 0 && !slices.Contains(absent, r.ID) {
-		return nil, errOnlyCopy
+	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member {
+		// The partner of a member that has taken over lacks the newest writes. The removal would leave it as the only member.
+		if runsAlone := len(absent) > 0 && !slices.Contains(absent, r.ID); runsAlone {
+			return nil, errOnlyCopy
+		}
 	}
 	resp, err := c.store.Do(ctx, request, 0)
 	if errors.Is(err, mvcc.ErrMemberRemoved) { // this may repeat a removal that is not in effect yet

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file lets members find each other through --peers when the peer URLs in the log are out of date. The rules M1 to M4 are in
+// This file lets members find each other through --peers when the peer URLs in the log are out of date. See "New peer URLs" in
 // internal/cluster/selfmanage/DESIGN.md.
 
 // A router knows where the members of a managed cluster are.
@@ -28,7 +28,7 @@ type router struct {
 	foundAt atomic.Pointer[map[uint64]string]
 	// foundMoved is set while another member reaches this one at a URL that the log lacks.
 	foundMoved atomic.Bool
-	// onlyListed is set from a start at which all members have moved, until the notes have all their old URLs (M4).
+	// onlyListed is set from a start at which all members have moved, until the notes have all their old URLs.
 	onlyListed atomic.Bool
 	// inherited has the members as they were when this one first caught up with a leader. It is nil until then.
 	inherited atomic.Pointer[[]*mvcc.Member]
@@ -44,14 +44,18 @@ func (r *router) hasMoved(ix *mvcc.Index) bool {
 	return self != nil && r.flags.Peers().Rank(r.flags.Name) >= 0 && !slices.Contains(self.PeerURLs, r.flags.ownURLs()[0])
 }
 
-// noteMove implements rule M1. It must run before the first connection.
+// noteMove notes the old URL of a member that has moved, so that nobody calls that URL again. It must run before the first connection.
+//
+// If --peers has no other member's URL either, this server may be part of a clone, and the original cluster may run at the old URLs. Both
+// have the same IDs, so their Raft messages would mix. All old URLs are left behind then.
 func (r *router) noteMove(ix *mvcc.Index) {
 	if !r.hasMoved(ix) {
 		return
 	}
 	self := ix.MemberByID(r.Self().Member)
 	gone := slices.Concat(ix.RemovedMembers(), ix.Members())
-	if slices.ContainsFunc(ix.Members(), func(x *mvcc.Member) bool { return x != self && slices.ContainsFunc(x.PeerURLs, r.lists) }) {
+	hasStayed := func(x *mvcc.Member) bool { return x != self && slices.ContainsFunc(x.PeerURLs, r.lists) }
+	if slices.ContainsFunc(ix.Members(), hasStayed) {
 		gone = []*mvcc.Member{self}
 	} else {
 		r.onlyListed.Store(true)
@@ -143,7 +147,8 @@ func (r *router) routes(known map[uint64][]string) map[uint64][]string {
 	return routes
 }
 
-// relocate implements rule M2.
+// relocate calls a member that is not connected at the URL of --peers where it has answered. The answer must have the member's ID and this
+// history, because a server of another history may have the same ID.
 func (r *router) relocate(h selfmanage.History, survey selfmanage.Survey) {
 	ix := r.store.Index()
 	before, known := *r.foundAt.Load(), r.links.known()
@@ -173,12 +178,15 @@ func (r *router) relocate(h selfmanage.History, survey selfmanage.Survey) {
 // callerURL returns the URL of --peers at which this member calls another, if that is not the URL in the log.
 func (r *router) callerURL(id uint64) string { return r.newURL(id, r.links.known()[id]) }
 
-// updateMovedURLs implements rule M3. The caller holds membersLock.
+// updateMovedURLs records the members' new URLs in the log. The leader records its own only once another member reaches it there, or if it
+// is alone. A wrong --peers on the leader would otherwise cut it off. The caller holds membersLock.
 func (r *router) updateMovedURLs(ctx context.Context) error {
 	for _, x := range r.store.Index().Members() {
 		url := r.callerURL(x.ID)
 		if ix := r.store.Index(); x.ID == r.Self().Member {
-			if url = ""; r.hasMoved(ix) && (r.foundMoved.Load() || len(ix.Members()) == 1) {
+			url = ""
+			confirmed := r.foundMoved.Load() || len(ix.Members()) == 1
+			if r.hasMoved(ix) && confirmed {
 				url = r.flags.ownURLs()[0]
 			}
 		}

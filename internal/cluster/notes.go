@@ -101,6 +101,10 @@ func hasFork(ix *mvcc.Index, f *peerspb.Fork) bool {
 	})
 }
 
+func containsFork(forks []*peerspb.Fork, id uint64) bool {
+	return slices.ContainsFunc(forks, func(f *peerspb.Fork) bool { return f.Id == id })
+}
+
 // removalPosition returns the position of the entry that removed a member, or 0.
 func removalPosition(ix *mvcc.Index, id uint64) int64 {
 	removed := ix.RemovedMembers()
@@ -118,11 +122,12 @@ func (b *notebook) forks(ix *mvcc.Index) []*peerspb.Fork {
 // learnForks notes the forks of this history that other members know.
 func (b *notebook) learnForks(survey selfmanage.Survey) {
 	ix := b.store.Index()
-	known := b.forks(b.store.Index())
+	known := b.forks(ix)
 	all := slices.Clone(known)
 	for _, a := range survey {
 		for _, f := range lastOf(a.State.GetForks(), maxForks) {
-			if a.State.Cluster == b.Self().Cluster && hasFork(ix, f) && !slices.ContainsFunc(all, func(k *peerspb.Fork) bool { return k.Id == f.Id }) {
+			ofThisHistory := a.State.Cluster == b.Self().Cluster && hasFork(ix, f)
+			if ofThisHistory && !containsFork(all, f.Id) {
 				all = append(all, f)
 			}
 		}
@@ -136,7 +141,8 @@ func (b *notebook) learnForks(survey selfmanage.Survey) {
 	}
 }
 
-// beginFork notes where the Raft log ends, before ForceNew replaces it.
+// beginFork notes where the Raft log ends, before ForceNew replaces it. A member that comes back compares its own log with that point, to
+// tell whether it has writes that the fork lacks.
 func (b *notebook) beginFork(resumed bool) error {
 	if resumed && b.notes.Load().Forking != nil {
 		return nil
@@ -153,8 +159,17 @@ func (b *notebook) beginFork(resumed bool) error {
 	})
 }
 
-// nameRemovals notes whom the fork is about to remove, unless an earlier attempt has done so.
-func (b *notebook) nameRemovals(ix *mvcc.Index) error {
+// nameRemovals notes whom the fork is about to remove, unless an earlier attempt has done so. After a crash in the middle of the
+// removals, the log no longer shows which of them belong to the fork.
+func (b *notebook) nameRemovals(ctx context.Context) error {
+	// A recovery must be a fork even if it has nobody to remove, or an old copy would not give way to it. So must the forced start of a
+	// pair, or the witness's records from before it would stop the next start.
+	if b.forcing.recovery || b.witnessed {
+		if err := b.addPlaceholder(ctx); err != nil {
+			return err
+		}
+	}
+	ix := b.store.Index()
 	if f := b.notes.Load().Forking; f == nil || len(f.Removals) > 0 {
 		return nil
 	}
@@ -190,22 +205,6 @@ func (r *replica) addPlaceholder(ctx context.Context) error {
 	add := &mvcc.AddMember{Member: &pb.Member{ID: newMemberID(), IsLearner: true}, MaxLearners: 1}
 	_, err := r.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), add, 0)
 	return err
-}
-
-// fork calls the function that removes the other members, and notes whom it has removed.
-func (b *notebook) fork(ctx context.Context, removeOthers func() error) error {
-	if b.forcing.recovery {
-		if err := b.addPlaceholder(ctx); err != nil {
-			return err
-		}
-	}
-	if err := b.nameRemovals(b.store.Index()); err != nil {
-		return err
-	}
-	if err := removeOthers(); err != nil {
-		return err
-	}
-	return b.endFork(b.store.Index())
 }
 
 // ownForks returns the forks of this member's history. It returns none before the store is loaded.

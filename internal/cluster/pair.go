@@ -17,9 +17,13 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
-// The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
-// pair_witness.go asks the witness, pair_old.go gathers the facts for package oldcopy, pair_calls.go has the calls between the two, and
-// pair_conditions.go tells the operator.
+// The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. A pair runs five loops:
+//
+//   - takeOver claims the pact when the partner is lost.
+//   - maintain gives a partner that has returned its vote, and makes new pacts.
+//   - watchWitness tests the witness, ends old pacts, and reads the member's own.
+//   - watchAge finishes the start's check for an old copy of the disk.
+//   - report tells the operator.
 
 // pair is what --witness adds to a managed cluster.
 type pair struct {
@@ -143,7 +147,8 @@ func (p *pair) maintain(ctx context.Context) error {
 	return nil
 }
 
-// promotePartner implements P6, and the partner's half of P7.
+// promotePartner gives a partner that has returned its vote back. From then on each commit needs the partner, so it must be fit, and must
+// have caught up. The partner's answer may also show that this member is an old copy, which then stops.
 func (p *pair) promotePartner(ctx context.Context, id uint64) error {
 	if p.links.Conn(id) == nil {
 		p.goal = 0
@@ -155,10 +160,13 @@ func (p *pair) promotePartner(ctx context.Context, id uint64) error {
 	case errors.Is(err, errNoWitness):
 	case err != nil:
 		return err
-	case p.yieldsTo(ctx, id, other), other.Solo:
-		return fmt.Errorf("%s has also taken over", p.nameOf(id))
-	case other.Unfit != "":
-		return fmt.Errorf("%s is not fit: %s", p.nameOf(id), other.Unfit)
+	default:
+		if stopped := p.stopIfOlder(ctx, id, other); stopped || other.Solo {
+			return fmt.Errorf("%s has also taken over", p.nameOf(id))
+		}
+		if other.Unfit != "" {
+			return fmt.Errorf("%s is not fit: %s", p.nameOf(id), other.Unfit)
+		}
 	}
 	s, err := p.log.Status(ctx)
 	if err != nil {
@@ -186,18 +194,25 @@ func (p *pair) agree(ctx context.Context, term uint64, s raft.PairState) error {
 	shared := other.GetHeld() && other.GetPact() == s.Pact.ID
 	if err == nil || errors.Is(err, errNoWitness) {
 		p.note(func(f *pairFindings) {
-			if f.unshared = s.Pact.ID; shared {
+			f.unshared = s.Pact.ID
+			if shared {
 				f.unshared = ""
 			}
 		})
 	}
-	if _, now, leading, _ := p.log.Leader(); err != nil || !leading || now != term || p.protects(s) && other.Token == "" {
+	if _, now, leading, _ := p.log.Leader(); err != nil || !leading || now != term {
 		return err
+	}
+	// A partner with a token has tried to claim the pact. That claim may still reach the witness, and use the pact up.
+	if partnerMayClaim := other.Token != ""; p.protects(s) && !partnerMayClaim {
+		return nil
 	}
 	return p.renew(ctx, term, s, other)
 }
 
-// renew implements P1.
+// renew makes a new pact, by the steps of "Making a pact" in drivers/raft/PAIR.md. The partner forgets its old pact before the leader takes
+// the new one, and gets the new one last. So wherever a crash interrupts the steps, the two never hold different pacts, which both could
+// win.
 func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *peerspb.Side) error {
 	for _, old := range []oldcopy.Memory{{ID: s.Pact.ID, Token: s.Pact.Token}, {ID: other.Pact, Token: other.Token}} {
 		if witness.CheckPact(old.ID) == nil && !slices.Contains(p.outdated, old) {
@@ -244,13 +259,13 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	return nil
 }
 
-// dropNextPact gives up the unused pact. Its record is from an earlier pair, and would not show the next pair to an old copy (P10).
+// dropNextPact gives up the unused pact. Its record is from an earlier pair, and would not show the next pair to an old copy.
 func (p *pair) dropNextPact() {
 	p.endLater(oldPact{Memory: oldcopy.Memory{ID: p.nextPact}})
 	p.nextPact = ""
 }
 
-// withinTerm returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.
+// withinTerm returns the context for one attempt to make a pact. It ends with the term, so that a call to a failed partner delays nothing.
 func (p *pair) withinTerm(ctx context.Context, term uint64) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, 2*witnessTimeout)
 	go func() {
@@ -271,7 +286,9 @@ func (p *pair) withinTerm(ctx context.Context, term uint64) (context.Context, co
 // protects reports whether both members hold an open pact in a fit place, as far as this one knows.
 func (p *pair) protects(s raft.PairState) bool {
 	f := p.findings()
-	return s.MayClaim() && s.Pact.Token == "" && f.spent != s.Pact.ID && f.unshared != s.Pact.ID && p.proof.Unfit() == nil
+	unclaimed := s.Pact.Token == "" && f.spent != s.Pact.ID
+	partnerHolds := f.unshared != s.Pact.ID
+	return s.MayClaim() && unclaimed && partnerHolds && p.proof.Unfit() == nil
 }
 
 // awaitCounted waits until a starting member votes, and then a little for its pact. Whoever restarts the two in turn waits for that.

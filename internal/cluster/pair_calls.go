@@ -57,7 +57,8 @@ func (p *pair) unfitWith(err error) string {
 	return ""
 }
 
-// handOver implements P5 on the member that stops. It first waits for a partner that has just returned, or is still catching up.
+// handOver makes the partner the only voter before a planned stop, so that the partner goes on without a pause and without the witness. It
+// first waits for a partner that has just returned, or is still catching up.
 func (p *pair) handOver(ctx context.Context) {
 	p.stopping.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, store.StopTime+p.leaderTimeout()) // after a cut the two need an election first

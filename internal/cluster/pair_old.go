@@ -13,7 +13,15 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
-// This file gathers the facts for oldcopy.Judge, and carries its verdicts out. It has the occasions of P7, P9 and P10, and decides nothing.
+// This file gathers the facts for oldcopy.Judge, and carries its verdicts out. It decides nothing.
+//
+// A member of a pair may commit alone. So Raft cannot protect it from an old copy of its own disk: the copy would serve, and would lack
+// acknowledged writes. A member therefore asks on three occasions:
+//
+//   - An only voter reads its pact and asks its partner, at its start and then regularly (checkPact, stopIfOlder).
+//   - A member that starts with a pact, and is not alone, reads that pact before it serves. It does not vote while its partner must
+//     explain a use of the pact (Facts.StartedWith).
+//   - Each starting voter lists the witness once, for records that are later than its data (Facts.Starting).
 
 // describe returns what this member knows of itself.
 func (p *pair) describe() oldcopy.Member {
@@ -149,17 +157,17 @@ func (p *pair) askPartner(ctx context.Context, id uint64) (*oldcopy.Side, error)
 	return p.sideOf(id, other), nil
 }
 
-// yieldsTo stops an only voter if the other's answer shows that it is old (P7). It does not wait for the witness.
-func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) bool {
+// stopIfOlder stops an only voter if the other's answer shows that it is old, and reports whether it did. It does not wait for the witness.
+func (p *pair) stopIfOlder(ctx context.Context, id uint64, other *peerspb.Side) bool {
 	return p.decide(ctx, &oldcopy.Facts{Partner: p.sideOf(id, other)}).Next == oldcopy.Stop
 }
 
-// ageCheck is the state of P7, P9 and P10 in one run of a member. It is safe for concurrent use.
+// ageCheck is the state of the checks for an old copy in one run of a member. It is safe for concurrent use.
 type ageCheck struct {
 	mu sync.Mutex
 	// facts has the questions that are open, and what the witness has answered so far. Buckets charge for each request.
 	facts oldcopy.Facts
-	// doubted is set while the partner must explain a use of the pact (P9).
+	// doubted is set while the partner must explain a use of the pact. The member gives no vote then, so two old copies elect no leader.
 	doubted bool
 	// presumed is the Presumed of the last attempt that failed.
 	presumed oldcopy.Step
@@ -175,7 +183,7 @@ func (c *ageCheck) with(change func()) {
 	change()
 }
 
-// noteVerdict ends P9 with the first verdict that has got past it.
+// noteVerdict ends the check of Facts.StartedWith with the first verdict that has got past it.
 func (c *ageCheck) noteVerdict(v oldcopy.Answer) {
 	c.with(func() {
 		switch v.Next {
@@ -223,8 +231,8 @@ func (p *pair) checkAgeBeforeServing(ctx context.Context, s raft.PairState) {
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	switch {
-	case p.forcing != nil: // P10 needs the fork
-	case !s.Solo(): // P10 needs a leader
+	case p.forcing != nil: // the records can be judged only once the fork is noted
+	case !s.Solo(): // the listing needs a linearizable read, and so a leader. Only the member's own pact can be read now
 		var f oldcopy.Facts
 		if p.age.with(func() { f.StartedWith = p.age.facts.StartedWith }); f.StartedWith != "" {
 			_, _ = p.examine(brief, &f)
@@ -273,7 +281,7 @@ func (p *pair) repeatAgeCheck(ctx context.Context, v oldcopy.Answer, while func(
 	}
 }
 
-// checkAge returns nil once neither P9 nor P10 stops this member.
+// checkAge returns nil once the checks of the start have passed. After an error it keeps what the witness has answered, for the next call.
 func (p *pair) checkAge(ctx context.Context) (oldcopy.Answer, error) {
 	var f oldcopy.Facts
 	if p.age.with(func() { f = p.age.facts }); !f.Starting && f.StartedWith == "" {

@@ -72,7 +72,10 @@ func (p *pair) witness() witness.Witness {
 func (p *pair) started(ctx context.Context) error {
 	p.began = time.Now()
 	s := p.side()
-	if s.Pact.ID != "" && (p.forcing != nil && p.forcing.recovery || p.recoveredWithout(s.Pact.Partner)) {
+	// A recovery has left the old partner behind, which may still hold the pact or have won it. Only the end of the pact stops that
+	// partner. The witness may have been unreachable during the recovery, so each later start ends the pact too.
+	recovering := p.forcing != nil && p.forcing.recovery
+	if s.Pact.ID != "" && (recovering || p.recoveredWithout(s.Pact.Partner)) {
 		p.endLater(oldPact{Memory: oldcopy.Memory{ID: s.Pact.ID}, recovered: true})
 	}
 	p.beginAgeCheck(s)
@@ -84,7 +87,7 @@ func (p *pair) started(ctx context.Context) error {
 	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
 		asking.Go(func() { _ = p.checkPact(brief, s, p.examine) }) // watchWitness tries again
 		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {
-			p.yieldsTo(brief, s.Pact.Partner, other)
+			p.stopIfOlder(brief, s.Pact.Partner, other)
 		}
 	}
 	asking.Wait()
@@ -101,7 +104,7 @@ func (p *pair) recoveredWithout(id uint64) bool {
 // wentAlone reports whether this member is the only voter, and the partner of its pact is still a member.
 func (p *pair) wentAlone(s raft.PairState) bool { return s.Solo() && p.log.Configured(s.Pact.Partner) }
 
-// takeOver claims the pact while the partner is lost (P2). Nothing else may delay it.
+// takeOver claims the pact while the partner is lost. Nothing else may delay it.
 func (p *pair) takeOver(ctx context.Context) error {
 	var lostAt time.Time
 	for failures := 0; ctx.Err() == nil; {
@@ -130,7 +133,8 @@ func (p *pair) takeOver(ctx context.Context) error {
 
 var errOldData = errors.New("the witness says that this member's data is stale: a copy of its disk was put back, or the cluster was recovered without it")
 
-// claim returns the reason why this member does not go on alone.
+// claim tries to win the pact, and then lets this member go on alone. Otherwise it returns the reason why the member must wait. A pact is
+// won only once, so an unfit member must not claim: it would keep a healthy partner from taking over.
 func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) error {
 	failure := p.log.Failure()
 	if errors.Is(failure, mounts.ErrReserve) && time.Since(lostAt) >= reserveDelay {
@@ -148,9 +152,11 @@ func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
+	// A witness that lets two creations succeed would let both members win.
 	if err := p.proof.Require(ctx); err != nil {
 		return fmt.Errorf("it cannot use the witness either: %w", err)
 	}
+	// The token is on the disk before the claim is sent. So after a crash the member still recognizes its own win.
 	token, err := p.log.Pair().Token(ctx, s.Pact.ID)
 	if err != nil {
 		return fmt.Errorf("it cannot note its claim: %w", err)
@@ -163,6 +169,7 @@ func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) er
 	case !standing.Known || !standing.Claimed:
 		return fmt.Errorf("the witness %s lacks the pair's record: it was emptied or replaced, or its share is not mounted", p.place)
 	case standing.Ended || standing.Spent() || standing.Claimant == p.flags.Name:
+		// The pact was replaced, or this member has claimed it with a token that its disk does not have.
 		p.lostBecause = errOldData
 	default:
 		p.lostBecause = fmt.Errorf("the witness says that %s has taken over, so this member may have missed writes", p.nameOf(s.Partner))
@@ -171,7 +178,7 @@ func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) er
 	return p.lostBecause
 }
 
-// beginPact is step 1 of P1, and sets p.nextPact. It keeps an unused pact, so that a partner that refuses does not fill the witness.
+// beginPact creates the first record of p.nextPact. It keeps an unused pact, so that a partner that refuses does not fill the witness.
 func (p *pair) beginPact(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
@@ -188,7 +195,7 @@ func (p *pair) beginPact(ctx context.Context) (err error) {
 	return err
 }
 
-// findPact is the witness's part in step 2 of P1.
+// findPact makes sure that the leader's new record is in this member's witness too. With two different witnesses, both members could win.
 func (p *pair) findPact(ctx context.Context, pact string) error {
 	standing, err := p.witness().Look(ctx, pact)
 	if err != nil {
@@ -208,8 +215,8 @@ func (p *pair) endLater(pacts ...oldPact) {
 // watchWitness makes sure that the witness would work if it were needed.
 func (p *pair) watchWitness(ctx context.Context) error {
 	examine := func(_ context.Context, f *oldcopy.Facts) (oldcopy.Answer, error) {
-		return p.examineWhileServing(ctx, f)
-	} // it has its own limit
+		return p.examineWhileServing(ctx, f) // it has its own time limit
+	}
 	var proved time.Time
 	missed := time.Now() // the last time at which the witness may have been away
 	for ctx.Err() == nil && p.member.ended() == nil {
@@ -218,7 +225,8 @@ func (p *pair) watchWitness(ctx context.Context) error {
 		var err error
 		if p.isPair() {
 			err = cmp.Or(p.endPacts(attempt), p.checkPact(attempt, s, examine))
-			if err == nil && (s.Pact.ID == "" || p.proof.Unfit() != nil || time.Since(proved) > proofInterval) {
+			testDue := s.Pact.ID == "" || p.proof.Unfit() != nil || time.Since(proved) > proofInterval
+			if err == nil && testDue {
 				err = p.proof.Renew(attempt)
 				proved = time.Now()
 			}
@@ -264,7 +272,10 @@ func (p *pair) endPacts(ctx context.Context) error {
 	return nil
 }
 
-// checkPact reads the records of this member's pact. It has the witness's half of P7, and the claim of P5.
+// checkPact reads the records of this member's pact, and stops an only voter that they show to be old.
+//
+// A member that is alone after a planned stop has never claimed its pact. An old copy of the partner's disk could then still win it. So
+// checkPact also uses up an open pact of an only voter.
 func (p *pair) checkPact(ctx context.Context, s raft.PairState, examine func(context.Context, *oldcopy.Facts) (oldcopy.Answer, error)) error {
 	pact := s.Pact.ID
 	if pact == "" {
@@ -275,7 +286,8 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState, examine func(con
 		return err
 	}
 	p.note(func(f *pairFindings) {
-		if f.spent = pact; standing.Open() {
+		f.spent = pact
+		if standing.Open() {
 			f.spent = ""
 		}
 	})
@@ -284,7 +296,7 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState, examine func(con
 	}
 	switch s = p.side(); {
 	case s.Pact.ID != pact || !s.Solo():
-	case standing.Open() && !s.Pact.Held():
+	case standing.Open() && !s.Pact.Held(): // a member that has given its pact up must not win it
 		_, err = p.witness().Spend(ctx, pact)
 	case standing.Open():
 		if token, failed := p.log.Pair().Token(ctx, pact); failed == nil { // a failing disk has conditions of its own

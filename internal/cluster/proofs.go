@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file and absence.go implement store.Redundancy.
+// This file implements store.Redundancy. It tells whether the cluster would survive a failure, and what to do about missing members.
 
 // Unprotected judges by the wanted size, if there is one. A cluster that has not reached that size breaks its promise.
 func (c *Cluster) Unprotected() string {
@@ -89,7 +89,7 @@ func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
 	return nil
 }
 
-// checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded (A2).
+// checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded.
 func (m *manager) checkFlags() []condition.Condition {
 	found := func(text string, plan remedy.Plan) []condition.Condition {
 		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Plan: plan}}
@@ -136,7 +136,7 @@ func (m *manager) membersFirst(ix *mvcc.Index) selfmanage.Peers {
 	})...)
 }
 
-// proveFailover adds what a claim needs (P2): an open pact that both members hold, and a witness that can be written.
+// proveFailover adds what a claim needs: an open pact that both members hold, and a witness that can be written.
 func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
 	s := p.side()
 	if effort == condition.Full {

@@ -10,8 +10,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 )
 
-// This file has how a member learns from the others that it was removed.
-
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
 //   - Reports from other members stop this server if it has had no leader for a while. A report from the leader may never arrive,
@@ -32,9 +30,16 @@ func (c *Cluster) removedBy(id uint64) {
 		delay = 0
 	}
 	c.reports.mu.Lock()
-	shouldAct := empty || !leading && leader == id || c.reports.shouldAct(led, time.Now(), c.leaderTimeout())
+	fromLeader := !leading && leader == id
+	shouldAct := empty || fromLeader
+	if !shouldAct {
+		shouldAct = c.reports.noteReport(led, time.Now(), c.leaderTimeout())
+	}
 	c.reports.heard[id] = true
-	doubted := !shouldAct && led && c.reports.beginCheck(id)
+	doubted := false
+	if !shouldAct && led {
+		doubted = c.reports.beginCheck(id)
+	}
 	c.reports.mu.Unlock()
 	switch {
 	case shouldAct:
@@ -99,9 +104,9 @@ func (h *removalReports) beginCheck(id uint64) bool {
 	return true
 }
 
-// shouldAct records a report of this server's removal, and returns true if the server should act on it.
+// noteReport records a report of this server's removal, and returns true if the server should act on it.
 // That is the case once reports have kept arriving for the whole timeout, and there was no leader during that time.
-func (h *removalReports) shouldAct(led bool, now time.Time, timeout time.Duration) bool {
+func (h *removalReports) noteReport(led bool, now time.Time, timeout time.Duration) bool {
 	switch {
 	case led:
 		h.since = time.Time{}

@@ -21,7 +21,7 @@ func TestRemovalBelievedOnlyWithoutLeader(t *testing.T) {
 		var h removalReports
 		began := time.Now()
 		for _, x := range all {
-			if got := h.shouldAct(x.led, began.Add(x.at), timeout); got != x.want {
+			if got := h.noteReport(x.led, began.Add(x.at), timeout); got != x.want {
 				t.Errorf("%s: believed = %v at %v, want the opposite", what, got, x.at)
 			}
 		}

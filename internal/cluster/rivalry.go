@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file keeps the condition rival_cluster. The signs of another history that need no --peers are here too. Those stop nobody:
+// The condition rival_cluster reports another history. Some signs of one need no --peers. Those signs stop nobody:
 // without a list of all servers, neither side knows whether it is the stray one.
 
 // rivalEvidence is a way in which a member learns of another history.

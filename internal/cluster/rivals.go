@@ -14,13 +14,14 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H11 are in
-// internal/cluster/selfmanage/DESIGN.md. superseded.go has what follows for the side that gives way.
+// This file has how a member with --peers looks for other histories of its cluster. It surveys its peers before it serves, again
+// before it votes, and then for as long as one of them is not connected. selfmanage.History.Judge decides who gives way, and
+// manager.giveWay stops that side. See "Two histories" in internal/cluster/selfmanage/DESIGN.md.
 
 const (
 	// startSurveyTimeout limits the survey that a starting member makes before it votes.
 	startSurveyTimeout = 2 * time.Second
-	// listenTime is the wait of H10. It is longer than the time between two calls of another machine's keeper.
+	// listenTime limits listenForFormerPeers. It is longer than the time between two calls of another machine's keeper.
 	listenTime = 3 * time.Second
 	// doubtSurveys is how many surveys in a row must show a rival that no recovery ranks.
 	doubtSurveys = 3
@@ -67,7 +68,9 @@ func (m *manager) started(ctx context.Context) error {
 	return m.member.ended()
 }
 
-// listenForFormerPeers implements H10. The keeper of --pki-dir answers on the peer port, and takes the callers' list of machines.
+// listenForFormerPeers is for a starting member with --pki-dir that is alone. Its disk may be an image from before the other machines
+// joined. It would then know nobody to ask, and would serve old data beside its cluster. So it waits briefly for their calls. The keeper of
+// --pki-dir answers on the peer port, and takes the callers' list of machines.
 func (m *manager) listenForFormerPeers(ctx context.Context) error {
 	closePort, err := m.member.listenBriefly(ctx)
 	if err != nil {
@@ -79,7 +82,8 @@ func (m *manager) listenForFormerPeers(ctx context.Context) error {
 	var asked selfmanage.Peers
 	for open := true; open; open = wait.Sleep(listening, busyInterval) {
 		if known := m.flags.Peers(); !slices.Equal(known, asked) {
-			if asked = known; m.askBeforeServing(ctx) {
+			asked = known
+			if answered := m.askBeforeServing(ctx); answered {
 				break
 			}
 		}
@@ -87,7 +91,7 @@ func (m *manager) listenForFormerPeers(ctx context.Context) error {
 	return m.member.ended()
 }
 
-// askBeforeServing reports whether another server has answered.
+// askBeforeServing surveys the peers, and stops this member if it must give way at once. It reports whether another server has answered.
 func (m *manager) askBeforeServing(ctx context.Context) (answered bool) {
 	if len(m.flags.Peers()) < 2 {
 		return false
@@ -123,6 +127,7 @@ func (m *manager) watchPeers(ctx context.Context) error {
 	return nil
 }
 
+// checkRivals makes one survey. It stops the member if that must give way, and otherwise reports the rivals that last.
 func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	if l.role() == unlisted {
 		l.compared.Store(true)
@@ -148,6 +153,8 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		l.relocate(h, survey)
 		own, h.Starting = h.State, h.Leader == 0 && !l.led.Load()
 		v = h.Judge(survey, l.flags.Peers())
+		// A survey is not one moment, so during an election or a change of members it can show a rival that does not exist. Only a recovery
+		// or the lineage is believed at once.
 		if lasted := l.yields.note(v.Yield != nil, l.leaderTimeout()); lasted || v.Ranked {
 			l.giveWay(v.Yield, h.State)
 			return
@@ -159,7 +166,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		l.noteClearSurvey(survey)
 	}
 	var found *condition.Condition
-	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
+	if lasted := l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()); lasted && v.Yield == nil {
 		found = &condition.Condition{
 			Text: fmt.Sprintf("split brain: the data of a peer has diverged from the data of this member (cluster %x): %v", l.Self().Cluster, v.Rivals),
 			Plan: l.planAgainst(v.Rivals, own),
@@ -200,7 +207,8 @@ func (l *rivalWatcher) noteClearSurvey(survey selfmanage.Survey) {
 // ask surveys all servers while anything is in doubt, and else only those that are not connected.
 func (l *rivalWatcher) ask(ctx context.Context) selfmanage.Survey {
 	var connected []string
-	if l.learned && l.rivals.surveys+l.yields.surveys == 0 && !l.hasMoved(l.store.Index()) {
+	inDoubt := !l.learned || l.rivals.surveys+l.yields.surveys > 0
+	if !inDoubt && !l.hasMoved(l.store.Index()) {
 		connected = l.connectedURLs()
 	}
 	all := slices.DeleteFunc(l.allServers(), func(p selfmanage.Peer) bool { return slices.Contains(connected, p.URL) })
@@ -231,6 +239,7 @@ func (m *manager) history(ctx context.Context, survey selfmanage.Survey) (selfma
 	own, err := m.state(ctx, nil)
 	lacks := func(a selfmanage.Answer) bool { return selfmanage.Lacks(own, a.State) }
 	current := false
+	// An only voter that lacks a peer's writes is an old copy, unless it is still applying its own log. A linearizable read rules that out.
 	if err == nil && selfmanage.IsOnlyVoter(own) && slices.ContainsFunc(survey, lacks) {
 		brief, cancel := context.WithTimeout(ctx, startTimeout)
 		defer cancel()
@@ -250,7 +259,9 @@ func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Surve
 	if err != nil {
 		return
 	}
-	if v := h.Judge(survey, m.flags.Peers()); m.role() == unlisted || !v.Forked && v.Yield == nil {
+	v := h.Judge(survey, m.flags.Peers())
+	ordinaryRemoval := !v.Forked && v.Yield == nil
+	if m.role() == unlisted || ordinaryRemoval {
 		m.leave()
 	}
 }

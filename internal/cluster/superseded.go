@@ -18,7 +18,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has a member with --peers that gives way to another history.
+// This file has a member with --peers that gives way to another history. The member writes the note Superseded before it stops, so that
+// it does not serve after a crash or a restart either, when the other history may be unreachable.
 
 // giveWay stops this member, because another history serves. The next start decides about its data: only then has it stopped writing.
 func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
@@ -51,7 +52,7 @@ func NoteOtherHistory(dataDir string, kept *start.Kept, led *peerspb.State) erro
 	}
 	note.Revision, note.Lineage, note.Ranked = kept.OtherRevision, led.Lineage, false
 	for _, f := range led.Forks {
-		if !slices.ContainsFunc(kept.Own.Forks, func(own *peerspb.Fork) bool { return own.Id == f.Id }) {
+		if !containsFork(kept.Own.Forks, f.Id) {
 			noteFork(note, f.Id)
 		}
 	}
@@ -77,7 +78,9 @@ func readSupersession(dataDir string) *peerspb.Supersession {
 	return note
 }
 
-// ExamineSuperseded compares a member's data with the other history (H6). It changes nothing.
+// ExamineSuperseded compares a member's data with the other history. It changes nothing.
+//
+// The member's data is set aside unless Kept.Wrote is set. So Wrote is cleared only by a proof, from the Raft log or from the lineage.
 func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) (*start.Kept, error) {
 	o := raftOptions(flags, datadir.Database.In(dir.DataDir), dir.RaftPath, slog.New(slog.DiscardHandler))
 	o.Database.ReadOnly = true
@@ -87,17 +90,23 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 		return nil, err
 	}
 	note := readSupersession(dir.DataDir)
-	f := note.GetSplit()
 	end := log.Split()
 	id, _ := log.Identity()
-	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
+
+	// The first proof: a fork has removed this member, and the Raft log has no client's write after the point of that fork.
+	f := note.GetSplit()
+	provedByRaftLog := f != nil && !log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
+
+	// The second proof: the other lineage has all writes of this one. With exactly the same writes, the two members may have given way to
+	// each other, and one of them must keep its data. So that counts only if the other history is sure to stay.
 	applied, whole := finalLineage(ctx, log)
 	theirs := lineage.Decode(note.GetLineage())
-	// Two members with the same writes may have given way to each other. One of them must keep its data then.
+	relation := lineage.Compare(whole, theirs)
+	covered := relation == lineage.Behind || relation == lineage.Same && note.GetRanked()
 	// A restored member is behind the history that it was meant to replace, and keeps its data too.
-	if r := lineage.Compare(whole, theirs); (r == lineage.Behind || r == lineage.Same && note.GetRanked()) && theirs.KnowsRestoreOf(whole) {
-		wrote = false
-	}
+	provedByLineage := covered && theirs.KnowsRestoreOf(whole)
+	wrote := !provedByRaftLog && !provedByLineage
+
 	own := cmp.Or(note.GetOwn(), new(peerspb.State))
 	own.Phase = peerspb.State_SUPERSEDED
 	own.Name = flags.Name

@@ -32,7 +32,8 @@ func (s surveyor) ask(ctx context.Context, all selfmanage.Peers, own *peerspb.St
 	answers := make(selfmanage.Survey, len(all))
 	var asking sync.WaitGroup
 	for i, p := range all {
-		if answers[i].Peer = p; slices.Contains(own.PeerUrls, p.URL) {
+		answers[i].Peer = p
+		if slices.Contains(own.PeerUrls, p.URL) {
 			answers[i].State = own
 			continue
 		}

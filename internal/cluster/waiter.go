@@ -146,7 +146,9 @@ func (w *Waiter) AskToJoin(ctx context.Context, o Options, step start.Step) (*pe
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	f := &o.Flags
-	if own := readSupersession(f.DataDir).GetOwn(); own.GetCluster() == step.Cluster { // the leader must pass what it has served (B6)
+	// Clients may have seen the revisions of the data that this server gives up. The leader reads them in this state, and raises its own
+	// revision above them, so that no revision is used twice.
+	if own := readSupersession(f.DataDir).GetOwn(); own.GetCluster() == step.Cluster {
 		state := proto.CloneOf(w.State())
 		state.Revision, state.Lineage = own.GetRevision(), own.GetLineage()
 		w.state.Store(state)

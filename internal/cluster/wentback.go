@@ -13,10 +13,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has a member's part of the rules B6 and B7 in internal/lineage/README.md. It keeps the term from falling, and tells package
-// raise of the histories that only a member can see.
+// This file is for a store that has lost writes which clients have seen (see internal/lineage/README.md). Clients remember revisions and
+// Raft terms, and their caches go wrong if one is used twice or falls. So a member keeps its term from falling, and tells package raise
+// of the lost histories that only a member can see.
 
-// lowestTermOf implements B7. A standby only notes a raise, because it must keep the revisions of its source.
+// lowestTermOf returns the lowest term that clients may be shown. That is the revision of the last raise, which is above any term of the
+// lost history. A standby only notes a raise, because it must keep the revisions of its source.
 func lowestTermOf(ix *mvcc.Index) uint64 { return uint64(max(ix.Raised(), ix.Standby().Raised)) }
 
 // Term implements store.Consensus. Raft's own term reaches the lowest one a moment later, or with --sync=relaxed at the next start.

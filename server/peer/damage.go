@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
-// This file keeps damaged bytes from passing for sound ones on another member. TCP's own checksum has only 16 bits.
+// A checksum keeps damaged bytes from passing for intact ones on another member. TCP's own checksum has only 16 bits.
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

@@ -13,21 +13,21 @@
 // Messages that cannot be sent soon are dropped and reported, because Raft repairs losses and old messages are useless.
 // An optional Counter records bytes, dropped messages and round trip times.
 //
-// Only the "control" connection dials a member that is down. The other two dial only after the member has answered (presence.go).
-// The reason for an outage is logged once a minute, with the same messages as in etcd (healthlog.go).
+// Only the "control" connection dials a member that is down. The other two dial only after the member has answered (see presence).
+// The reason for an outage is logged once a minute, with the same messages as in etcd (see healthLog).
 //
 // When a member's URLs change, the old connections are used until they break. A member that is down during the change misses it.
 // After restarting, it would send its replies to the old URLs and never catch up. So each member announces its own URLs on the "calls"
 // connection, together with the log position at which they were set.
 //
-// Every call names its cluster, sender and recipient (metadata.go). A call also carries the origin, an ID of the cluster's initial log.
+// Every call names its cluster, sender and recipient (see caller). A call also carries the origin, an ID of the cluster's initial log.
 // If the sender is a founding member without any Raft entry, the call carries that fact too. The receiver's Guard refuses a call whose
 // metadata contradicts what the receiver knows. This protects against mistakes, such as an address that now belongs to another cluster.
 // Only TLS authenticates: without client certificates a caller can claim to be any member, as in etcd.
 //
 // A member exchanges no Raft messages with one that runs a release before 0.6 (version.go).
 //
-// A checksum covers the Raft entries of each message (damage.go). The Guard drops a message that fails it, and ends the stream.
+// A checksum covers the Raft entries of each message (see entriesChecksum). The Guard drops a message that fails it, and ends the stream.
 //
 // Invariants:
 //

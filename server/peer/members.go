@@ -41,7 +41,7 @@ func (d Dialing) Members(ctx context.Context, urls []string) (*ClusterView, erro
 	errs := []error{errors.New("no peer URL of the cluster has answered")}
 	for _, text := range urls {
 		var header metadata.MD
-		resp, err := d.membersAt(ctx, text, grpc.Header(&header))
+		resp, err := d.MembersAt(ctx, text, grpc.Header(&header))
 		if err == nil {
 			k := &ClusterView{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
 			if k.Origin, err = readOptional(keyOrigin, header.Get(keyOrigin)); err == nil {
@@ -57,11 +57,7 @@ func (d Dialing) Members(ctx context.Context, urls []string) (*ClusterView, erro
 }
 
 // MembersAt requests the member list from one peer URL. The response header identifies the member that answered.
-func (d Dialing) MembersAt(ctx context.Context, text string) (*pb.MemberListResponse, error) {
-	return d.membersAt(ctx, text)
-}
-
-func (d Dialing) membersAt(ctx context.Context, text string, opts ...grpc.CallOption) (*pb.MemberListResponse, error) {
+func (d Dialing) MembersAt(ctx context.Context, text string, opts ...grpc.CallOption) (*pb.MemberListResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	conn, err := d.Dial(text)

@@ -139,7 +139,7 @@ func TestOldMemberIsToldHowToUpgrade(t *testing.T) {
 // 0.6 reads the abilities, and the next release reads the version.
 func TestMemberListTellsVersionAndAbilities(t *testing.T) {
 	var header metadata.MD
-	_, err := Dialing{}.membersAt(t.Context(), start(t, memberOptions{}).url, grpc.Header(&header))
+	_, err := Dialing{}.MembersAt(t.Context(), start(t, memberOptions{}).url, grpc.Header(&header))
 	assert.OK(t, err)
 	got := slices.Concat(header.Get("keelson-version"), header.Get("keelson-abilities"))
 	assert.Equal(t, fmt.Sprint(got), "["+release.Version()+" auth quotas exact-quotas]")

@@ -71,10 +71,18 @@ func (d Dirs) NoteRemoval() error {
 	if there, _ := Exists(Removed.In(d.DataDir)); there {
 		return nil
 	}
-	if err := WriteFile(Removed.In(d.DataDir), []byte(removedText)); err != nil && WriteFile(Removed.In(d.DataDir), nil) != nil { // a full disk may take an empty file
+	if err := writeMarker(Removed.In(d.DataDir), removedText); err != nil {
 		return fmt.Errorf("note that this member was removed: %w", err)
 	}
 	return nil
+}
+
+// writeMarker writes a file that counts by its existence. Its text is only for people, and a full disk may still take an empty file.
+func writeMarker(path, text string) error {
+	if err := WriteFile(path, []byte(text)); err == nil {
+		return nil
+	}
+	return WriteFile(path, nil)
 }
 
 // SetAside renames a former member's directories. It replaces those of an earlier removal, so that they cannot fill the disk.

@@ -43,7 +43,9 @@ func (d Dirs) Inspect() (Contents, error) {
 		if err != nil {
 			return c, fmt.Errorf("read the data directory: %w", err)
 		}
-		if there && (hasDatabase || hasRaftLog || f.fate&stray == 0 || f == Called) {
+		// A note that has outlived its store must not steer the next one. Called is the exception: it is written without a store too.
+		leftOver := !hasDatabase && !hasRaftLog && f.fate&stray != 0 && f != Called
+		if there && !leftOver {
 			c.Files = append(c.Files, f)
 		}
 	}

@@ -14,11 +14,7 @@ const lostAfterFormat = "version 1: the writes followed revision %d\n"
 
 // NoteLoss writes the note Lost beside a database. Earlier releases look only for its existence.
 func NoteLoss(database string) error {
-	path := filepath.Join(filepath.Dir(database), Lost.name)
-	if WriteFile(path, []byte(lostText)) == nil {
-		return nil
-	}
-	return WriteFile(path, nil) // a full disk may take an empty file
+	return writeMarker(filepath.Join(filepath.Dir(database), Lost.name), lostText)
 }
 
 // LostAfter reports whether the note Lost exists, and returns the revision that the store had when the loss was found. The first call

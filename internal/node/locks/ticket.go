@@ -31,9 +31,8 @@ const (
 // A call that fails must not leave its key in the queue. etcd's code does not ensure that: it deletes the key without the client's
 // login, and not after every error. So its deletion is turned off, and ticket.giveUp deletes the key.
 //
-//  1. A key is deleted only if the store has permitted the client to write it.
-//  2. A key that was deleted and created again belongs to another call, and stays.
-//  3. A client may repeat a call with the same lease, and then hold the lock with the same key. So the first key of a queue stays.
+//   - A key is deleted only if the store has permitted the client to write it.
+//   - A client may repeat a call with the same lease, and then hold the lock with the same key. So the first key of a queue stays.
 //     The exception is etcd's: a call that has waited deletes its key at once, even if its turn has just come.
 type ticket struct {
 	pb.KVClient
@@ -114,14 +113,14 @@ func (t *ticket) giveUp(ctx context.Context) {
 	}
 }
 
-// deletion returns the transaction that deletes the key, by rule 2.
+// deletion returns the transaction that deletes the key. A key that was deleted and created again belongs to another call, and stays.
 func (t *ticket) deletion() *pb.TxnRequest {
 	same := &pb.Compare{Key: t.key, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: t.revision}}
 	del := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: t.key}}
 	return &pb.TxnRequest{Compare: []*pb.Compare{same}, Success: []*pb.RequestOp{{Request: del}}}
 }
 
-// deletionUnlessFirst is like deletion, but has no effect unless the queue has an older key (rule 3).
+// deletionUnlessFirst is like deletion, but has no effect unless the queue has an older key. The first key may hold the lock.
 func (t *ticket) deletionUnlessFirst() *pb.TxnRequest {
 	prefix := t.key[:bytes.LastIndexByte(t.key, '/')+1]
 	noneOlder := &pb.Compare{
