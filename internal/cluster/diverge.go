@@ -74,14 +74,17 @@ func (c *Cluster) compareMembers(ctx context.Context) error {
 	}
 }
 
-// askOthers runs the callback in parallel for each other member that is reachable, and waits for all calls.
-// It returns the number of other members, including the unreachable ones.
+// askOthers runs the callback in parallel for each other member that is reachable, and waits for all calls. It returns the number of other
+// members, including the unreachable ones.
+//
+// It leaves out a member that Raft ignores because its log has diverged. The condition rival_cluster reports that member already. A CORRUPT
+// alarm would never reach it, and would still be raised after the operator has removed it.
 func (c *Cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
 	self := c.Self().Member
 	net := c.connections()
 	var asking sync.WaitGroup
 	for _, m := range c.store.Index().Members() {
-		if m.ID == self {
+		if _, ignored := c.rivalry.diverged.Load(m.ID); m.ID == self || ignored {
 			continue
 		}
 		count++
@@ -231,7 +234,9 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	hashes := map[uint64]uint32{c.Self().Member: own.Sum}
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
-		expected := err == nil && resp.Hash != own.Sum && (hasCorruptAlarm(c.store.Index(), id) || c.hasForked(ctx, conn))
+		// A member that is known to be corrupt, or that has another history, must not keep a healthy one from starting.
+		differs := err == nil && resp.Hash != own.Sum
+		expected := differs && (hasCorruptAlarm(c.store.Index(), id) || c.hasForked(ctx, conn))
 		mu.Lock()
 		defer mu.Unlock()
 		text := ""
@@ -264,7 +269,7 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	return nil
 }
 
-// hasForked reports whether a member with --peers has another history. That is no corruption, and the rules H1 to H9 decide who serves.
+// hasForked reports whether a member with --peers has another history. That is no corruption, and package selfmanage decides who serves.
 func (c *Cluster) hasForked(ctx context.Context, conn *grpc.ClientConn) bool {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()

@@ -14,7 +14,7 @@ var (
 	HashOf           = hashOf
 )
 
-const LeaveTime = leaveTime
+const LeaveTime, LogCheck = leaveTime, logCheck
 
 func (c *Cluster) RemovedBy(id uint64)                 { c.removedBy(id) }
 func (c *Cluster) ReportedDataLoss(by uint64)          { c.reportedDataLoss(by) }

@@ -6,10 +6,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -348,6 +350,20 @@ func TestOldDiskImages(t *testing.T) {
 			})
 			s.Call(0, "the remedy", func(ctx context.Context, conn *grpc.ClientConn) error { return removeMember(ctx, conn, "n2") })
 			awaitWhole(s, "first")
+		},
+		// The leader ignores the member that kept its disk. An alarm for that member would outlive its removal.
+		"of a majority that overtakes the other member": func(t *testing.T) {
+			s := aged(t, 0, 1)
+			leadAbove(t, s, s.Start, s.Stop)
+			s.Start(2)
+			await.Until(t, "the leader to report the member", func() bool {
+				return strings.Contains(s.Logs[0].String()+s.Logs[1].String(), "(n2) has writes that this cluster never had")
+			})
+			for range 30 { // the leader now has another hash for the last position of that member
+				s.Put(0, "first")
+			}
+			time.Sleep(2 * cluster.LogCheck)
+			s.NeverLogged("raising the CORRUPT alarm", 0, 1)
 		},
 		"of a member that was alone": func(t *testing.T) {
 			s := nt.NewSite(t, 3)

@@ -175,10 +175,6 @@ var _ = followed(map[string]func(*testing.T){
 	"the writes of a diverged member are not needed": func(t *testing.T) {
 		s := diverged(t)[0]
 		s.operate().takes(condition.RivalCluster, "you do not need those writes")
-		// If the leader had a hash for the last position of that member, it may have raised an alarm. As in etcd, that outlives the member.
-		if s.awaitStatus(func(st status) bool { return st.sound() || st.has(condition.Corrupt) }).has(condition.Corrupt) {
-			s.operate().takes(condition.Corrupt, "To disarm the alarm")
-		}
 		s.isWellWith("before", "new")
 	},
 	"the writes of a diverged member are needed": func(t *testing.T) {
