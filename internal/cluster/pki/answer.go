@@ -45,7 +45,7 @@ func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
 	case r.Join != nil && bytes.Equal(r.Join.Machine.Cert, cert.Raw):
 		resp, err = k.answerNewcomer(ctx, r.Join)
 		k.logRefusal(conn, err)
-	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // KY2, JN2
+	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // a stranger may only join, or introduce itself and exchange
 		err = unavailable{errors.New("the server does not know the caller's key")}
 	case known.Machines[caller].State == trust.Leaving && r.Swap != nil:
 		err = errors.New("this machine is leaving the cluster: run the command on another")
@@ -135,7 +135,8 @@ func (k *Keeper) answerExchange(r *exchangeRequest) (resp response, _ error) {
 	return resp, nil
 }
 
-// answerNewcomer implements the rules JN3 to JN6.
+// answerNewcomer answers one step of a join. The check changes nothing, the claim binds the token to the newcomer's key, and the enrollment
+// adds the machine to the record. Each step may be repeated, because its response may be lost.
 func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp response, _ error) {
 	id := j.Machine.ID()
 	judge := func(r *trust.Record) error {
@@ -172,7 +173,7 @@ func (k *Keeper) answerNewcomer(ctx context.Context, j *joinRequest) (resp respo
 	switch {
 	case err != nil:
 		return resp, err
-	case j.Knock && j.Step == stepCheck && k.o.Describe != nil:
+	case j.ProbePorts && j.Step == stepCheck && k.o.Describe != nil:
 		resp.Description = new(k.o.Describe(ctx, Question{Newcomer: &j.Machine}))
 	case j.Step == stepEnroll:
 		clear(r.Invitations)
@@ -239,11 +240,11 @@ type Outlook struct {
 }
 
 func (k *Keeper) outlook(r *trust.Record, id string) *Outlook {
-	own, roll := r.Machines[id], r.Roll(id)
-	size := selfmanage.SizeFor(roll.Staying, k.o.Witness)
+	own, list := r.Machines[id], r.MachineList(id)
+	size := selfmanage.SizeFor(list.Staying, k.o.Witness)
 	if log := k.log.Load(); log != nil { // an even number of members stays after an eviction
 		_, members := (*log).Latest()
-		size = max(size, min(len(members), roll.Staying))
+		size = max(size, min(len(members), list.Staying))
 	}
-	return &Outlook{Replaces: own.Place != own.Number, Votes: roll.Peers.Rank(own.Name) < size, Machines: roll.Staying}
+	return &Outlook{Replaces: own.Place != own.Number, Votes: list.Peers.Rank(own.Name) < size, Machines: list.Staying}
 }

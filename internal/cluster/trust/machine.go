@@ -85,7 +85,7 @@ func (m Machine) ID() string {
 
 func (m Machine) check(id string) error {
 	cert, err := x509.ParseCertificate(m.Cert)
-	if err != nil || KeyID(cert) != id || cert.IsCA || cert.Version != 3 { // a CA could sign further members (KY1)
+	if err != nil || KeyID(cert) != id || cert.IsCA || cert.Version != 3 { // a CA could sign further members
 		return fmt.Errorf("the machine %.64q has a wrong certificate", m.Name)
 	}
 	signed := cert.Subject.CommonName == m.Recipient && cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
@@ -154,20 +154,20 @@ func (r *Record) Named(name string) (Machine, bool) {
 	return Machine{}, false
 }
 
-// Roll returns the list as the machine with that KeyID uses it. That machine is in it even after its eviction, so the list is never empty.
-func (r *Record) Roll(self string) selfmanage.Roll {
+// MachineList returns the list as the machine with that KeyID uses it. That machine is in it even after its eviction, so the list is never empty.
+func (r *Record) MachineList(self string) selfmanage.MachineList {
 	all := r.List()
-	roll := selfmanage.Roll{Staying: len(r.Staying()), Evicted: !r.Trusts(self)}
-	if roll.Evicted {
+	list := selfmanage.MachineList{Staying: len(r.Staying()), Evicted: !r.Trusts(self)}
+	if list.Evicted {
 		all = append(all, r.Machines[self])
 	}
 	for _, m := range all {
-		roll.Peers = append(roll.Peers, selfmanage.Peer{Name: m.Name, URL: m.PeerURL})
+		list.Peers = append(list.Peers, selfmanage.Peer{Name: m.Name, URL: m.PeerURL})
 	}
-	return roll
+	return list
 }
 
-// MayAdd returns an error unless a new machine can have this name and address. It may replace a machine of that name (JN6).
+// MayAdd returns an error unless a new machine can have this name and address. It may replace a machine of that name.
 func (r *Record) MayAdd(name string, at Address) error {
 	if err := cmp.Or(CheckName(name), at.Check()); err != nil {
 		return err
@@ -243,7 +243,8 @@ func (r *Record) Move(id string, to Address) error {
 	return nil
 }
 
-// Evict begins to remove a machine for good (LS4).
+// Evict begins to remove a machine for good. The machine of a member is first Leaving, and stays trusted, because Raft may need its vote
+// for its own removal.
 func (r *Record) Evict(name string) error {
 	m, listed := r.Named(name)
 	switch {
