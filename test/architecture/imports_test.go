@@ -19,7 +19,7 @@ const module = "github.com/keelson-io/keelson/"
 var helpers = []string{
 	"internal/backup/agekeys", "internal/backup/standing", "internal/damage", "internal/host/fair", "internal/lineage", "internal/lineage/headroom",
 	"internal/node/budget", "internal/node/datadir", "internal/node/datastore/pgclient", "internal/node/origin",
-	"internal/status/condition", "internal/status/diagnose", "internal/status/nameplate", "internal/status/remedy",
+	"internal/status/condition", "internal/status/diagnose", "internal/status/serverinfo", "internal/status/remedy",
 }
 
 var helperFolders = []string{"internal/base", "internal/kube", "internal/testing"}
@@ -51,7 +51,7 @@ var allowed = map[string]string{
 	"internal/backup/destination":    "backup",
 	"internal/backup/destination/s3": "backup internal/backup/destination",
 	"internal/status/diagnose":       "backup internal/backup/destination",
-	"internal/status/nameplate":      "internal/backup/destination",
+	"internal/status/serverinfo":     "internal/backup/destination",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",

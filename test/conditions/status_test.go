@@ -101,7 +101,7 @@ func TestRestrictedUser(t *testing.T) {
 			t.Errorf("ann sees %s in %s", hidden, st.text)
 		}
 	}
-	// The server tells nothing without a login. The conditions may come from its nameplate, because the test owns the process.
+	// The server tells nothing without a login. The conditions may come from its info file, because the test owns the process.
 	s.awaitStatus(func(st status) bool { return st.Error != "" && len(st.Members) == 0 })
 }
 

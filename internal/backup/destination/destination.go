@@ -176,7 +176,7 @@ func (d Destination) SameName(other Destination) bool {
 	return d.IsSet() && d.Absolute().String() == other.Absolute().String()
 }
 
-// Fields is a destination as the nameplate and the name of a host's receipts spell it. One of Dir, Bucket and URL is set.
+// Fields is a destination as the server info file and the name of a host's receipts spell it. One of Dir, Bucket and URL is set.
 type Fields struct {
 	Dir string
 	// Bucket and Prefix are those of S3.

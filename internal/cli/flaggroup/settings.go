@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -80,7 +80,7 @@ func findServer(f *command.Flags, instead local.Alternative) (*local.Server, err
 }
 
 // findSettings returns the server of --local, for a caller that needs the value of one flag.
-func findSettings(f *command.Flags, flag string, value func(*nameplate.Settings) string) (*local.Server, error) {
+func findSettings(f *command.Flags, flag string, value func(*serverinfo.Settings) string) (*local.Server, error) {
 	return findServer(f, local.Alternative{Flag: flag, Value: value})
 }
 
@@ -89,7 +89,7 @@ func refuse(flag, cause string, args ...any) error {
 	return fmt.Errorf("%s: give --%s", printable.Escape(fmt.Sprintf(cause, args...)), flag)
 }
 
-func dataDirOf(s *nameplate.Settings) string { return s.DataDir }
+func dataDirOf(s *serverinfo.Settings) string { return s.DataDir }
 
 // InDataDir calls do with the data directory of a running member: dir, or that of --local. In the second case do has the file
 // permissions of the server's user, and must start no goroutine that uses files.
@@ -123,7 +123,7 @@ func LocalDir(f *command.Flags) (string, error) {
 	return dir, nil
 }
 
-func dirOf(s *nameplate.Settings) string {
+func dirOf(s *serverinfo.Settings) string {
 	if s.DataDir == "" {
 		return ""
 	}
@@ -169,7 +169,7 @@ func CompleteDatabase(f *command.Flags, o *config.Options) error {
 	if !needsLocation(f) {
 		return nil
 	}
-	s, err := findSettings(f, "datastore", func(s *nameplate.Settings) string { return cmp.Or(s.Database, new(nameplate.Database)).URL })
+	s, err := findSettings(f, "datastore", func(s *serverinfo.Settings) string { return cmp.Or(s.Database, new(serverinfo.Database)).URL })
 	if err != nil {
 		return err
 	}

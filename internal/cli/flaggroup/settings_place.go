@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // This file fills in the DestinationFlags from the server of --local. settings.go has the rules.
@@ -25,7 +25,7 @@ type borrowed struct {
 }
 
 // placeOf returns a server's --backup-to, or "".
-func placeOf(s *nameplate.Settings) string { return s.Backup.Destination().String() }
+func placeOf(s *serverinfo.Settings) string { return s.Backup.Destination().String() }
 
 // destinationOf returns the destination of a running server, with its variables.
 func destinationOf(server *local.Server) destination.Destination {
@@ -37,7 +37,7 @@ func destinationOf(server *local.Server) destination.Destination {
 }
 
 // sourceFlagsOf returns the flags with which a command reads a server's backups without --local.
-func sourceFlagsOf(b nameplate.Backup) []string {
+func sourceFlagsOf(b serverinfo.Backup) []string {
 	flags := b.Destination().ReadFlags()
 	if b.IdentityFile != "" {
 		flags = append(flags, "--backup-identity-file="+b.IdentityFile)

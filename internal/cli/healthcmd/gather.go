@@ -101,7 +101,7 @@ func (c *statusCommand) askThrough(ctx context.Context, p *command.Program, e *p
 	c.askWithKey(ctx, p, e, server.Settings.PKIDir)
 }
 
-// hereOf returns what a server's nameplate and TLS files say.
+// hereOf returns what a server's info file and TLS files say.
 func hereOf(server *local.Server) *picture.Here {
 	self := &picture.Self{Spare: server.Spare, Conditions: server.CurrentConditions(time.Now())}
 	if server.Waits() {

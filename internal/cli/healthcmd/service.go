@@ -6,8 +6,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/cli/nextstart"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // This file brings the service on the command's machine into the picture.
@@ -29,7 +29,7 @@ To create a new cluster, run:
   keelson init`
 
 // nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
-func nextStart(ctx context.Context, s *nextstart.Service, server *local.Server, site remedy.Site) (all []nameplate.Condition) {
+func nextStart(ctx context.Context, s *nextstart.Service, server *local.Server, site remedy.Site) (all []serverinfo.Condition) {
 	var running *nextstart.Running
 	if server != nil {
 		running = &nextstart.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
@@ -43,7 +43,7 @@ func nextStart(ctx context.Context, s *nextstart.Service, server *local.Server, 
 			}
 		}
 		plan = plan.At(site)
-		all = append(all, nameplate.Condition{
+		all = append(all, serverinfo.Condition{
 			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Text: c.Text, Remedy: plan.Line(site.Name), Plan: plan.Encode(),
 		})
 	}

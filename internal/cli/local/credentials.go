@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // kubeadmClient is the name of the pair that kubeadm puts beside etcd's authority.
@@ -49,7 +49,7 @@ func (s *Server) ClientCertificate() (*tls.Certificate, string, error) {
 	}
 	kubeadm := filepath.Join(filepath.Dir(s.ClientCAFile), kubeadmClient)
 	errs := []error{errors.New("none of the server's certificates can be used as one")}
-	for i, files := range append([]nameplate.KeyPair{{CertFile: kubeadm + ".crt", KeyFile: kubeadm + ".key"}}, s.KeyPairs...) {
+	for i, files := range append([]serverinfo.KeyPair{{CertFile: kubeadm + ".crt", KeyFile: kubeadm + ".key"}}, s.KeyPairs...) {
 		pair, err := s.loadClient(files, roots)
 		if err == nil {
 			return pair, files.CertFile, nil
@@ -62,7 +62,7 @@ func (s *Server) ClientCertificate() (*tls.Certificate, string, error) {
 }
 
 // loadPair returns a key pair and its chain. An error names the file.
-func (s *Server) loadPair(files nameplate.KeyPair) (*tls.Certificate, []*x509.Certificate, error) {
+func (s *Server) loadPair(files serverinfo.KeyPair) (*tls.Certificate, []*x509.Certificate, error) {
 	cert, err := s.readPEM(files.CertFile)
 	if err != nil {
 		return nil, nil, err
@@ -82,7 +82,7 @@ func (s *Server) loadPair(files nameplate.KeyPair) (*tls.Certificate, []*x509.Ce
 	return &pair, chain, nil
 }
 
-func (s *Server) loadClient(files nameplate.KeyPair, roots *x509.CertPool) (*tls.Certificate, error) {
+func (s *Server) loadClient(files serverinfo.KeyPair, roots *x509.CertPool) (*tls.Certificate, error) {
 	pair, chain, err := s.loadPair(files)
 	if err != nil {
 		return nil, err

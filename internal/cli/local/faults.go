@@ -9,20 +9,20 @@ import (
 
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // CurrentConditions returns the conditions of the nameplate, and the faults of the TLS files that the server has not noticed yet.
 // A caller that those faults keep out cannot ask the server to check.
-func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
+func (s *Server) CurrentConditions(now time.Time) []serverinfo.Condition {
 	all := slices.Clone(s.Conditions)
 	seen := map[string]bool{} // several flags may name one file
 	add := func(name condition.Name, text string, plan remedy.Plan) {
-		reported := slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(name) })
+		reported := slices.ContainsFunc(s.Conditions, func(c serverinfo.Condition) bool { return c.Name == string(name) })
 		if !reported && !seen[text] {
 			plan = plan.At(remedy.Site{Name: s.Name})
-			all = append(all, nameplate.Condition{
+			all = append(all, serverinfo.Condition{
 				Name: string(name), Severity: string(name.Kind().Severity), Since: now, Text: text, Remedy: plan.Line(s.Name), Plan: plan.Encode(),
 			})
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // serviceUser runs deploy/systemd/keelson.service.
@@ -41,7 +41,7 @@ type Alternative struct {
 	// Flag is the name, without dashes.
 	Flag string
 	// Value returns the flag's value for a server, or "". It may be nil.
-	Value func(*nameplate.Settings) string
+	Value func(*serverinfo.Settings) string
 }
 
 // of returns the flag for one server, for a shell.
@@ -93,7 +93,7 @@ func search(proc string, trusted []int) (*Machine, error) {
 
 // examine adds the servers of one process. It implements rule 1.
 func (m *Machine) examine(p *process, trusted []int) error {
-	plates, err := p.descriptors(nameplate.Link)
+	plates, err := p.descriptors(serverinfo.Link)
 	if len(plates) == 0 {
 		return err
 	}
@@ -111,13 +111,13 @@ func (m *Machine) examine(p *process, trusted []int) error {
 	for _, path := range plates {
 		text, err := readPlate(path, p.uid)
 		switch {
-		case text.Version > nameplate.Version:
+		case text.Version > serverinfo.Version:
 			m.passOver(p, "is of a newer release: use that release's binary")
 		case err != nil: // it is being written, or is not the process's own
 		case text.Settings == nil:
 			m.passOver(p, release.ErrTooOld.Error()+": use that release's binary")
 		case !slices.ContainsFunc(m.Servers, func(s *Server) bool { return s.ID == text.ID }):
-			m.Servers = append(m.Servers, &Server{Text: text, process: p})
+			m.Servers = append(m.Servers, &Server{Info: text, process: p})
 		}
 	}
 	return nil
@@ -128,7 +128,7 @@ func (m *Machine) passOver(p *process, why string) {
 }
 
 // readPlate checks the file's owner, because a stranger can hand a descriptor to a process of root.
-func readPlate(path string, uid int) (text nameplate.Text, _ error) {
+func readPlate(path string, uid int) (text serverinfo.Info, _ error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return text, err

@@ -9,12 +9,12 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // Server is a server or a host on this machine.
 type Server struct {
-	nameplate.Text
+	serverinfo.Info
 	process *process
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/test/kit/ports"
 )
 
@@ -52,9 +52,9 @@ func TestSettingsOfRunningServer(t *testing.T) {
 }
 
 // show puts up the nameplate of a server that waits.
-func (m *machine) show(settings *nameplate.Settings) {
-	plate := new(nameplate.Plate)
-	m.must(plate.Show(nameplate.Text{Name: "a", Settings: settings}))
+func (m *machine) show(settings *serverinfo.Settings) {
+	plate := new(serverinfo.File)
+	m.must(plate.Show(serverinfo.Info{Name: "a", Settings: settings}))
 	m.Cleanup(plate.Remove)
 }
 
@@ -106,12 +106,12 @@ func TestBucketOfPod(t *testing.T) {
 			m.must(os.Mkdir(".aws", 0o700))
 			m.write(".aws/credentials", profile+"MINE")
 			m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00"+c.variables)
-			b := nameplate.Backup{Bucket: "bucket", Endpoint: bucket.URL, Region: "r"}
+			b := serverinfo.Backup{Bucket: "bucket", Endpoint: bucket.URL, Region: "r"}
 			if c.file != "" {
 				b.CredentialsFile = "/credentials"
 				m.write("pod/root/credentials", c.file)
 			}
-			m.show(&nameplate.Settings{Backup: b})
+			m.show(&serverinfo.Settings{Backup: b})
 			m.once("backup list --local "+c.flags, 1, c.want)
 		})
 	}
@@ -129,7 +129,7 @@ func TestBucketOfPodWithOddPrefix(t *testing.T) {
 			m := newPod(t)
 			m.environ = []string{"HOME=.", "AWS_EC2_METADATA_DISABLED=true"}
 			m.write("pod/environ", "AWS_EC2_METADATA_DISABLED=true\x00AWS_ACCESS_KEY_ID=id\x00AWS_SECRET_ACCESS_KEY=s")
-			m.show(&nameplate.Settings{Backup: nameplate.Backup{Bucket: "backups", Prefix: prefix, Endpoint: bucket.URL, Region: "north"}})
+			m.show(&serverinfo.Settings{Backup: serverinfo.Backup{Bucket: "backups", Prefix: prefix, Endpoint: bucket.URL, Region: "north"}})
 			// The flag keeps the test on this machine if the server's settings are lost.
 			m.once("backup list --local --backup-s3-endpoint "+bucket.URL, 1, "asked for "+prefix+"/continuous/ in north")
 		})

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/child"
 )
@@ -33,8 +33,8 @@ func disguise(t *testing.T, other map[string]string) (proc string) {
 }
 
 func TestWhoIsBelieved(t *testing.T) {
-	var plate nameplate.Plate
-	assert.OK(t, plate.Show(nameplate.Text{Settings: new(nameplate.Settings), Name: "its own words"}))
+	var plate serverinfo.File
+	assert.OK(t, plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Name: "its own words"}))
 	defer plate.Remove()
 	const stranger = 54321
 	dir, me := t.TempDir(), os.Geteuid()
@@ -60,8 +60,8 @@ func TestWhoIsBelieved(t *testing.T) {
 }
 
 func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
-	var plate nameplate.Plate
-	assert.OK(t, plate.Show(nameplate.Text{Settings: new(nameplate.Settings)}))
+	var plate serverinfo.File
+	assert.OK(t, plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings)}))
 	defer plate.Remove()
 	ctx, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
@@ -69,7 +69,7 @@ func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
 	defer stop()
 	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			if err := plate.Show(nameplate.Text{Settings: new(nameplate.Settings), Reason: strings.Repeat("x", i%9*1000)}); err != nil {
+			if err := plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Reason: strings.Repeat("x", i%9*1000)}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -95,7 +95,7 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 		l, err := net.Listen(c.network, c.address)
 		assert.OK(t, err)
 		defer l.Close()
-		text := nameplate.Text{Settings: new(nameplate.Settings), Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
+		text := serverinfo.Info{Settings: new(serverinfo.Settings), Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
 		conn, err := (&Server{text, self}).Dial(t.Context(), "")
 		assert.OK(t, err)
 		conn.Close()
@@ -133,7 +133,7 @@ func TestDatabaseOfAnotherUser(t *testing.T) {
 		"host=db":                           "",
 	} {
 		s := &Server{process: &process{dir: t.TempDir(), uid: 54321}}
-		s.Settings = &nameplate.Settings{Database: &nameplate.Database{URL: url}}
+		s.Settings = &serverinfo.Settings{Database: &serverinfo.Database{URL: url}}
 		if got, err := s.DatabaseURL(); got != want {
 			t.Errorf("%s: got %q and the error %v, want %q", url, got, err, want)
 		}

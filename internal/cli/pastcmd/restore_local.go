@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -154,7 +154,7 @@ func (r *replacement) findSource(ctx context.Context) (err error) {
 	if s := in.running; s != nil && s.Settings.Backup.Store != "" {
 		settings.BackupStore = s.Settings.Backup.Store
 		r.guessed = r.source.Store == "" && in.opts.BackupStore == "" &&
-			slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(condition.SeveralStores) })
+			slices.ContainsFunc(s.Conditions, func(c serverinfo.Condition) bool { return c.Name == string(condition.SeveralStores) })
 	}
 	if r.ownBackup, err = r.source.UseSettings(&settings, in.getenv); err != nil {
 		return err

@@ -29,7 +29,7 @@ func ownProc(t *testing.T) string {
 	return proc
 }
 
-// planOf reads the plan of a server that does not serve from its nameplate.
+// planOf reads the plan of a server that does not serve from its info file.
 func (m *machine) planOf(name condition.Name) (plan remedy.Plan) {
 	proc := ownProc(m.t)
 	await.Until(m.t, string(name)+" on "+m.name, func() bool {

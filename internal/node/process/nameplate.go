@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // This file describes a server to the commands on its machine.
@@ -44,7 +44,7 @@ func (p *Process) keepShowing(ctx context.Context) (stop func()) {
 	}
 }
 
-func (p *Process) show(text nameplate.Text) error {
+func (p *Process) show(text serverinfo.Info) error {
 	if len(text.Endpoints) == 0 {
 		text.Reason, text.WaitsFor = p.waiting.lastReason()
 		text.Spare = p.waiting.isSpare()
@@ -55,10 +55,10 @@ func (p *Process) show(text nameplate.Text) error {
 	return p.plate.Show(text)
 }
 
-func shownConditions(all []condition.Condition) (shown []nameplate.Condition) {
+func shownConditions(all []condition.Condition) (shown []serverinfo.Condition) {
 	for _, c := range all {
 		text, command := c.Released()
-		shown = append(shown, nameplate.Condition{
+		shown = append(shown, serverinfo.Condition{
 			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text, Remedy: text, Command: command, Plan: c.Plan.Encode(),
 		})
 	}
@@ -79,9 +79,9 @@ func (p *Process) boundEndpoints() (urls []string) {
 
 // ShowNameplate leads the commands on this machine to the admin socket, until remove is called.
 func (h *Hosting) ShowNameplate() (remove func()) {
-	plate := new(nameplate.Plate)
-	text := nameplate.Text{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + absoluteIfSet(AdminSocket(h.opts))}}
-	text.Settings = &nameplate.Settings{Backup: shownBackupOf(&h.opts)}
+	plate := new(serverinfo.File)
+	text := serverinfo.Info{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + absoluteIfSet(AdminSocket(h.opts))}}
+	text.Settings = &serverinfo.Settings{Backup: shownBackupOf(&h.opts)}
 	if err := plate.Show(text); err != nil {
 		h.host.Logger.Info(noNameplate, "error", err)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -29,7 +29,7 @@ type Process struct {
 
 	// A server with --peers may be several members, one after the other. Each is a Process of its own. The plate comes from the
 	// Process before this one, and so do the probeServer and two of the starter's facts.
-	plate   *nameplate.Plate
+	plate   *serverinfo.File
 	starter *starter
 	attempt attempt
 
@@ -49,7 +49,7 @@ func newProcess(opts config.Options, host Host) *Process {
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
 		host.Logger, flushLog = logqueue.New(host.Logger)
 	}
-	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
+	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(serverinfo.File)}
 	p.attempt.ready = make(chan struct{})
 	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
 	p.starter.beginWaiting = p.beginWaiting

@@ -25,7 +25,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/token"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -96,8 +96,8 @@ func probeSettingsOf(o *config.Options, host Host) probeSettings {
 	return s
 }
 
-func nameplateOf(o *config.Options) nameplate.Text {
-	text := nameplate.Text{
+func nameplateOf(o *config.Options) serverinfo.Info {
+	text := serverinfo.Info{
 		Name:             o.Name,
 		ClientURLs:       slices.Concat(o.ListenClientURLs.Strings(), o.AdvertiseClientURLs.Strings()),
 		ClientCAFile:     absoluteIfSet(o.ClientTLS.TrustedCAFile),
@@ -106,7 +106,7 @@ func nameplateOf(o *config.Options) nameplate.Text {
 	}
 	add := func(cert, key string) {
 		if cert != "" {
-			text.KeyPairs = append(text.KeyPairs, nameplate.KeyPair{CertFile: absoluteIfSet(cert), KeyFile: absoluteIfSet(key)})
+			text.KeyPairs = append(text.KeyPairs, serverinfo.KeyPair{CertFile: absoluteIfSet(cert), KeyFile: absoluteIfSet(key)})
 		}
 	}
 	for _, t := range []config.TLS{o.ClientTLS, o.PeerTLS} {
@@ -116,25 +116,25 @@ func nameplateOf(o *config.Options) nameplate.Text {
 	return text
 }
 
-func shownSettingsOf(o *config.Options) *nameplate.Settings {
-	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: absoluteIfSet(o.PKIDir)}
+func shownSettingsOf(o *config.Options) *serverinfo.Settings {
+	s := &serverinfo.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: absoluteIfSet(o.PKIDir)}
 	switch {
 	case hasFiles(o):
 		s.DataDir = absoluteIfSet(o.DataDir)
 		s.WALDir = absoluteIfSet(o.WALDir)
 	case !o.InMemory():
-		s.Database = &nameplate.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: absoluteIfSet(o.DatastorePasswordFile)}
+		s.Database = &serverinfo.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: absoluteIfSet(o.DatastorePasswordFile)}
 	}
 	return s
 }
 
-func shownBackupOf(o *config.Options) nameplate.Backup {
+func shownBackupOf(o *config.Options) serverinfo.Backup {
 	d := o.BackupDestination().Pinned() // a command cannot read the server's profile
 	// A server refuses a secret in these flags, but its nameplate may be up before that.
 	if d.Access().S3.HasLogin() || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
-		return nameplate.Backup{}
+		return serverinfo.Backup{}
 	}
-	b := nameplate.BackupIn(d)
+	b := serverinfo.BackupIn(d)
 	b.Store, b.IdentityFile = o.BackupStore, absoluteIfSet(o.BackupIdentityFile)
 	b.Recipients, b.Unencrypted = o.BackupRecipients, o.BackupUnencrypted
 	return b

@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // Verdict is what follows from a picture.
@@ -75,7 +75,7 @@ func (p *Picture) Judge() Verdict {
 
 // addOwnConditions adds what a machine without an overview says about itself, and what its next start would say.
 func (j *judge) addOwnConditions(m *Machine) {
-	var own []nameplate.Condition
+	var own []serverinfo.Condition
 	if m.Overview == nil && m.Self != nil {
 		own = m.Self.Conditions
 	}

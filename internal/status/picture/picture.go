@@ -7,8 +7,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // Evidence is what a command has gathered.
@@ -45,7 +45,7 @@ type Here struct {
 	Self *Self
 	// Site and NextStart are for the package's service. NextStart has the reasons for which it would not start.
 	Site      remedy.Site
-	NextStart []nameplate.Condition
+	NextStart []serverinfo.Condition
 }
 
 // Picture has all machines of a cluster (PU1).
@@ -103,7 +103,7 @@ type Machine struct {
 	Local   bool
 	Stopped *Here
 	// NextStart is that of Here.
-	NextStart []nameplate.Condition
+	NextStart []serverinfo.Condition
 }
 
 // Compose joins the evidence.

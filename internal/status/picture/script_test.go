@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -224,7 +224,7 @@ func (n *node) self() *Self {
 	}
 	if n.noDatabase {
 		plan := remedy.Do(remedy.Tell("the administrator"))
-		s.Conditions = []nameplate.Condition{{Name: string(condition.NoLeader), Severity: "critical", Text: "it has no database", Plan: plan.Encode()}}
+		s.Conditions = []serverinfo.Condition{{Name: string(condition.NoLeader), Severity: "critical", Text: "it has no database", Plan: plan.Encode()}}
 	}
 	if n.seesNoBackup {
 		s.NoBackup = &NoBackup{Place: "/backups"}
@@ -237,7 +237,7 @@ func (n *node) self() *Self {
 	}
 	if n.waitsFor != "" {
 		plan := remedy.Do(remedy.Run("rejoin", "keelson", "member", "accept").On(n.name))
-		s.Conditions = []nameplate.Condition{{Name: string(n.waitsFor), Severity: "critical", Text: "its data has diverged", Plan: plan.Encode()}}
+		s.Conditions = []serverinfo.Condition{{Name: string(n.waitsFor), Severity: "critical", Text: "its data has diverged", Plan: plan.Encode()}}
 	}
 	return s
 }

@@ -4,8 +4,8 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/status/nameplate"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
 // version is that of a view's JSON. A new field needs no new version.
@@ -37,8 +37,8 @@ type Self struct {
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.
-	Spare      bool                  `json:"spare,omitempty"`
-	Conditions []nameplate.Condition `json:"conditions,omitempty"`
+	Spare      bool                   `json:"spare,omitempty"`
+	Conditions []serverinfo.Condition `json:"conditions,omitempty"`
 	// NoBackup is set if a spare has looked for a backup, and has found none.
 	NoBackup *NoBackup `json:"no_backup,omitempty"`
 	// Room is set for a spare.

@@ -1,15 +1,16 @@
-// Package nameplate lets a server describe itself to the commands on its machine.
+// Package serverinfo has the server info file, in which a server describes itself to the commands on its machine.
 //
-// The description is JSON in an anonymous file that the server holds open. Others reach that file through /proc/PID/fd. So it needs no
-// directory and no room on a disk, and it vanishes with its process. Linux shows it only to root and to the server's user.
-// Other systems have no nameplates.
+// The file is JSON in memory, and the server holds it open. Commands reach it through /proc/PID/fd. So it needs no directory and no
+// room on a disk, and it vanishes with its process. Linux shows it only to root and to the server's user. On other systems a server
+// has no info file.
 //
-//  1. A nameplate has no secret. It only names the files that do.
-//  2. A reader sees one whole version, because an update replaces the file behind the descriptor. Meanwhile a second descriptor
-//     exists for a moment. Its file is incomplete, or has the same ID.
+// The file never holds a secret. It only names the files that do.
 //
-// Any process can make a nameplate. Package internal/cli/local decides which to believe.
-package nameplate
+// A reader sees one whole version, because an update replaces the file behind the descriptor. During an update a second descriptor
+// exists for a moment. Its file is incomplete, or has the same ID.
+//
+// Any process can create such a file. Package internal/cli/resolve decides which ones to trust.
+package serverinfo
 
 import (
 	"bytes"
@@ -23,14 +24,15 @@ import (
 const (
 	// Version changes if a reader of the last version would misread the format. A new field needs no new version.
 	Version = 1
-	// Link is the target of a nameplate's link in /proc/PID/fd.
+	// Link is the target of an info file's link in /proc/PID/fd.
 	Link = "/memfd:" + fileName + " (deleted)"
 
+	// fileName must not change, because commands and servers of different releases find each other by it.
 	fileName = "keelson-nameplate"
 )
 
-// Text is what a nameplate says. Paths are absolute, and as the server sees them.
-type Text struct {
+// Info is the content of the file. Paths are absolute, and as the server sees them.
+type Info struct {
 	Version int `json:"version"`
 	// ID tells the servers of one process apart. Show sets it, and the version.
 	ID   string `json:"id"`
@@ -48,7 +50,7 @@ type Text struct {
 	KeyPairs         []KeyPair `json:"key_pairs,omitempty"`
 	RootPasswordFile string    `json:"root_password_file,omitempty"`
 
-	// Settings is missing only before 0.6. Package local passes over such a server.
+	// Settings is missing only before 0.6. Commands pass over such a server.
 	Settings *Settings `json:"settings,omitempty"`
 
 	// Reason says why the server has no endpoints.
@@ -117,49 +119,49 @@ type Condition struct {
 	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
-// Plate is a server's nameplate. The zero value shows nothing. It is safe for concurrent use.
-type Plate struct {
+// File is a server's info file. The zero value shows nothing. It is safe for concurrent use.
+type File struct {
 	mu    sync.Mutex
 	id    string
 	file  *os.File
 	shown []byte
 }
 
-// Show puts the nameplate up, or replaces its text. After an error it shows nothing, since an old text would mislead.
-func (p *Plate) Show(t Text) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.id == "" {
-		p.id = rand.Text()
+// Show creates the file, or replaces its content. After an error the file is gone, because old content would mislead.
+func (f *File) Show(info Info) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.id == "" {
+		f.id = rand.Text()
 	}
-	t.ID = p.id
-	t.Version = Version
-	data, err := json.Marshal(t)
+	info.ID = f.id
+	info.Version = Version
+	data, err := json.Marshal(info)
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(data, p.shown) {
+	if bytes.Equal(data, f.shown) {
 		return nil
 	}
-	if err := p.replace(data); err != nil {
-		p.remove()
+	if err := f.replace(data); err != nil {
+		f.remove()
 		return err
 	}
-	p.shown = data
+	f.shown = data
 	return nil
 }
 
-// Remove takes the nameplate down.
-func (p *Plate) Remove() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.remove()
+// Remove removes the file.
+func (f *File) Remove() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.remove()
 }
 
-func (p *Plate) remove() {
-	if p.file != nil {
-		_ = p.file.Close() // it is only in memory
+func (f *File) remove() {
+	if f.file != nil {
+		_ = f.file.Close() // it is only in memory
 	}
-	p.file = nil
-	p.shown = nil
+	f.file = nil
+	f.shown = nil
 }

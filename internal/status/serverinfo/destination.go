@@ -1,4 +1,4 @@
-package nameplate
+package serverinfo
 
 import "github.com/keelson-io/keelson/internal/backup/destination"
 

@@ -1,4 +1,4 @@
-package nameplate
+package serverinfo
 
 import (
 	"errors"
@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func (p *Plate) replace(data []byte) error {
+func (f *File) replace(data []byte) error {
 	fd, err := unix.MemfdCreate(fileName, unix.MFD_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("memfd_create", err)
@@ -17,10 +17,10 @@ func (p *Plate) replace(data []byte) error {
 	if err = errors.Join(err, draft.Chmod(0o400)); err != nil {
 		return errors.Join(err, draft.Close())
 	}
-	if p.file == nil {
-		p.file = draft
+	if f.file == nil {
+		f.file = draft
 		return nil
 	}
 	defer draft.Close()
-	return os.NewSyscallError("dup3", unix.Dup3(fd, int(p.file.Fd()), unix.O_CLOEXEC))
+	return os.NewSyscallError("dup3", unix.Dup3(fd, int(f.file.Fd()), unix.O_CLOEXEC))
 }

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package serverinfo
+
+func (f *File) replace([]byte) error { return nil }
