@@ -14,15 +14,15 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
 // client parses client options from arguments and environment variables.
-func client(t *testing.T, environ []string, args ...string) *flaggroup.Client {
+func client(t *testing.T, environ []string, args ...string) *resolve.Client {
 	t.Helper()
-	o := &flaggroup.Client{}
+	o := &resolve.Client{}
 	f := command.NewFlags(&command.Program{Environ: environ})
 	o.Define(f)
 	if _, err := f.Parse(args); err != nil {

@@ -8,7 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // TestNoRawRPCErrors checks that no command shows how gRPC wraps an error.
@@ -84,7 +84,7 @@ func TestSingulars(t *testing.T) {
 }
 
 func TestPasswordFileWithByteOrderMark(t *testing.T) {
-	if got, err := flaggroup.WithPassword("ann", tempFile(t, []byte("\ufeffpw\r\n")), ""); err != nil || got != "ann:pw" {
+	if got, err := resolve.WithPassword("ann", tempFile(t, []byte("\ufeffpw\r\n")), ""); err != nil || got != "ann:pw" {
 		t.Errorf("got %q and error %v, want ann:pw", got, err)
 	}
 }

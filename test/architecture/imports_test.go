@@ -167,48 +167,47 @@ var allowed = map[string]string{
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/backup/source server/config internal/backup/destination/s3`,
-	"internal/cli/certcmd": "internal/cli/flaggroup internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
+	"internal/cli/certcmd": "internal/cli/resolve internal/status/survey internal/cli/command internal/cli/installed internal/cluster/witness internal/cluster/selfmanage internal/cluster/trust internal/cluster/pki internal/backup/destination",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `internal/move/kine/takeover internal/move/cutover internal/etcdclient
-		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/datastore
+		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/cli/resolve internal/node/datastore
 		internal/cluster/equals/loss internal/damage/repair internal/backup/source internal/cluster/pki internal/node/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/backup/source internal/node/quota internal/protocol/quotapb",
-	"internal/cli/local":   "internal/status/health",
 
-	"internal/cli/installed": "internal/cli/command server/config",
-	"internal/cli/nextstart": "internal/cli/command internal/cli/installed internal/node/process server/config",
+	"internal/cli/installed": "internal/cli/command internal/node/process server/config",
 
 	"internal/cli/mangen": "internal/cli internal/cli/command",
-	"internal/cli/flaggroup": `internal/cli/installed internal/cli/local internal/node/datastore migrate
-		internal/status/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
-		internal/backup/history internal/backup/restore internal/backup/source internal/etcdclient
-		server/config internal/backup/destination`,
-	"internal/cli/healthcmd": `internal/cli/installed internal/cli/nextstart internal/cluster/pki internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/flaggroup internal/etcdclient
-		internal/status/reclaim internal/status/bundle internal/cli/local
+	"internal/cli/flaggroup": `internal/cli/command internal/cli/display internal/cli/resolve etcdfile migrate server/config
+		internal/backup/destination internal/backup/history internal/backup/restore internal/backup/source`,
+	"internal/cli/resolve": `internal/cli/command internal/cli/installed internal/etcdclient backup etcdfile migrate server/config
+		internal/backup/destination internal/backup/restore internal/backup/source internal/node/datastore internal/protocol/adminpb
+		internal/status/health internal/status/top`,
+	"internal/cli/healthcmd": `internal/cli/installed internal/cluster/pki internal/status/picture internal/status/survey internal/cli/command internal/cli/display internal/cli/resolve internal/etcdclient
+		internal/status/reclaim internal/status/bundle
 		internal/protocol/adminpb
 		internal/status/health internal/status/top internal/protocol/usagepb`,
-	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
+	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cli/resolve internal/protocol/adminpb
 		internal/backup/history internal/backup/source internal/etcdclient internal/node/quota
 		internal/protocol/quotapb internal/status/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
-	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cluster/selfmanage
+	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/resolve internal/cluster/selfmanage
 		internal/protocol/sizepb internal/etcdclient`,
-	"internal/cli/pastcmd": `internal/status/picture backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
+	"internal/cli/pastcmd": `internal/status/picture backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/cli/resolve
 		internal/cluster/selfmanage internal/backup/timemachine internal/backup/archive internal/backup/history
 		internal/backup/audit internal/damage/heal internal/status/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/host/catalogbackup
-		internal/cli/installed internal/cli/local internal/node/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
+		internal/cli/installed internal/node/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
 		internal/cluster/pki
 		internal/backup/proof internal/backup/restore internal/backup/rewind internal/backup/source
 		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
-	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
+	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/installed
 		internal/node/process internal/node/datastore server/config internal/backup/restore`,
-	"internal/cli/setupcmd": `backup drivers etcdfile internal/cli/local internal/move/kine/takeover
-		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/installed internal/node/datastore
+	"internal/cli/setupcmd": `backup drivers etcdfile internal/move/kine/takeover
+		internal/status/health internal/status/look internal/status/picture internal/cli/command internal/cli/flaggroup internal/cli/resolve internal/cli/installed internal/node/datastore
 		internal/cluster/witness internal/backup/archive internal/backup/restore internal/backup/source internal/cluster/trust
 		internal/cli/display internal/etcdclient internal/move/standby internal/backup/audit
 		internal/cluster/pki internal/cluster/sharedsettings migrate server/config internal/backup/destination`,
-	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
+	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/cli/resolve internal/protocol/adminpb
 		internal/backup/archive internal/backup/source internal/node/quota internal/status/reclaim internal/status/top`,
 
 	"cmd": "internal/cli",

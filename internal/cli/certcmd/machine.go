@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -30,47 +30,31 @@ type machine struct {
 
 func (m *machine) define(f *command.Flags) {
 	installed.DefineDir(f, &m.dir)
-	flaggroup.DefineLocal(f)
-}
-
-// findLocal sets dir for --local, unless the package's server is set up. The commands use that one in any case.
-func (m *machine) findLocal(p *command.Program) (err error) {
-	if m.dir != "" || !flaggroup.Local(p.Flags) {
-		return nil
-	}
-	if place, err := installed.At(p, ""); err == nil {
-		if o, err := place.Options(); o.PKIDir != "" || err != nil && !errors.Is(err, installed.ErrNoSettings) && !errors.Is(err, installed.ErrNotInstalled) {
-			return nil
-		}
-	}
-	m.dir, err = flaggroup.LocalDir(p.Flags)
-	return err
+	resolve.DefineLocal(f)
 }
 
 // open reads this machine's settings and keys.
-func (m *machine) open(p *command.Program) error {
-	if err := m.findLocal(p); err != nil {
+func (m *machine) open(p *command.Program) (err error) {
+	resolver := resolve.For(p.Flags)
+	if m.dir, err = resolver.SetupDir(m.dir); err != nil {
 		return err
 	}
-	place, err := installed.At(p, m.dir)
-	if err != nil {
-		return fmt.Errorf("%w. %s", err, onAMachine)
-	}
-	o, err := place.Options()
+	server, err := resolver.Installed(m.dir)
 	switch {
 	case errors.Is(err, installed.ErrNoSettings), errors.Is(err, installed.ErrNotInstalled), errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("%w. %s", err, onAMachine)
 	case err != nil:
 		return err
-	case o.PKIDir == "":
+	case server.Options.PKIDir == "":
 		return errors.New("this server was not set up by keelson init or keelson join, and Keelson does not touch certificates from elsewhere. " + onAMachine)
 	}
+	o := &server.Options
 	dir, err := pki.Open(o.PKIDir, p.Machine)
 	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w. %s", err, onAMachine)
 	}
 	m.Admin, m.witness = &pki.Admin{Dir: dir}, o.Witness != ""
-	m.place = place
+	m.place = server.Layout
 	m.witnessPlace, _ = o.WitnessDestination() // the server refuses an invalid one
 	return err
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -52,12 +52,12 @@ check.`,
 const maxShown = 1000
 
 func (c *checkCommand) Define(f *command.Flags) {
-	flaggroup.DefineLocation(f, &c.opts, "check")
+	resolve.DefineLocation(f, &c.opts, "check")
 	f.Output("an object for each fault, and one for the summary")
 }
 
 func (c *checkCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	if err := flaggroup.CompleteLocation(p.Flags, &c.opts); err != nil {
+	if err := resolve.For(p.Flags).Location(&c.opts); err != nil {
 		return err
 	}
 	log, err := c.open(ctx)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/move/cutover"
 )
 
@@ -43,7 +43,7 @@ The exit code is 0 only if the standby is now the owner. With --dry-run, it is 0
 }
 
 type cutoverCommand struct {
-	client flaggroup.Client
+	client resolve.Client
 	opts   cutover.Options
 	yes    bool
 }
@@ -57,7 +57,6 @@ func (c *cutoverCommand) Define(f *command.Flags) {
 	f.Own("--ignore-clients", "continue even if clients use the source directly, or a server of the standby is unreachable", &o.IgnoreClients)
 	f.Own("--accept-loss", "take over from a source that is lost. Writes that were not copied yet are lost too", &o.AcceptLoss)
 	f.Output("one object")
-	c.client.FindsLocal = true
 	c.client.UsualTimeout = cutover.DefaultTimeout.String()
 	c.client.Define(f)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
@@ -54,13 +54,13 @@ func (c *datastoreAcceptCommand) Define(f *command.Flags) {
 	f.Server("--datastore URL", "the servers' --datastore", &o.Datastore)
 	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
-	flaggroup.DefineLocal(f)
+	resolve.DefineLocal(f)
 	f.DryRun("say which revisions would be lost", &c.dryRun)
 	f.Output("one object")
 }
 
 func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	if err := flaggroup.CompleteDatabase(p.Flags, &c.opts); err != nil {
+	if err := resolve.For(p.Flags).Database(&c.opts); err != nil {
 		return err
 	}
 	o := c.opts

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
@@ -20,13 +21,13 @@ type migrateCommand struct {
 	from, to string
 	// fromPassword and toPassword are the paths of password files.
 	fromPassword, toPassword string
-	client                   flaggroup.Client
+	client                   resolve.Client
 	local                    *etcdclient.Dialer // for --local
-	source                   flaggroup.Source   // for a backup
+	source                   resolve.Source     // for a backup
 	at                       source.Moment
 	opts                     migrate.Options
 	check                    bool
-	host                     flaggroup.Host // for the target store:NAME
+	host                     resolve.Host // for the target store:NAME
 }
 
 // Migrate is "keelson migrate".
@@ -115,20 +116,20 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	c.source.DefineBucket(f)
 	c.client.Bulk = true
 	c.client.DefineForURLs(f)
-	flaggroup.DefineLocal(f)
+	resolve.DefineLocal(f)
 }
 
 // complete checks the flags, and fills in c.opts.
 func (c *migrateCommand) complete(f *command.Flags) (err error) {
 	switch name := f.FirstGiven("from", "from-password-file"); {
-	case c.from == "" && !flaggroup.Local(f), c.to == "":
+	case c.from == "" && !resolve.For(f).Local(), c.to == "":
 		return command.UsageError("--from and --to are required")
-	case !flaggroup.Local(f):
+	case !resolve.For(f).Local():
 	case name != "":
 		return command.UsageError("--local names the source, so it excludes --%s", name)
 	default:
 		source := c.client // the copy borrows the server's password, which the target must not get
-		source.Instead.Flag = "from"
+		source.Instead = "from"
 		if c.local, err = source.Dialer(); err != nil {
 			return err
 		}
@@ -173,7 +174,7 @@ func (c *migrateCommand) parsePlaces(f *command.Flags) (err error) {
 	if o.WALDir != "" && o.From.Kind != migrate.KeelsonDir && o.From.Kind != migrate.EtcdDir {
 		return fmt.Errorf("--wal-dir can only be used with a data directory, but the source is %v", o.From)
 	}
-	if name := f.FirstGiven(slices.Concat([]string{"at", "backup-store", "timeline"}, flaggroup.BucketFlags)...); name != "" && o.From.Kind != migrate.Backup {
+	if name := f.FirstGiven(slices.Concat([]string{"at", "backup-store", "timeline"}, resolve.BucketFlags)...); name != "" && o.From.Kind != migrate.Backup {
 		return fmt.Errorf("--%s is for a backup directory or s3://, but the source is %v", name, o.From)
 	}
 	o.IdentityFile = c.source.Server.BackupIdentityFile
@@ -219,7 +220,7 @@ func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
 	} {
 		switch {
 		case side.place.Kind == migrate.Endpoint:
-			if *side.user, err = flaggroup.WithPassword(*side.user, side.file, side.password); err != nil {
+			if *side.user, err = resolve.WithPassword(*side.user, side.file, side.password); err != nil {
 				return fmt.Errorf("%s and %s: %w", side.userFlag, side.fileFlag, err)
 			}
 		case side.file != "" && !side.place.Database():

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/damage/repair"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -19,7 +20,7 @@ import (
 
 type repairCommand struct {
 	opts   config.Options // the store's location
-	source flaggroup.Source
+	source resolve.Source
 	to     source.Moment
 	apply  bool
 }
@@ -48,7 +49,7 @@ The exit code is 0 if the store is intact or was repaired, 1 if it is still dama
 }
 
 func (c *repairCommand) Define(f *command.Flags) {
-	flaggroup.DefineLocation(f, &c.opts, "repair values in")
+	resolve.DefineLocation(f, &c.opts, "repair values in")
 	f.Apply(&c.apply)
 	f.Own("--to MOMENT", "use a continuous backup only up to this moment", flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Output("an object for each line, and one for the summary")
@@ -62,7 +63,7 @@ func (c *repairCommand) findSource(ctx context.Context, p *command.Program) (*so
 	case p.Flags.Given("to"):
 		return nil, command.UsageError("--to is for a continuous backup: give --from too")
 	default:
-		return nil, c.source.Refuse(flaggroup.BucketFlags...)
+		return nil, c.source.Refuse(resolve.BucketFlags...)
 	}
 	o, err := c.source.Options()
 	if err != nil {
@@ -76,7 +77,7 @@ func (c *repairCommand) findSource(ctx context.Context, p *command.Program) (*so
 }
 
 func (c *repairCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	if err := cmp.Or(p.Flags.CheckApply(), flaggroup.CompleteLocation(p.Flags, &c.opts)); err != nil {
+	if err := cmp.Or(p.Flags.CheckApply(), resolve.For(p.Flags).Location(&c.opts)); err != nil {
 		return err
 	}
 	from, err := c.findSource(ctx, p)

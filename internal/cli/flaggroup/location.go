@@ -5,39 +5,10 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 )
-
-// DefineLocation defines the flags that say where a store is. verb says what the command does with a database.
-func DefineLocation(f *command.Flags, o *config.Options, verb string) {
-	*o = config.Default()
-	o.Machine = f.Program.Machine
-	o.EnsureDefaults()
-	f.Server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
-	f.Server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
-	f.Server("--datastore URL", verb+" a database. The URL is that of the server's --datastore", &o.Datastore)
-	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
-	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
-	DefineLocal(f)
-}
-
-// CompleteLocation checks the flags of DefineLocation.
-func CompleteLocation(f *command.Flags, o *config.Options) error {
-	if err := borrowLocation(f, o); err != nil {
-		return err
-	}
-	if f.Given("data-dir") && !f.Given("datastore") {
-		o.Datastore = "" // --data-dir overrides a datastore from the environment
-		if !f.Given("datastore-password-file") {
-			o.DatastorePasswordFile = ""
-		}
-	}
-	if err := o.ValidateDatastore(); err != nil {
-		return command.AsUsage(err)
-	}
-	return nil
-}
 
 // DefineDestination defines the flags that say where a restore puts a store, and for which member.
 func DefineDestination(f *command.Flags, o *config.Options) {
@@ -56,7 +27,7 @@ func DefineDestination(f *command.Flags, o *config.Options) {
 		f.Own("--datastore-name NAME", "the schema in the database, which must not exist; "+o.DatastoreName+" if not given", &o.DatastoreName)
 		f.Own("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
 	})
-	DefineLocal(f)
+	resolve.DefineLocal(f)
 }
 
 // CompleteDestination checks the flags of DefineDestination, and fills in their defaults.

@@ -24,11 +24,3 @@ func DefineMigration(f *command.Flags, o *migrate.Options, passwordFile *string)
 	f.Own("--quiet-time DURATION", "how long to check that a running source receives no writes, before the target is written; "+quietTime.String()+" if not given", &o.QuietTime)
 	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
 }
-
-// ForMigration returns the flags as package migrate takes them. The user lacks a password that was given apart.
-func (c *Client) ForMigration() migrate.Client {
-	return migrate.Client{
-		CACert: c.CAFile, Cert: c.CertFile, Key: c.KeyFile, User: c.User, InsecureSkipTLSVerify: c.SkipVerify,
-		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
-	}
-}

@@ -7,10 +7,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
-	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/cli/nextstart"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
@@ -24,15 +22,15 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 	c.client.NeedsLeaderToLogIn = true
 	e := survey.Begin(p.Machine)
 	o, err := c.client.Survey()
-	waiting, waits := errors.AsType[flaggroup.WaitingError](err)
+	waiting, waits := errors.AsType[resolve.WaitingError](err)
 	switch {
 	case waits:
 		c.askThrough(ctx, p, e, waiting.Server)
 		addService(ctx, p, e, waiting.Server)
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
-	case errors.Is(err, local.ErrNoServer) && c.askStopped(ctx, p, e):
+	case errors.Is(err, resolve.ErrNoServer) && c.askStopped(ctx, p, e):
 		return newStatus(picture.Compose(*e), c.client.ConnectionFlags()), ctx.Err()
-	case errors.Is(err, local.ErrNoServer):
+	case errors.Is(err, resolve.ErrNoServer):
 		return nil, errors.New(absence(ctx, p, err.Error()))
 	case err != nil:
 		return nil, err
@@ -49,7 +47,7 @@ func (c *statusCommand) collect(ctx context.Context, p *command.Program) (*store
 func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, e *picture.Evidence, silence error) *storeStatus {
 	var note string
 	client := &c.client
-	if m, err := client.SearchMachine(); err == nil {
+	if m, err := resolve.For(p.Flags).Search(); err == nil {
 		server := m.At(client.EndpointList())
 		switch {
 		case server != nil && (client.FoundLocal() || server.Waits()):
@@ -65,7 +63,7 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 			line := remedy.Words(append([]string{"keelson", "status"}, client.LocalFlags(m.Servers[0])...))
 			note = fmt.Sprintf("To ask %v on this machine, run:\n  %s", m.Servers[0], line)
 		case len(m.Servers) == 0 && !client.NamesEndpoints():
-			note = absence(ctx, p, m.Absence())
+			note = absence(ctx, p, m.Absence("endpoints"))
 		}
 	}
 	s := newStatus(picture.Compose(*e), client.ConnectionFlags())
@@ -83,12 +81,12 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 
 // absence returns the usual words for a machine without a server, unless its package waits to be set up. It adds a fault of the unit.
 func absence(ctx context.Context, p *command.Program, usual string) string {
-	switch s := nextstart.Find(ctx, p); {
+	switch s := installed.FindService(ctx, p); {
 	case s == nil:
 	case s.IsNew():
 		return setUp
 	case s.PID != 0: // it runs where the command cannot reach it
-		if found := s.Obstacles(ctx, new(nextstart.Running)); len(found) > 0 {
+		if found := s.Obstacles(ctx, new(installed.Running)); len(found) > 0 {
 			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
 		}
 	}
@@ -96,13 +94,13 @@ func absence(ctx context.Context, p *command.Program, usual string) string {
 }
 
 // askThrough adds a server on this machine that does not answer at its client port.
-func (c *statusCommand) askThrough(ctx context.Context, p *command.Program, e *picture.Evidence, server *local.Server) {
+func (c *statusCommand) askThrough(ctx context.Context, p *command.Program, e *picture.Evidence, server *resolve.Server) {
 	e.Here = hereOf(server)
 	c.askWithKey(ctx, p, e, server.Settings.PKIDir)
 }
 
 // hereOf returns what a server's info file and TLS files say.
-func hereOf(server *local.Server) *picture.Here {
+func hereOf(server *resolve.Server) *picture.Here {
 	self := &picture.Self{Spare: server.Spare, Conditions: server.CurrentConditions(time.Now())}
 	if server.Waits() {
 		self.Waits = server.Reason
@@ -127,7 +125,7 @@ func (c *statusCommand) askWithKey(ctx context.Context, p *command.Program, e *p
 
 // askStopped adds the server of the package, and what its next start would do. It returns false if there is none, or if it may run.
 func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *picture.Evidence) bool {
-	s := nextstart.Find(ctx, p)
+	s := installed.FindService(ctx, p)
 	if s == nil || !s.Stopped() && !s.Failed() && !s.Restarting() || errors.Is(s.Unread, installed.ErrNoSettings) || s.IsNew() {
 		return false
 	}
@@ -144,17 +142,17 @@ func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *p
 
 // addRunningService adds what the next start of the package's server would do, if the command has asked that server.
 func (c *statusCommand) addRunningService(ctx context.Context, p *command.Program, e *picture.Evidence) {
-	if m, err := c.client.SearchMachine(); err == nil {
+	if m, err := resolve.For(p.Flags).Search(); err == nil {
 		addService(ctx, p, e, m.At(c.client.EndpointList()))
 	}
 }
 
 // addService does nothing unless the service runs the given server, which may be nil.
-func addService(ctx context.Context, p *command.Program, e *picture.Evidence, server *local.Server) {
+func addService(ctx context.Context, p *command.Program, e *picture.Evidence, server *resolve.Server) {
 	if server == nil {
 		return
 	}
-	s := nextstart.Find(ctx, p)
+	s := installed.FindService(ctx, p)
 	if s == nil || s.PID == 0 || s.PID != server.PID() {
 		return
 	}

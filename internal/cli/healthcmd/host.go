@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/top"
@@ -43,14 +43,14 @@ type hostStatus struct {
 	BackedUp *int64         `json:"backed_up,omitempty"`
 }
 
-// askHost returns the status of a host. If socket is "", it connects to the endpoints.
-func (c *statusCommand) askHost(ctx context.Context, socket string) *hostStatus {
-	client := &flaggroup.Host{Client: c.client, Socket: socket}
+// askHost returns the status of a host.
+func (c *statusCommand) askHost(ctx context.Context) *hostStatus {
+	client := &c.client
 	list, err := checkHost(ctx, client)
 	if err != nil {
-		return &hostStatus{Error: rpctext.Plain(err.Error()), Machine: client.Machine, Conditions: []top.HostCondition{}}
+		return &hostStatus{Error: rpctext.Plain(err.Error()), Machine: client.HostMachine, Conditions: []top.HostCondition{}}
 	}
-	s := &hostStatus{Machine: client.Machine, Stores: len(list.Stores), Conditions: top.HostConditions(list, client.HostFlags())}
+	s := &hostStatus{Machine: client.HostMachine, Stores: len(list.Stores), Conditions: top.HostConditions(list, client.ConnectionFlags())}
 	for _, store := range list.Stores {
 		if store.Use.GetLoaded() {
 			s.Loaded++
@@ -68,7 +68,7 @@ func (c *statusCommand) askHost(ctx context.Context, socket string) *hostStatus 
 	return s
 }
 
-func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListResponse, error) {
+func checkHost(ctx context.Context, client *resolve.Client) (*adminpb.StoreListResponse, error) {
 	conn, err := client.ConnectHost(ctx)
 	if err != nil {
 		return nil, err

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/status/reclaim"
 )
 
@@ -28,7 +28,7 @@ The exit code is 1 if a member had to be skipped, or if the store is still short
 }
 
 type reclaimCommand struct {
-	client flaggroup.Client
+	client resolve.Client
 	dryRun bool
 	upTo   int64
 }
@@ -38,7 +38,6 @@ func (c *reclaimCommand) Define(f *command.Flags) {
 	f.DryRun("say what would be done", &c.dryRun)
 	f.Output("one object, with sizes in bytes")
 	c.client.Bulk = true
-	c.client.FindsLocal = true
 	c.client.UsualTimeout = reclaim.DefaultTimeout.String()
 	c.client.Define(f)
 }

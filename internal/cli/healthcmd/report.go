@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/status/bundle"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
@@ -33,7 +33,7 @@ func (c *statusCommand) printWithReport(ctx context.Context, p *command.Program,
 
 func (c *statusCommand) writeReport(ctx context.Context, s *storeStatus) ([]bundle.Gap, error) {
 	servers, err := c.client.Survey()
-	if waiting, ok := errors.AsType[flaggroup.WaitingError](err); ok { // the status has its conditions
+	if waiting, ok := errors.AsType[resolve.WaitingError](err); ok { // the status has its conditions
 		servers.Endpoints = []string{waiting.Server.Endpoint()}
 		servers.Dial = func(context.Context, string) (top.Conn, error) { return nil, waiting }
 	} else if err != nil {

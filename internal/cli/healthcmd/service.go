@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/cli/nextstart"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
@@ -15,7 +15,7 @@ import (
 const serviceName = "keelson"
 
 // pkiDirOf returns the directory with the machine's key, also if the settings no longer name it.
-func pkiDirOf(s *nextstart.Service) string {
+func pkiDirOf(s *installed.Service) string {
 	if s.Unread == nil && s.Options.PKIDir != "" {
 		return s.Options.PKIDir
 	}
@@ -29,10 +29,10 @@ To create a new cluster, run:
   keelson init`
 
 // nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
-func nextStart(ctx context.Context, s *nextstart.Service, server *local.Server, site remedy.Site) (all []serverinfo.Condition) {
-	var running *nextstart.Running
+func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server, site remedy.Site) (all []serverinfo.Condition) {
+	var running *installed.Running
 	if server != nil {
-		running = &nextstart.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
+		running = &installed.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
 	}
 	for _, c := range s.Obstacles(ctx, running) {
 		plan := slices.Clone(c.Plan)

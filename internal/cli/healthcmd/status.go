@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // Status is "keelson status".
@@ -31,37 +31,30 @@ Conditions that are only advice, such as a missing backup, do not affect the exi
 
 type statusCommand struct {
 	report string
-	client flaggroup.Client
-	socket string
+	client resolve.Client
 }
 
 func (c *statusCommand) Define(f *command.Flags) {
-	f.Server("--admin-socket PATH", "show the 'keelson host' that listens on this socket, and all its stores. Over the network, use a host administrator's certificate instead", &c.socket)
+	f.Server("--admin-socket PATH", "show the 'keelson host' that listens on this socket, and all its stores. Over the network, use a host administrator's certificate instead", &c.client.Socket)
 	f.Output("one object, with sizes in bytes", command.FormatTable)
 	f.Own("--report FILE", "also write a new .tar.gz for a bug report: versions, flags, conditions, metrics and profiles", &c.report)
 	c.client.UsualTimeout = "--dial-timeout"
-	c.client.FindsLocal = true
 	c.client.Define(f)
 }
 
 func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	switch onHost, err := c.client.UsesSocket(c.socket); {
-	case err != nil:
-		return err
-	case onHost:
-		return c.runOnHost(ctx, p, c.socket)
-	case p.Flags.Given("report") && (c.report == "" || c.report == "-"):
+	if p.Flags.Given("report") && (c.report == "" || c.report == "-") {
 		return command.UsageError("--report needs the name of a new file, such as report.tar.gz")
 	}
 	s, err := c.collect(ctx, p)
-	if host, found := errors.AsType[flaggroup.HostError](err); found {
-		return c.runOnHost(ctx, p, host.Socket)
+	if errors.Is(err, resolve.ErrHost) {
+		return c.runOnHost(ctx, p)
 	}
 	if err != nil {
 		return err
 	}
 	if c.client.MayBeAdministrator(s.cause) {
-		switch host := c.askHost(ctx, ""); {
+		switch host := c.askHost(ctx); {
 		case host.Error != "":
 		case c.report != "":
 			return errReportOfHost
@@ -78,10 +71,10 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 
 var errReportOfHost = command.UsageError("--report is for a server, or for one store of a host. For the host, send its log and the output of 'keelson status -w json'")
 
-func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program, socket string) error {
+func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program) error {
 	if p.Flags.Given("report") {
 		return errReportOfHost
 	}
-	host := c.askHost(ctx, socket)
+	host := c.askHost(ctx)
 	return p.Verdict(host, host.Well)
 }

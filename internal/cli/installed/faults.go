@@ -15,34 +15,29 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 // This file finds out why systemd could not run the server at all.
 
-// Fault is a reason for which a start would fail.
-type Fault struct {
-	Text string
-	Plan remedy.Plan
-}
-
-// CorrectUnit returns the steps that change the unit.
-func CorrectUnit() []remedy.Step {
+// correctUnit returns the steps that change the unit.
+func correctUnit() []remedy.Step {
 	return []remedy.Step{remedy.Correct(TheUnit), remedy.Run("make systemd read it again", "systemctl", "daemon-reload")}
 }
 
-// Faults returns the faults of the unit, and of the user, the programs and the paths that it names.
-func (p *Layout) Faults(ctx context.Context) (all []Fault) {
+// faultsOfUnit returns the faults of the unit, and of the user, the programs and the paths that it names.
+func (p *Layout) faultsOfUnit(ctx context.Context) (all []condition.Condition) {
 	u, err := p.show(ctx)
 	switch {
-	case errors.Is(err, ErrMasked):
-		return []Fault{{"keelson.service is masked, so systemd refuses to start it", remedy.Do(remedy.Run("allow that", "systemctl", "unmask", "keelson"))}}
-	case errors.Is(err, ErrBadUnit) && len(u["ExecStart"]) > 1:
-		return []Fault{refusal("it has more than one ExecStart, because a drop-in lacks the empty line ExecStart= before its own")}
-	case errors.Is(err, ErrBadUnit):
-		return []Fault{refusal("it cannot load the unit, and systemd-analyze verify keelson.service says why")}
+	case errors.Is(err, errMasked):
+		return unsafeRestart("keelson.service is masked, so systemd refuses to start it", remedy.Do(remedy.Run("allow that", "systemctl", "unmask", "keelson")))
+	case errors.Is(err, errBadUnit) && len(u["ExecStart"]) > 1:
+		return []condition.Condition{refusal("it has more than one ExecStart, because a drop-in lacks the empty line ExecStart= before its own")}
+	case errors.Is(err, errBadUnit):
+		return []condition.Condition{refusal("it cannot load the unit, and systemd-analyze verify keelson.service says why")}
 	case errors.Is(err, ErrNotInstalled):
-		return []Fault{{"keelson.service is no longer installed", remedy.Do(remedy.PutBack("the package keelson"))}}
+		return unsafeRestart("keelson.service is no longer installed", remedy.Do(remedy.PutBack("the package keelson")))
 	case err != nil:
 		return nil
 	}
@@ -56,7 +51,7 @@ func (p *Layout) Faults(ctx context.Context) (all []Fault) {
 		case !isServer && strings.Contains(command, "ignore_errors=yes"):
 		case p.lacks(path):
 			f := refusal("it runs " + path + ", which does not exist")
-			f.Plan = remedy.If("that path is wrong", CorrectUnit()...).OrIf("it is right", remedy.PutBack(path))
+			f.Plan = remedy.If("that path is wrong", correctUnit()...).OrIf("it is right", remedy.PutBack(path))
 			all = append(all, f)
 		case isServer && runner != nil && filepath.IsAbs(path): // another command may run as root
 			all = append(all, runner.cannotRun(p.program.Root, path)...)
@@ -77,8 +72,8 @@ func (p *Layout) Faults(ctx context.Context) (all []Fault) {
 	return all
 }
 
-func refusal(clause string) Fault {
-	return Fault{"systemd would refuse to start keelson.service: " + clause, remedy.Do(CorrectUnit()...)}
+func refusal(clause string) condition.Condition {
+	return condition.Condition{Name: condition.RestartUnsafe, Text: "systemd would refuse to start keelson.service: " + clause, Plan: remedy.Do(correctUnit()...)}
 }
 
 // lacks reports whether a path of the unit is missing. One with a prefix may be missing, and one with a specifier is unknown.
@@ -116,7 +111,7 @@ func (p *Layout) lacksUnit(ctx context.Context, name string) bool {
 }
 
 // lacksAccount returns the fault of a unit whose user or group does not exist. The plan keeps the IDs that the server's files have.
-func (p *Layout) lacksAccount(u unit) Fault {
+func (p *Layout) lacksAccount(u unit) condition.Condition {
 	name, group := u.one("User"), cmp.Or(u.one("Group"), u.one("User"))
 	f := refusal(fmt.Sprintf("its user %s or its group %s does not exist", name, group))
 	if name != "keelson" || group != name {
@@ -158,13 +153,11 @@ func (u unit) account() (*account, error) {
 }
 
 // cannotRun returns a fault if the mode of a program, or of a directory above it, keeps the account from running it.
-func (a *account) cannotRun(root, program string) []Fault {
+func (a *account) cannotRun(root, program string) []condition.Condition {
 	for path := program; path != "/"; path = filepath.Dir(path) {
 		if !a.mayExecute(filepath.Join(root, path)) {
-			return []Fault{{
-				"the next start would fail: the server's user may not execute " + program,
-				remedy.Do(remedy.Run("allow that", "chmod", "a+rx", path)),
-			}}
+			return unsafeRestart("the next start would fail: the server's user may not execute "+program,
+				remedy.Do(remedy.Run("allow that", "chmod", "a+rx", path)))
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ var (
 )
 
 // Layout has the files of one server. Its paths are absolute, and say where "keelson init" puts things. Settings that somebody has
-// edited may name other paths: see Options.
+// edited may name other paths: see Launch.
 type Layout struct {
 	// SettingsDir has ConfigFile and EnvFile.
 	SettingsDir string
@@ -37,7 +37,8 @@ type Layout struct {
 	// UnderSystemd is false with --dir.
 	UnderSystemd bool
 
-	program   *command.Program
+	program *command.Program
+	// fromFiles makes the layout read the unit's files, and not ask systemd. Its State then has only Disabled.
 	fromFiles bool
 }
 

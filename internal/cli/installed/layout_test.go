@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/fakesystemd"
 )
 
@@ -24,6 +25,14 @@ func packagePlace(t *testing.T) (*installed.Layout, *fakesystemd.Machine) {
 		t.Fatal(err)
 	}
 	return place, m
+}
+
+func optionsOf(place *installed.Layout) (config.Options, error) {
+	launch, err := place.Launch()
+	if err != nil {
+		return config.Options{}, err
+	}
+	return launch.Options()
 }
 
 func write(t *testing.T, path, text string) {
@@ -52,20 +61,20 @@ func TestEdited(t *testing.T) {
 		place, m := packagePlace(t)
 		write(t, place.EnvFile, c.file)
 		m.Unit["Environment"] += " " + c.dropIn
-		if got, err := place.Edited(); got != c.want || err != nil {
-			t.Errorf("%q with the drop-in %q: got %v, %v", c.file[max(0, len(c.file)-50):], c.dropIn, got, err)
+		if got, err := place.Launch(); got.Edited != c.want || err != nil {
+			t.Errorf("%q with the drop-in %q: got %v, %v", c.file[max(0, len(c.file)-50):], c.dropIn, got.Edited, err)
 		}
 	}
 }
 
 func TestOptions(t *testing.T) {
 	place, m := packagePlace(t)
-	if _, err := place.Options(); !errors.Is(err, installed.ErrNoSettings) {
+	if _, err := optionsOf(place); !errors.Is(err, installed.ErrNoSettings) {
 		t.Errorf("without a file: %v", err)
 	}
 	m.Unit["Environment"] += ` KEELSON_BACKUP_TO=/unit "KEELSON_BACKUP_SCHEDULE=0 2 * * *"`
 	write(t, place.EnvFile, "KEELSON_BACKUP_TO=/first\nKEELSON_BACKUP_TO=/last\n")
-	o, err := place.Options()
+	o, err := optionsOf(place)
 	if err != nil || o.Name != fakesystemd.Hostname || o.DataDir != place.DataDir || o.BackupTo != "/last" || o.BackupSchedule != "0 2 * * *" {
 		t.Errorf("with variables: %q, %q, %q, %q, %v", o.Name, o.DataDir, o.BackupTo, o.BackupSchedule, err)
 	}
@@ -73,22 +82,22 @@ func TestOptions(t *testing.T) {
 	place, m = packagePlace(t)
 	write(t, place.ConfigFile, "data-dir: /from/yaml\n")
 	write(t, place.EnvFile, "ETCD_CONFIG_FILE="+place.ConfigFile)
-	if o, err := place.Options(); err != nil || o.Name != "default" || o.DataDir != "/from/yaml" {
+	if o, err := optionsOf(place); err != nil || o.Name != "default" || o.DataDir != "/from/yaml" {
 		t.Errorf("with a configuration file: %q, %q, %v", o.Name, o.DataDir, err)
 	}
 	write(t, place.EnvFile, "")
 	m.SetExecStart("/usr/bin/keelson serve --config-file " + place.ConfigFile)
-	if o, err := place.Options(); err != nil || o.DataDir != "/from/yaml" {
+	if o, err := optionsOf(place); err != nil || o.DataDir != "/from/yaml" {
 		t.Errorf("with arguments: %q, %v", o.DataDir, err)
 	}
 	for _, line := range []string{"/bin/sh -c keelson", "/usr/bin/keelson $FLAGS", "/usr/bin/keelson host", "/usr/bin/keelson --data-dir /a b"} {
 		m.SetExecStart(line)
-		if _, err := place.Options(); err == nil || !strings.Contains(err.Error(), "its ExecStart ("+line+")") {
+		if _, err := optionsOf(place); err == nil || !strings.Contains(err.Error(), "its ExecStart ("+line+")") {
 			t.Errorf("%s: %v", line, err)
 		}
 	}
 	m.Unit["LoadState"] = "not-found"
-	if _, err := place.Options(); !errors.Is(err, installed.ErrNotInstalled) {
+	if _, err := optionsOf(place); !errors.Is(err, installed.ErrNotInstalled) {
 		t.Errorf("without a unit: %v", err)
 	}
 }
@@ -102,13 +111,13 @@ func TestDir(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := place.Options(); !errors.Is(err, installed.ErrNoSettings) {
+	if _, err := optionsOf(place); !errors.Is(err, installed.ErrNoSettings) {
 		t.Errorf("without a file: %v", err)
 	}
 	write(t, filepath.Join(dir, "keelson.yaml"), "name: a\n")
-	o, err := place.Options()
-	if edited, _ := place.Edited(); err != nil || o.Name != "a" || !edited {
-		t.Errorf("got %q, %v, edited %v", o.Name, err, edited)
+	o, err := optionsOf(place)
+	if launch, _ := place.Launch(); err != nil || o.Name != "a" || !launch.Edited {
+		t.Errorf("got %q, %v, edited %v", o.Name, err, launch.Edited)
 	}
 	if err := place.Start(t.Context()); err == nil {
 		t.Error("a directory has started a service")

@@ -29,7 +29,7 @@ type Barrier struct {
 
 // Sandbox returns the zero value if there is no unit, as with --dir.
 func (p *Layout) Sandbox(ctx context.Context) Sandbox {
-	u, _ := p.show(ctx) // Faults reports the error
+	u, _ := p.show(ctx) // faultsOfUnit reports the error
 	return Sandbox{u, p.program.Root}
 }
 

@@ -22,11 +22,11 @@ const (
 		"RuntimeDirectory,StateDirectory,CacheDirectory,LogsDirectory,ConfigurationDirectory"
 )
 
-// ErrMasked says that systemd refuses to start the service.
-var ErrMasked = errors.New("keelson.service is masked. Run: systemctl unmask keelson")
+// errMasked says that systemd refuses to start the service.
+var errMasked = errors.New("keelson.service is masked. Run: systemctl unmask keelson")
 
-// ErrBadUnit says that the unit has a setting which systemd refuses.
-var ErrBadUnit = errors.New("systemd cannot load keelson.service")
+// errBadUnit says that the unit has a setting which systemd refuses.
+var errBadUnit = errors.New("systemd cannot load keelson.service")
 
 var errNoService = errors.New("with --dir there is no service")
 
@@ -95,9 +95,9 @@ func (p *Layout) show(ctx context.Context) (unit, error) {
 	case "not-found", "": // in a chroot, systemctl prints nothing
 		return nil, fmt.Errorf("%w: install the package, or give --dir", ErrNotInstalled)
 	case "masked":
-		return u, ErrMasked
+		return u, errMasked
 	default:
-		return u, fmt.Errorf("%w (%s). See: systemctl status keelson", ErrBadUnit, state)
+		return u, fmt.Errorf("%w (%s). See: systemctl status keelson", errBadUnit, state)
 	}
 }
 
@@ -124,7 +124,7 @@ func (s State) Failed() bool { return s.Active == "failed" || strings.HasPrefix(
 // Restarting reports whether systemd starts the server again after a failure, and the server is not ready yet.
 func (s State) Restarting() bool { return s.Active == "activating" && s.Restarts > 0 }
 
-// State asks systemd. It returns ErrNotInstalled if there is no service. With ErrMasked and ErrBadUnit it returns the state too.
+// State asks systemd. It returns ErrNotInstalled if there is no service. With errMasked and errBadUnit it returns the state too.
 func (p *Layout) State(ctx context.Context) (State, error) {
 	u, err := p.show(ctx)
 	if u == nil {

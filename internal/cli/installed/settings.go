@@ -29,47 +29,32 @@ type Launch struct {
 	// Environ has NAME=VALUE, sorted. It is empty with --dir, where the variables are those of the user's shell.
 	Environ []string
 
-	found  bool // a file of settings exists, or the unit has settings
-	edited bool
-	// runsOn is the name of a variable of the server whose value has several lines, and runsOnIn is its file.
-	runsOn, runsOnIn string
-}
+	// Edited is set if the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order and
+	// quotes do not count. A keelson.yaml counts only once the service uses it. With --dir, Edited is set if that file exists.
+	Edited bool
 
-// RunsOn returns a variable of the server whose value has several lines, and its file. After a quote that is not closed, those are the
-// lines of other variables, which may be secret. The name is "" if there is no such variable.
-func (l Launch) RunsOn() (name, file string) { return l.runsOn, l.runsOnIn }
+	layout *Layout
+	env    variables
+	found  bool // a file of settings exists, or the unit has settings
+	// multiline names a variable of the server whose value has several lines, and multilineFile is its file.
+	multiline, multilineFile string
+}
 
 // Getenv returns the value of one of the server's variables, or "".
-func (l Launch) Getenv(name string) string {
-	for _, entry := range l.Environ {
-		if value, ok := strings.CutPrefix(entry, name+"="); ok {
-			return value
-		}
-	}
-	return ""
-}
+func (l Launch) Getenv(name string) string { return l.env[name] }
 
-// Options returns the settings with which the server would start now, completed and checked. The package's unedited keelson.env is a
-// valid file of settings here: see Edited. The error may be ErrNotInstalled or ErrNoSettings.
-func (p *Layout) Options() (config.Options, error) {
-	l, err := p.Launch()
-	if err != nil {
-		return config.Options{}, err
-	}
+// Options returns the settings with which the server would start, completed and checked. The package's unedited keelson.env is a
+// valid file of settings here. The error may be ErrNoSettings.
+func (l Launch) Options() (config.Options, error) {
+	p := l.layout
 	if !l.found {
 		return config.Options{}, fmt.Errorf("%w in %s", ErrNoSettings, p.SettingsDir)
 	}
 	o, _, err := config.Load(config.Input{Args: l.Args, Environ: l.Environ, Machine: p.program.Machine}) // the server logs the warnings
 	if err != nil {
-		return o, InvalidError{Dir: p.SettingsDir, File: p.fileOf(l), Cause: err}
+		return o, invalidError{Dir: p.SettingsDir, File: p.fileOf(l), Cause: err}
 	}
 	return o, nil
-}
-
-// SettingsFile returns the file that has the server's settings.
-func (p *Layout) SettingsFile() string {
-	l, _ := p.Launch() // without a launch that is the file of variables
-	return p.fileOf(l)
 }
 
 // TheUnit stands for the files of the service's unit, in a sentence.
@@ -88,37 +73,30 @@ func (p *Layout) fileOf(l Launch) string {
 	return cmp.Or(l.Getenv("ETCD_CONFIG_FILE"), p.EnvFile)
 }
 
-// InvalidError says that the server would refuse its settings.
-type InvalidError struct {
+// invalidError says that the server would refuse its settings.
+type invalidError struct {
 	Dir, File string
 	// Cause is not wrapped, because it is not the caller's wrong usage.
 	Cause error
 }
 
-func (e InvalidError) Error() string {
+func (e invalidError) Error() string {
 	return fmt.Sprintf("the server would not start with the settings in %s: %v", e.Dir, e.Cause)
 }
 
-// EnvFileError says that systemd could not use a file of variables.
-type EnvFileError struct {
+// envFileError says that systemd could not use a file of variables.
+type envFileError struct {
 	Path string
 	error
 }
 
-func (e EnvFileError) Unwrap() error { return e.error }
+func (e envFileError) Unwrap() error { return e.error }
 
-// Edited reports whether the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order
-// and quotes do not count. A keelson.yaml counts only once the service uses it. With --dir, Edited reports whether that file exists.
-func (p *Layout) Edited() (bool, error) {
-	l, err := p.Launch()
-	return l.edited, err
-}
-
-// Launch returns the arguments and the variables with which the server would start now.
+// Launch returns the arguments and the variables with which the server would start now. The error may be ErrNotInstalled.
 func (p *Layout) Launch() (Launch, error) {
 	if !p.UnderSystemd {
 		_, err := os.Stat(p.ConfigFile)
-		l := Launch{Args: []string{"--config-file", p.ConfigFile}, found: err == nil, edited: err == nil}
+		l := Launch{Args: []string{"--config-file", p.ConfigFile}, found: err == nil, Edited: err == nil, layout: p}
 		if errors.Is(err, fs.ErrNotExist) {
 			err = nil
 		}
@@ -131,33 +109,32 @@ func (p *Layout) Launch() (Launch, error) {
 	if p.fromFiles && u.hasSpecifier() {
 		return Launch{}, errors.New("the settings of keelson.service are unknown, because they have a specifier")
 	}
-	var l Launch
+	l := Launch{layout: p, env: variables{}}
 	if l.Args, err = u.arguments(); err != nil {
 		return Launch{}, err
 	}
-	env := variables{}
 	for _, entry := range splitQuoted(u.one("Environment")) {
 		name, value, _ := strings.Cut(entry, "=")
-		env[name] = value
+		l.env[name] = value
 		stock := name == "ETCD_NAME" || name == "ETCD_DATA_DIR" && value == p.DataDir
-		l.edited = l.edited || ofServer(name) && !stock
+		l.Edited = l.Edited || ofServer(name) && !stock
 	}
 	for _, entry := range u["EnvironmentFiles"] {
-		if err := p.addFiles(&l, env, entry); err != nil {
+		if err := p.addFiles(&l, entry); err != nil {
 			return Launch{}, err
 		}
 	}
 	for _, entry := range splitQuoted(u.one("UnsetEnvironment")) {
-		if name, value, exact := strings.Cut(entry, "="); !exact || env[name] == value {
-			delete(env, name)
-			l.edited = l.edited || ofServer(name)
+		if name, value, exact := strings.Cut(entry, "="); !exact || l.env[name] == value {
+			delete(l.env, name)
+			l.Edited = l.Edited || ofServer(name)
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		l.Environ = append(l.Environ, name+"="+env[name])
+	for _, name := range slices.Sorted(maps.Keys(l.env)) {
+		l.Environ = append(l.Environ, name+"="+l.env[name])
 	}
-	l.edited = l.edited || len(l.Args) > 0
-	l.found = l.found || l.edited
+	l.Edited = l.Edited || len(l.Args) > 0
+	l.found = l.found || l.Edited
 	return l, nil
 }
 
@@ -165,8 +142,8 @@ func ofServer(variable string) bool {
 	return strings.HasPrefix(variable, "ETCD_") || strings.HasPrefix(variable, "KEELSON_")
 }
 
-// addFiles adds the variables of one EnvironmentFile to env. systemctl prints it as "PATTERN (ignore_errors=yes)".
-func (p *Layout) addFiles(l *Launch, env variables, entry string) error {
+// addFiles adds the variables of one EnvironmentFile to l. systemctl prints it as "PATTERN (ignore_errors=yes)".
+func (p *Layout) addFiles(l *Launch, entry string) error {
 	pattern, optional := strings.CutSuffix(entry, " (ignore_errors=yes)")
 	pattern = strings.TrimSuffix(pattern, " (ignore_errors=no)")
 	paths := []string{pattern}
@@ -184,22 +161,22 @@ func (p *Layout) addFiles(l *Launch, env variables, entry string) error {
 		case errors.Is(err, fs.ErrPermission):
 			return fmt.Errorf("read the settings of keelson.service: %w. Run the command as root", err)
 		case err != nil:
-			return EnvFileError{path, fmt.Errorf("read the settings of keelson.service: %w", err)}
+			return envFileError{path, fmt.Errorf("read the settings of keelson.service: %w", err)}
 		}
 		inFile, err := parseEnvFile(string(data))
 		if errors.Is(err, errAmbiguous) {
 			return fmt.Errorf("%s: %w", path, err)
 		} else if err != nil {
-			return EnvFileError{path, fmt.Errorf("%s: %w", path, err)}
+			return envFileError{path, fmt.Errorf("%s: %w", path, err)}
 		}
 		l.found = true
 		for name, value := range inFile {
-			env[name] = value
-			if ofServer(name) && strings.ContainsAny(value, lineEnds) && name > l.runsOn { // always the same one
-				l.runsOn, l.runsOnIn = name, path
+			l.env[name] = value
+			if ofServer(name) && strings.ContainsAny(value, lineEnds) && name > l.multiline { // always the same one
+				l.multiline, l.multilineFile = name, path
 			}
 			if stock, ok := packaged[name]; !ok || value != stock {
-				l.edited = l.edited || path == p.EnvFile || ofServer(name)
+				l.Edited = l.Edited || path == p.EnvFile || ofServer(name)
 			}
 		}
 	}

@@ -17,13 +17,6 @@ var unitDirs = []string{
 	"run/systemd/system", "run/systemd/generator", "usr/local/lib/systemd/system", "lib/systemd/system", "usr/lib/systemd/system", "run/systemd/generator.late",
 }
 
-// FromFiles returns a layout that reads the unit's files, and does not ask systemd. Its State has only Disabled.
-func (p *Layout) FromFiles() *Layout {
-	files := *p
-	files.fromFiles = true
-	return &files
-}
-
 // findUnit returns the path of a unit's file, or "".
 func (p *Layout) findUnit(name string) string {
 	for _, dir := range unitDirs {

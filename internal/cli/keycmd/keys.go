@@ -16,13 +16,13 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 // keysCommand holds the arguments that the commands get, put, del and watch share.
 type keysCommand struct {
-	client flaggroup.Client
+	client resolve.Client
 	prefix bool
 	// key and end are the key range of the request.
 	key, end []byte
@@ -205,6 +205,7 @@ func (c *delCommand) Define(f *command.Flags) {
 	c.definePrefix(f)
 	f.DryRun("count the keys, list the first few", &c.dryRun)
 	f.Output(keysJSON)
+	c.client.Destructive = true
 	c.client.Define(f)
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 )
 
@@ -188,7 +189,7 @@ func (c *quotaRemoveCommand) preview(ctx context.Context, p *command.Program, se
 
 // quotaClient is what the commands for quotas have in common.
 type quotaClient struct {
-	flaggroup.Client
+	resolve.Client
 	exact bool
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/server/history/historypb"
@@ -54,7 +55,7 @@ const maxGroups = 100_000
 
 // sizeCommand implements "keelson size". It adds up sizes for groups of keys that share a prefix.
 type sizeCommand struct {
-	client    flaggroup.Client
+	client    resolve.Client
 	keys      history.Keys
 	json      bool
 	depth     int

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
 
@@ -45,11 +46,10 @@ const (
 )
 
 type topCommand struct {
-	client     flaggroup.Client
+	client     resolve.Client
 	query      top.Query
 	once, json bool
 	html       string
-	socket     string
 	interval   time.Duration
 	flags      *command.Flags
 }
@@ -63,10 +63,9 @@ func (c *topCommand) Define(f *command.Flags) {
 	f.Own("--limit N", "how many rows each list has, at most 1000. If not given: as many as fit in the live view, 10 in a table, and 20 with --html", &c.query.Limit)
 	f.Own("--window DURATION", "average the rates over this time, from 30s to 5m. If not given: 30s, or 5m while an alarm is raised", &c.query.Window)
 	f.Own("--interval DURATION", "how often to refresh the live view; 2s if not given", &c.interval)
-	f.Server("--admin-socket PATH", "show the stores of the 'keelson host' that listens on this socket", &c.socket)
+	f.Server("--admin-socket PATH", "show the stores of the 'keelson host' that listens on this socket", &c.client.Socket)
 	f.Output("one object, with sizes in bytes. table is the same as --once", command.FormatTable)
 	c.client.UsualTimeout = "--dial-timeout"
-	c.client.FindsLocal = true
 	c.client.Define(f)
 }
 
@@ -76,21 +75,15 @@ func (c *topCommand) Run(ctx context.Context, p *command.Program, args []string)
 	if err := c.check(args); err != nil {
 		return err
 	}
-	switch local, err := c.client.UsesSocket(c.socket); {
-	case err != nil:
-		return err
-	case local:
-		return c.showStores(ctx, p, c.socket)
-	}
-	decoder := display.NewDecoder()
-	defer decoder.Close()
 	o, err := c.client.Survey()
-	if host, ok := errors.AsType[flaggroup.HostError](err); ok {
-		return c.showStores(ctx, p, host.Socket)
+	if errors.Is(err, resolve.ErrHost) {
+		return c.showStores(ctx, p)
 	}
 	if err != nil {
 		return err
 	}
+	decoder := display.NewDecoder()
+	defer decoder.Close()
 	decoder.Timeout = min(decoder.Timeout, o.Timeout)
 	o.Decode = decoder.Decode
 	collector := top.NewCollector(o)
@@ -109,7 +102,7 @@ func (c *topCommand) Run(ctx context.Context, p *command.Program, args []string)
 	report, err := collector.Collect(ctx, c.query)
 	// An administrator's certificate leads to a server without etcd's services.
 	if c.client.MayBeAdministrator(err) {
-		if hostErr := c.showStores(ctx, p, ""); !errors.As(hostErr, new(errNoHost)) {
+		if hostErr := c.showStores(ctx, p); !errors.As(hostErr, new(errNoHost)) {
 			return hostErr
 		}
 	}

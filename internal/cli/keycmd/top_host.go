@@ -7,7 +7,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
@@ -15,9 +14,9 @@ import (
 // errNoHost wraps the error of a connection that does not lead to the admin service of a host.
 type errNoHost struct{ error }
 
-// showStores shows the stores of a host. If socket is "", it connects to the endpoints.
-func (c *topCommand) showStores(ctx context.Context, p *command.Program, socket string) error {
-	client := &flaggroup.Host{Client: c.client, Socket: socket}
+// showStores shows the stores of a host.
+func (c *topCommand) showStores(ctx context.Context, p *command.Program) error {
+	client := &c.client
 	conn, err := client.ConnectHost(ctx)
 	if err != nil {
 		return errNoHost{err}
@@ -26,8 +25,8 @@ func (c *topCommand) showStores(ctx context.Context, p *command.Program, socket 
 	if c.query.Prefix != "" || c.html != "" || c.flags.Given("window") {
 		return command.UsageError("a PREFIX, --html and --window are for one store: connect with a certificate of that store")
 	}
-	stores := &top.Stores{Client: adminpb.NewStoresClient(conn), Machine: top.Name(client.Machine), Timeout: c.client.SurveyTimeout()}
-	stores.Flags = client.HostFlags()
+	stores := &top.Stores{Client: adminpb.NewStoresClient(conn), Machine: top.Name(client.HostMachine), Timeout: client.SurveyTimeout()}
+	stores.Flags = client.ConnectionFlags()
 	if c.flags.Given("limit") {
 		stores.Limit = c.query.Limit
 	}

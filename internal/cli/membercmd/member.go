@@ -52,6 +52,7 @@ func (c *memberAddCommand) Define(f *command.Flags) {
 	f.Own("--peer-urls URL[,URL…]", "the URLs at which the other members reach the new one", &c.urls)
 	f.Own("--learner", "add it as a non-voting member, until 'keelson member promote'", &c.learner)
 	f.Output("the member, and its --initial-cluster")
+	c.Destructive = true
 	c.memberClient.Define(f)
 }
 
@@ -199,6 +200,7 @@ type memberChange struct {
 func (c *memberChange) Define(f *command.Flags) {
 	f.Own("--id", "take MEMBER as an ID, even if it is the name of another member", &c.onlyID)
 	f.Output("the member's name and ID")
+	c.Destructive = true
 	c.memberClient.Define(f)
 }
 

@@ -2,14 +2,14 @@ package membercmd
 
 import (
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // acceptLostWrites ends writes_lost, and reports whether the member had that condition. This gives up no data, so it comes first.
 // The server need not run.
 func (o *memberAcceptCommand) acceptLostWrites(p *command.Program) (found bool, _ error) {
-	err := flaggroup.InDataDir(p.Flags, o.dataDir, func(dir string) error {
+	err := resolve.For(p.Flags).InDataDir(o.dataDir, func(dir string) error {
 		there, _ := datadir.Exists(datadir.Lost.In(dir)) // the order reports a directory that is out of reach
 		if found = there && dir != ""; !found {
 			return nil

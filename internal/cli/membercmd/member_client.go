@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
@@ -31,7 +31,7 @@ var errLeaderless = errors.New("the cluster has no leader. " + majorityAdvice)
 // memberClient is what the commands for members have in common. Unlike other commands, they look for a server that has a leader,
 // and can do with a learner or a server without a leader.
 type memberClient struct {
-	flaggroup.Client
+	resolve.Client
 	needsVoter bool
 	servers    *etcdclient.Dialer
 	given      []string // --endpoints

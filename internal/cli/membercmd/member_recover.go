@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
@@ -52,7 +52,7 @@ type memberOrder struct {
 func (o *memberOrder) Define(f *command.Flags) {
 	o.timeout = 30 * time.Second
 	f.Server("--data-dir DIR", "the running member's data directory; KEELSON_DATA_DIR or ETCD_DATA_DIR if not given", &o.dataDir)
-	flaggroup.DefineLocal(f)
+	resolve.DefineLocal(f)
 	f.Own("--timeout DURATION", "how long to wait for the member's response; 30s if not given", &o.timeout)
 	f.DryRun("check whether the member would agree, say what would be lost", &o.dryRun)
 	f.Output(`the field "changed"`)
@@ -79,7 +79,7 @@ func (o *memberOrder) judge(ctx context.Context, f *command.Flags, order datadir
 
 // call checks the flags, and runs ask within --timeout. The error wraps datadir.ErrNoServer if nobody has taken the order in time.
 func (o *memberOrder) call(ctx context.Context, f *command.Flags, ask func(ctx context.Context, dataDir string) error) error {
-	return flaggroup.InDataDir(f, o.dataDir, func(dataDir string) error { return o.callIn(ctx, dataDir, ask) })
+	return resolve.For(f).InDataDir(o.dataDir, func(dataDir string) error { return o.callIn(ctx, dataDir, ask) })
 }
 
 func (o *memberOrder) callIn(ctx context.Context, dataDir string, ask func(ctx context.Context, dataDir string) error) error {

@@ -63,6 +63,7 @@ func (c *resizeCommand) Define(f *command.Flags) {
 	f.Own("--timeout DURATION", "how long to keep retrying and waiting; 5m if not given", &c.patience)
 	f.DryRun("say how many members would leave or join", &c.dryRun)
 	f.Output(`the same "size" field as in keelson member list`)
+	c.Destructive = true
 	c.memberClient.Define(f)
 }
 

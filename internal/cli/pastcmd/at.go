@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -51,7 +52,7 @@ The command ignores the server's environment variables, except those that locate
 
 type atCommand struct {
 	moment   source.Moment
-	source   flaggroup.Source
+	source   resolve.Source
 	server   timemachine.Options
 	tlsFlags []string
 }

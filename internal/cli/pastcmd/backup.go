@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
@@ -48,8 +48,8 @@ To restore the backup, use 'keelson restore'.`,
 }
 
 type backupCommand struct {
-	place      flaggroup.DestinationFlags
-	client     flaggroup.Client
+	place      resolve.DestinationFlags
+	client     resolve.Client
 	lostQuorum bool // accept a server that may lag behind its cluster
 	dryRun     bool
 }
@@ -66,6 +66,8 @@ func (c *backupCommand) Define(f *command.Flags) {
 }
 
 func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	// With these flags the command removes older backups.
+	c.client.Destructive = c.place.Server.BackupKeep != 0 || c.place.Server.BackupKeepFor != 0
 	place, err := c.place.Open()
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // BackupAccept is "keelson backup accept".
@@ -52,7 +52,7 @@ When --lost or --retire is needed, 'keelson status' prints the full command.`,
 }
 
 type backupAcceptCommand struct {
-	source   flaggroup.Source
+	source   resolve.Source
 	snapshot string
 	lost     string
 	retire   bool

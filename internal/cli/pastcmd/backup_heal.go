@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/top"
@@ -39,8 +40,8 @@ The exit code is 1 if damage remains, or if a server has not responded.`,
 const withoutValue = "try another backup. To give up on a value, write or delete its key, and compact as keelson status then says"
 
 type healCommand struct {
-	source flaggroup.Source
-	client flaggroup.Client
+	source resolve.Source
+	client resolve.Client
 	from   *source.Source // opened for the first server that has damage
 	healTally
 }

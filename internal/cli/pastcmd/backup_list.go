@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // BackupList is "keelson backup list".
@@ -32,7 +32,7 @@ including purged stores, and the folder of each.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
 
-type backupListCommand struct{ place flaggroup.DestinationFlags }
+type backupListCommand struct{ place resolve.DestinationFlags }
 
 func (c *backupListCommand) Define(f *command.Flags) {
 	c.place.TakesHost = true

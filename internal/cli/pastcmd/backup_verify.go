@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // BackupVerify is "keelson backup verify".
@@ -41,8 +41,8 @@ The exit code is 0 if the backup passes (with --checksums-only: passes those che
 }
 
 type verifyCommand struct {
-	source flaggroup.Source
-	client flaggroup.Client
+	source resolve.Source
+	client resolve.Client
 	opts   proof.Options
 }
 
@@ -61,7 +61,7 @@ func (c *verifyCommand) complete(f *command.Flags) (err error) {
 	o := &c.opts
 	o.Timeline = c.source.Timeline
 	named := c.client.GivenFlag() != "" || f.Given("max-lag") // any of these flags asks for the comparison
-	implied := flaggroup.Local(f) || f.InEnviron("endpoints")
+	implied := resolve.For(f).Local() || f.InEnviron("endpoints")
 	if (named || implied && !o.ChecksumsOnly) && c.client.Endpoints != "" {
 		o.Connect = c.client.Connect
 	}

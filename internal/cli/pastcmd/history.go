@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // History is "keelson history".
@@ -44,8 +45,8 @@ A MOMENT is ` + source.MomentForms + `. A time without a time zone is in this ma
 const formatYAML = "yaml"
 
 type historyCommand struct {
-	client       flaggroup.Client
-	source       flaggroup.Source
+	client       resolve.Client
+	source       resolve.Source
 	query        history.Query
 	diff, expand bool
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -70,7 +71,7 @@ settings from the installed server.`,
 
 type restoreCommand struct {
 	opts    config.Options // the new store's location and member
-	source  flaggroup.Source
+	source  resolve.Source
 	request restore.Request
 	dryRun  bool
 	others  []string // the names of the other members
@@ -103,7 +104,7 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 	switch {
 	case err != nil:
 	case in == nil && !c.dryRun:
-		err = flaggroup.RefuseRunning(p.Flags)
+		err = resolve.For(p.Flags).RefuseRunning()
 	case in == nil:
 	case c.rejoins:
 		return c.rejoin(ctx, in)

@@ -17,10 +17,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
-	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -33,7 +31,7 @@ type installation struct {
 	opts   config.Options
 	getenv func(string) string // the server's variables
 	// running is the server's process when the command began, or nil. active is set if systemd then ran the service, or tried to.
-	running *local.Server
+	running *resolve.Server
 	active  bool
 	// foreign is set if another server runs on this machine, and this one does not.
 	foreign bool
@@ -44,20 +42,12 @@ type installation struct {
 const labelPrefix = "before-restore-"
 
 func findInstallation(ctx context.Context, p *command.Program, dir string) (_ *installation, err error) {
-	in := &installation{p: p, getenv: p.Getenv, label: labelPrefix + p.Machine.Now().UTC().Format("20060102-150405")}
-	if in.Layout, err = installed.At(p, dir); err != nil {
+	found, err := resolve.For(p.Flags).Installed(dir)
+	if err != nil {
 		return nil, err
 	}
-	if in.opts, err = in.Options(); err != nil {
-		return nil, err
-	}
-	if in.UnderSystemd {
-		launch, err := in.Launch()
-		if err != nil {
-			return nil, err
-		}
-		in.getenv = launch.Getenv
-	}
+	in := &installation{Layout: found.Layout, p: p, opts: found.Options, getenv: found.Getenv}
+	in.label = labelPrefix + p.Machine.Now().UTC().Format("20060102-150405")
 	if in.active, err = in.Active(ctx); err != nil {
 		return nil, err
 	}
@@ -66,24 +56,13 @@ func findInstallation(ctx context.Context, p *command.Program, dir string) (_ *i
 }
 
 // search returns the process that uses the store of the settings, or nil. It then reports whether other servers run.
-func (in *installation) search() (_ *local.Server, others bool, _ error) {
-	if in.p.Proc == "" {
-		return nil, false, nil
-	}
-	m, err := local.Search(in.p.Proc)
+func (in *installation) search() (_ *resolve.Server, others bool, _ error) {
+	m, err := resolve.For(in.p.Flags).Search()
 	if err != nil {
 		return nil, false, err
 	}
-	o := &in.opts
-	for _, s := range m.Servers {
-		switch its := s.Settings; {
-		case its == nil:
-		case o.Datastore == "" && its.DataDir == restore.Absolute(o.DataDir),
-			its.Database != nil && its.Database.URL == datastore.PublicURL(o.Datastore) && its.Database.Name == o.DatastoreName && s.Name == o.Name:
-			return s, false, nil
-		}
-	}
-	return nil, len(m.Servers) > 0, nil
+	s := m.With(&in.opts)
+	return s, s == nil && len(m.Servers) > 0, nil
 }
 
 // checkPaths refuses a relative path, whose meaning depends on the directory in which the server is started, and a link that root
@@ -249,7 +228,7 @@ func (in *installation) observe(ctx context.Context, state installed.State) sigh
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	conn, status, err := flaggroup.ConnectTo(ctx, in.p, s)
+	conn, status, err := s.Connect(ctx, in.p.Machine)
 	if err != nil { // the command may only lack a login. Without peers, systemd knows
 		return sighting{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not respond yet")}
 	}

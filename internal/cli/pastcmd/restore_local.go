@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -45,9 +46,9 @@ func isCopy(f *command.Flags) bool { return f.FirstGiven("data-dir", "datastore"
 func (c *restoreCommand) chooseInstallation(ctx context.Context, p *command.Program) (*installation, error) {
 	f := p.Flags
 	switch {
-	case c.rejoins && (isCopy(f) || c.dir == "" && !flaggroup.Local(f)):
+	case c.rejoins && (isCopy(f) || c.dir == "" && !resolve.For(f).Local()):
 		return nil, command.UsageError("--rejoin is for the installed server: give --local or --dir, and neither --data-dir nor --datastore")
-	case c.dir == "" && !flaggroup.Local(f):
+	case c.dir == "" && !resolve.For(f).Local():
 		return nil, nil
 	}
 	in, err := findInstallation(ctx, p, c.dir)

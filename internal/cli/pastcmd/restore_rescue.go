@@ -19,7 +19,6 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
@@ -64,7 +63,7 @@ func (in *installation) look(ctx context.Context) (restore.Present, error) {
 	if !in.serves() {
 		return targetOf(&in.opts).Look(ctx)
 	}
-	conn, status, err := flaggroup.ConnectTo(ctx, in.p, in.running)
+	conn, status, err := in.running.Connect(ctx, in.p.Machine)
 	if err != nil {
 		return restore.Present{}, err
 	}
@@ -85,7 +84,7 @@ func (in *installation) rescue(ctx context.Context) (saved rescued, err error) {
 	if in.running, _, err = in.search(); err != nil || !in.serves() { // the question may have taken long
 		return rescued{}, err
 	}
-	conn, status, err := flaggroup.ConnectTo(ctx, in.p, in.running)
+	conn, status, err := in.running.Connect(ctx, in.p.Machine)
 	if err == nil {
 		defer conn.Close()
 		saved.revision = status.GetHeader().GetRevision()

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // Rewind is "keelson rewind".
@@ -62,8 +63,8 @@ The exit code is 1 if anything was refused or failed, or if no key matches.`,
 const usualMaxOps = 128
 
 type rewindCommand struct {
-	client flaggroup.Client
-	source flaggroup.Source
+	client resolve.Client
+	source resolve.Source
 	opts   rewind.Options
 	prefix string
 	to     string // --to, as it was typed
@@ -88,6 +89,7 @@ func (c *rewindCommand) Define(f *command.Flags) {
 	f.Own("--list", fmt.Sprintf("print a line for each key. Otherwise a rewind of more than %d keys prints a summary", maxListed), &c.list)
 	f.Output("an object for each key, and one for the summary")
 	c.source.DefineOptional(f)
+	c.client.Destructive = true
 	c.client.Define(f)
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 )
 
 // Snapshot is "keelson snapshot".
@@ -46,12 +46,12 @@ encrypted file is decrypted into an unnamed temporary file there.`,
 	NewRunner: func() command.Runner { return new(statusCommand) },
 }
 
-type statusCommand struct{ place flaggroup.DestinationFlags }
+type statusCommand struct{ place resolve.DestinationFlags }
 
 func (c *statusCommand) Define(f *command.Flags) {
 	f.Output("the fields of etcdutl", command.FormatTable, "fields")
 	c.place.DefineIdentity(f)
-	flaggroup.DefineLocal(f)
+	resolve.DefineLocal(f)
 	c.place.DefineBucket(f)
 }
 

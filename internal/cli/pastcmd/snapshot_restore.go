@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -49,7 +50,7 @@ For a new cluster, restore the same file for each member, with its own --name an
 
 type snapshotRestoreCommand struct {
 	opts          config.Options // the new store's location and member
-	source        flaggroup.Source
+	source        resolve.Source
 	bump          uint64
 	markCompacted bool
 }
@@ -72,7 +73,7 @@ func (c *snapshotRestoreCommand) Run(ctx context.Context, p *command.Program, ar
 	case c.bump > headroom.MaxKnown:
 		return command.UsageError("--bump-revision %d is too large", c.bump)
 	}
-	if err := flaggroup.RefuseRunning(p.Flags); err != nil {
+	if err := resolve.For(p.Flags).RefuseRunning(); err != nil {
 		return err
 	}
 	if err := flaggroup.CompleteDestination(p.Flags, &c.opts); err != nil {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
@@ -37,7 +37,7 @@ as in etcdctl: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT and so on.`,
 
 type saveCommand struct {
 	file       string
-	client     flaggroup.Client
+	client     resolve.Client
 	lostQuorum bool // accept a server that may lag behind its cluster
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
@@ -34,8 +35,8 @@ store's own backup filled in. The exit code is 1 if damage remains.`,
 
 type storeHealCommand struct {
 	healTally
-	source flaggroup.Source
-	host   flaggroup.Host
+	source resolve.Source
+	host   resolve.Host
 }
 
 func (c *storeHealCommand) Define(f *command.Flags) {
@@ -59,7 +60,7 @@ func (c *storeHealCommand) Run(ctx context.Context, p *command.Program, args []s
 			from, err = flaggroup.FindSource(ctx, p, named)
 			return from, err
 		})
-		c.print(&out, c.host.Machine, results)
+		c.print(&out, c.host.HostMachine, results)
 		return err
 	})
 	if from != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/nextstart"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
@@ -160,7 +160,7 @@ func open(ctx context.Context, p *command.Program, opts config.Options, logger *
 	}
 	host := process.Host{Logger: logger, OwnsProcess: true}
 	if process.RunsAsService() {
-		host.NextStart = nextstart.Proof(ctx, p, nextstart.RunningWith(&opts))
+		host.NextStart = installed.ProveNextStart(ctx, p, installed.RunningWith(&opts))
 	}
 	first, err := process.Open(ctx, opts, host)
 	return &server{first}, err

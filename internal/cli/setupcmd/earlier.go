@@ -50,9 +50,9 @@ func (s *setup) findEarlierRun(ctx context.Context) error {
 			return err
 		}
 	}
-	if edited, err := s.place.Edited(); err != nil {
+	if launch, err := s.place.Launch(); err != nil {
 		return err
-	} else if edited && !s.usesConfigFile() {
+	} else if launch.Edited && !s.usesConfigFile() {
 		advice := "To set the server up from scratch, move them away. keelson init --from then takes over its data"
 		if s.serverRuns(ctx) {
 			advice = "Its server is running, and may have clients and other members. " + onTheNewMachine

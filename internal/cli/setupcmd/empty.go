@@ -28,7 +28,7 @@ func (c *initCommand) beginEmpty(ctx context.Context) error {
 
 // allowEmpty gives the permission to a server that has no data. It reports whether the server has none.
 func (c *initCommand) allowEmpty(ctx context.Context) (hasNone bool, _ error) {
-	opts, err := c.place.Options()
+	opts, err := c.launch.Options()
 	if err != nil {
 		return false, err
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/local"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -33,7 +33,7 @@ func ownProc(t *testing.T) string {
 func (m *machine) planOf(name condition.Name) (plan remedy.Plan) {
 	proc := ownProc(m.t)
 	await.Until(m.t, string(name)+" on "+m.name, func() bool {
-		found, err := local.Search(proc)
+		found, err := resolve.For(command.NewFlags(&command.Program{Proc: proc})).Search()
 		assert.OK(m.t, err)
 		for _, s := range found.Servers {
 			for _, c := range s.Conditions {

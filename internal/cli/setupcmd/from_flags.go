@@ -10,12 +10,13 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/migrate"
 )
 
 var (
 	restoreFlags = []string{"to", "backup-store", "timeline", "skip-hash-check"}
-	migrateFlags = slices.Concat(flaggroup.MigrationFlags, flaggroup.NetworkFlags, flaggroup.LoginFlags, flaggroup.TimingFlags)
+	migrateFlags = slices.Concat(flaggroup.MigrationFlags, resolve.NetworkFlags, resolve.LoginFlags, resolve.TimingFlags)
 )
 
 // dataSource is --from with its flags.
@@ -32,7 +33,7 @@ type dataSource struct {
 
 	// These are for a migration. yes also confirms a new CA, and a restore that turns authentication off.
 	migration    migrate.Options
-	client       flaggroup.Client
+	client       resolve.Client
 	passwordFile string
 	yes          bool
 }
@@ -121,7 +122,7 @@ func (d *dataSource) completeLogin() (err error) {
 		}
 	}
 	o.Client = c.ForMigration()
-	if o.Client.User, err = flaggroup.WithPassword(c.User, d.passwordFile, c.Password); err != nil {
+	if o.Client.User, err = resolve.WithPassword(c.User, d.passwordFile, c.Password); err != nil {
 		return command.UsageError("--user and --from-password-file: %v", err)
 	}
 	return nil

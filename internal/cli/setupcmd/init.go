@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
@@ -64,7 +64,7 @@ type initCommand struct {
 	*setup
 	tools  Tools
 	flags  machineFlags
-	backup flaggroup.DestinationFlags // its Server has all flags that are the server's
+	backup resolve.DestinationFlags // its Server has all flags that are the server's
 	source dataSource
 	caFile string
 	empty  bool
@@ -185,7 +185,7 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 		useful bool
 		needs  string
 	}{
-		{flaggroup.BucketFlags, inS3 || c.source.backup().IsS3(), "a bucket in --backup-to, --witness or --from"},
+		{resolve.BucketFlags, inS3 || c.source.backup().IsS3(), "a bucket in --backup-to, --witness or --from"},
 		{[]string{"backup-s3-sse", "backup-s3-sse-kms-key-id"}, inS3, "a bucket in --backup-to or --witness"},
 		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
 		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},

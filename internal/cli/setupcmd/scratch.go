@@ -10,10 +10,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/cli/local"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // This file has the advice for a machine whose files are in the way (rule 7).
@@ -30,13 +31,8 @@ func (s *setup) serverRuns(ctx context.Context) bool {
 	if s.keys != nil && s.keys.ServerRuns(ctx) {
 		return true
 	}
-	if s.p.Proc == "" {
-		return false
-	}
-	m, err := local.Search(s.p.Proc)
-	return err == nil && slices.ContainsFunc(m.Servers, func(server *local.Server) bool {
-		return server.Settings.DataDir == s.place.DataDir
-	})
+	m, err := resolve.For(s.p.Flags).Search()
+	return err == nil && m.With(&config.Options{DataDir: s.place.DataDir}) != nil
 }
 
 // fromScratch returns the sentences that end a refusal. They say how to set this machine up again, if that harms no cluster.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -24,10 +24,11 @@ returns when all running hosts have applied the change.`,
 }
 
 // storeChange is a command that changes a store.
-type storeChange struct{ flaggroup.Host }
+type storeChange struct{ resolve.Host }
 
 func (c *storeChange) Define(f *command.Flags) {
 	f.Output(`the field "changed", and the store as 'keelson store show' prints it`)
+	c.Destructive = true
 	c.Host.Define(f)
 }
 
@@ -39,7 +40,7 @@ func (c *storeChange) apply(ctx context.Context, p *command.Program, change func
 		if err != nil {
 			return err
 		}
-		return p.Result(map[string]any{"changed": resp.Changed, "store": storeAsJSON(resp.Store)}, describe(resp)+"\n"+conditionLines(resp.Store, c.HostFlags()))
+		return p.Result(map[string]any{"changed": resp.Changed, "store": storeAsJSON(resp.Store)}, describe(resp)+"\n"+conditionLines(resp.Store, c.ConnectionFlags()))
 	})
 }
 

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/reclaim"
 )
@@ -28,7 +28,7 @@ space afterwards.`,
 }
 
 type storeReclaimCommand struct {
-	flaggroup.Host
+	resolve.Host
 	dryRun bool
 	upTo   int64
 }
@@ -57,7 +57,7 @@ func (c *storeReclaimCommand) Run(ctx context.Context, p *command.Program, args 
 		return err
 	}
 	for i, problem := range result.Problems {
-		result.Problems[i].SetPlan(problem.Plan.Connected(c.HostFlags()))
+		result.Problems[i].SetPlan(problem.Plan.Connected(c.ConnectionFlags()))
 	}
 	return p.Verdict(result, result.Done)
 }

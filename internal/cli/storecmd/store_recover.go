@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
@@ -40,8 +40,8 @@ the others, and exits with 1.`,
 }
 
 type storeRecoverCommand struct {
-	flaggroup.Host
-	place   flaggroup.DestinationFlags
+	resolve.Host
+	place   resolve.DestinationFlags
 	request adminpb.StoreRecoverRequest
 }
 
@@ -52,6 +52,7 @@ func (c *storeRecoverCommand) Define(f *command.Flags) {
 	f.Own("--accept-loss", "recover a store even if that skips newer data in the backup. A store without a continuous backup is recreated empty and suspended", &c.request.AcceptLoss)
 	f.DryRun("list and check the stores in the backup", &c.request.DryRun)
 	f.Output("one object with all stores")
+	c.Destructive = true
 	c.Host.Define(f)
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -50,8 +51,8 @@ If the host's catalog of stores is lost too, use 'keelson store recover'.`,
 }
 
 type storeRestoreCommand struct {
-	flaggroup.Host
-	source      flaggroup.Source
+	resolve.Host
+	source      resolve.Source
 	to          source.Moment
 	folder      string
 	newRevision int64
@@ -68,6 +69,7 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Output("one object")
 	c.source.Define(f)
+	c.Destructive = true
 	c.Host.Define(f)
 }
 

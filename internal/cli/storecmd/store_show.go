@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/condition"
@@ -34,7 +34,7 @@ var StoreList = &command.Command{
 	NewRunner: func() command.Runner { return new(storeListCommand) },
 }
 
-type storeListCommand struct{ flaggroup.Host }
+type storeListCommand struct{ resolve.Host }
 
 func (c *storeListCommand) Define(f *command.Flags) {
 	f.Output("one object, with sizes in bytes", command.FormatTable)
@@ -47,7 +47,7 @@ func (c *storeListCommand) Run(ctx context.Context, p *command.Program, _ []stri
 		if err != nil {
 			return err
 		}
-		unlisted := top.HostConditions(&adminpb.StoreListResponse{Host: resp.Host}, c.HostFlags())
+		unlisted := top.HostConditions(&adminpb.StoreListResponse{Host: resp.Host}, c.ConnectionFlags())
 		unlisted = slices.DeleteFunc(unlisted, func(c top.HostCondition) bool { return c.Severity == condition.Advice })
 		if !p.WantsJSON() {
 			for _, held := range unlisted {
@@ -116,7 +116,7 @@ var StoreShow = &command.Command{
 	NewRunner: func() command.Runner { return new(storeShowCommand) },
 }
 
-type storeShowCommand struct{ flaggroup.Host }
+type storeShowCommand struct{ resolve.Host }
 
 func (c *storeShowCommand) Define(f *command.Flags) {
 	f.Output("one object, with sizes in bytes")
@@ -129,7 +129,7 @@ func (c *storeShowCommand) Run(ctx context.Context, p *command.Program, args []s
 		if err != nil {
 			return err
 		}
-		return p.Result(storeAsJSON(s), storeLines(s)+conditionLines(s, c.HostFlags()))
+		return p.Result(storeAsJSON(s), storeLines(s)+conditionLines(s, c.ConnectionFlags()))
 	})
 }
 

@@ -1,4 +1,4 @@
-package flaggroup
+package resolve
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -17,20 +18,26 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host connects to the admin service of a host: by its socket, or with an administrator's certificate.
+// This file leads a client to the admin service of a host: by its socket, or with an administrator's certificate.
+
+// ErrHost is the error of Client.Dialer if the command has reached a host. Client.ConnectHost then connects to it.
+var ErrHost = errors.New("a host has many stores: use 'keelson store' with --local, or give --endpoints and the certificate of one store")
+
+// Host holds the flags of a command that works only on a host.
 type Host struct {
 	Client
-	Socket, dataDir string           // after Choose, Socket is "" for TLS
-	Machine         string           // the host's machine, after ConnectHost
-	Conn            *etcdclient.Conn // set during Call
+	Conn    *etcdclient.Conn // set during Call
+	dataDir string
 }
 
 // Define defines the flags of both ways.
@@ -45,35 +52,88 @@ func (c *Host) Define(f *command.Flags) {
 	c.Client.Define(f)
 }
 
-// Choose decides between the socket and TLS. The command line counts first, then the host's variables, then those of etcdctl.
+// Choose decides between the socket and TLS, and sets Socket to "" for TLS. The command line counts first, then the host's variables,
+// then those of etcdctl. Without any of them the command goes to the default data directory, or else to the host on this machine.
 func (c *Host) Choose() error {
 	f := c.flags
-	set := f.InEnviron
-	local, remote := f.Given("admin-socket") || f.Given("data-dir"), slices.IndexFunc(NetworkFlags, f.Given)
+	socketFlag, networkFlag := f.FirstGiven("admin-socket", "data-dir") != "", f.FirstGiven(NetworkFlags...)
+	namesSocket := socketFlag || f.InEnviron("admin-socket") || f.InEnviron("data-dir")
 	switch {
 	case f.FirstGiven(LoginFlags...) != "":
 		return command.UsageError("a host has no users: use --admin-socket, or an administrator's --cert and --key")
-	case local && remote >= 0:
-		return command.UsageError("--%s is for a connection over the network: leave it out, or leave out --admin-socket and --data-dir", NetworkFlags[remote])
+	case socketFlag && networkFlag != "":
+		return command.UsageError("--%s is for a connection over the network: leave it out, or leave out --admin-socket and --data-dir", networkFlag)
 	case f.Given("admin-socket") && c.Socket == "", f.Given("data-dir") && c.dataDir == "":
 		return command.UsageError("--admin-socket and --data-dir must not be empty")
 	case c.CommandTimeout <= 0:
 		return command.UsageError("--command-timeout must be positive")
-	case Local(f):
+	case For(f).Local():
 		return c.chooseLocal()
-	case remote >= 0, !local && !set("admin-socket") && !set("data-dir") && set("cert"):
+	case networkFlag != "", !namesSocket && f.InEnviron("cert"):
 		c.Socket = ""
 		if c.CertFile == "" || c.KeyFile == "" {
 			return command.UsageError("a host takes these commands only from administrators: give --cert and --key, or use --admin-socket")
 		}
 	case c.Socket == "" || f.Given("data-dir") && !f.Given("admin-socket"):
 		c.Socket = filepath.Join(c.dataDir, datadir.AdminSocket)
+		if !namesSocket && !c.NamesEndpoints() {
+			return c.insteadOfDefaultDir()
+		}
 	}
 	return nil
 }
 
-// ConnectHost returns a connection to a host that has answered.
-func (c *Host) ConnectHost(ctx context.Context) (*etcdclient.Conn, error) {
+// chooseLocal is Choose with --local.
+func (c *Host) chooseLocal() (err error) {
+	if other := cmp.Or(c.flags.FirstGiven(NetworkFlags...), c.flags.FirstGiven("data-dir")); other != "" {
+		return command.UsageError("--local and --%s exclude each other", other)
+	}
+	if c.found, err = c.serverOfLocalFlag(); err != nil {
+		return err
+	}
+	if !c.found.Host {
+		return fmt.Errorf("%v is not a 'keelson host'", c.found)
+	}
+	c.Socket = c.found.address()
+	return nil
+}
+
+// insteadOfDefaultDir takes the host on this machine if the default data directory is missing. A directory without a socket is no
+// reason to look further, because its host may be starting.
+func (c *Host) insteadOfDefaultDir() (err error) {
+	if _, err := os.Lstat(c.dataDir); !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if c.found, err = c.discover(func(s *Server) bool { return s.Host }); c.found != nil {
+		c.Socket = c.found.address()
+	}
+	return err
+}
+
+// checkSocket is for a command that shows either one store or a whole host. It drops the variable of --admin-socket if something else
+// names a server, and refuses the flag then.
+func (c *Client) checkSocket() error {
+	f := c.flags
+	namesServer := f.FirstGiven(slices.Concat(NetworkFlags, LoginFlags)...) != ""
+	switch given := f.Given("admin-socket"); {
+	case For(f).Local(), !given && (namesServer || f.InEnviron("endpoints")):
+		c.Socket = ""
+	case given && namesServer:
+		return command.UsageError("--admin-socket needs no endpoint, certificate or user: leave them out")
+	case given && c.Socket == "":
+		return command.UsageError("--admin-socket must not be empty")
+	}
+	return nil
+}
+
+// MayBeAdministrator reports whether an error comes from a server without a store's services. An administrator's certificate
+// leads to one.
+func (c *Client) MayBeAdministrator(err error) bool {
+	return err != nil && c.CertFile != "" && (errors.Is(err, top.ErrUnsupported) || rpctext.UnknownService(err))
+}
+
+// ConnectHost returns a connection to a host that has answered: at Socket, or else at one of the endpoints.
+func (c *Client) ConnectHost(ctx context.Context) (*etcdclient.Conn, error) {
 	if c.Socket != "" {
 		return c.connectSocket(ctx)
 	}
@@ -93,12 +153,12 @@ func (c *Host) ConnectHost(ctx context.Context) (*etcdclient.Conn, error) {
 	})
 }
 
-func (c *Host) connectSocket(ctx context.Context) (*etcdclient.Conn, error) {
+func (c *Client) connectSocket(ctx context.Context) (*etcdclient.Conn, error) {
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
 	}
 	if c.found != nil {
-		dial = c.found.Dial
+		dial = c.found.dial
 	}
 	// Dial first without gRPC, which hides the cause. A host that has just been started gets --dial-timeout to bind its socket.
 	probe, err := dial(ctx, "")
@@ -122,10 +182,10 @@ func (c *Host) connectSocket(ctx context.Context) (*etcdclient.Conn, error) {
 }
 
 // ping returns conn if it leads to the admin service. Otherwise it closes conn.
-func (c *Host) ping(ctx context.Context, d *etcdclient.Dialer, endpoint string, conn *etcdclient.Conn) (*etcdclient.Conn, error) {
+func (c *Client) ping(ctx context.Context, d *etcdclient.Dialer, endpoint string, conn *etcdclient.Conn) (*etcdclient.Conn, error) {
 	err := d.Greet(ctx, endpoint, func(ctx context.Context) error {
 		resp, err := adminpb.NewStoresClient(conn).Ping(ctx, new(adminpb.StorePingRequest))
-		c.Machine = resp.GetMachine()
+		c.HostMachine = resp.GetMachine()
 		return err
 	})
 	switch {

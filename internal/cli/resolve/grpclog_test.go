@@ -1,4 +1,4 @@
-package local_test
+package resolve_test
 
 import (
 	"log/slog"

@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"errors"
@@ -9,16 +9,33 @@ import (
 	"regexp"
 	"strings"
 	"syscall"
-
-	"filippo.io/age"
-
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
 )
 
-// This file turns the settings of a nameplate into values that the caller can use, under rules 3, 5 and 6.
+// This file turns the settings in an info file into values that the caller can use.
+//
+// The caller is often root, and must not lend its permissions to the server. So each file is opened as the server would open it. And a
+// setting must not make the caller run a program, or read further files on its own. A server with the caller's user and mounts is
+// exempt, because it could do all that itself.
 
-// LikeCaller reports whether the server has the caller's user and mounts. Its paths then mean the same files to both.
-func (s *Server) LikeCaller() bool {
+// readFile opens a file with the permissions of a process, and calls read with a name for the open file. An error has the real name.
+func readFile[T any](p *process, path string, read func(string) (T, error)) (none T, _ error) {
+	f, err := p.open(path, os.O_RDONLY|syscall.O_NONBLOCK)
+	if err != nil {
+		return none, err
+	}
+	defer f.Close()
+	if _, err := statPlain(f); err != nil {
+		return none, err
+	}
+	content, err := read(nameOfOpen(f))
+	if err != nil {
+		return none, errors.New(strings.ReplaceAll(err.Error(), nameOfOpen(f), path))
+	}
+	return content, nil
+}
+
+// likeCaller reports whether the server has the caller's user and mounts. Its paths then mean the same files to both.
+func (s *Server) likeCaller() bool {
 	root, err := os.Stat(filepath.Join(s.process.dir, "root"))
 	return err == nil && leadsTo("/", root) && s.process.uid == os.Geteuid() && s.process.shares("mnt")
 }
@@ -28,14 +45,9 @@ func leadsTo(path string, file os.FileInfo) bool {
 	return err == nil && os.SameFile(info, file)
 }
 
-// UID returns the ID of the server's user.
-func (s *Server) UID() int { return s.process.uid }
-
-// AsUser calls do with the file permissions of the server's user. Goroutines that do starts keep the caller's permissions.
-func (s *Server) AsUser(do func() error) error { return s.process.asUser(do) }
-
-// Dir returns the caller's path to a directory that the server may read. It implements rule 5.
-func (s *Server) Dir(path string) (string, error) {
+// dir returns the caller's path to a directory that the server may read. It checks once that the path leads to that very directory.
+// The caller then uses the path with its own permissions, as if the operator had typed it.
+func (s *Server) dir(path string) (string, error) {
 	dir, err := s.process.open(path, os.O_RDONLY|syscall.O_DIRECTORY)
 	if err != nil {
 		return "", err
@@ -53,25 +65,20 @@ func (s *Server) Dir(path string) (string, error) {
 	return "", fmt.Errorf("%s has a link that works only in the server's container", path)
 }
 
-// WritableDir is like Dir, for a directory that the server may also write.
-func (s *Server) WritableDir(path string) (string, error) {
-	way, err := s.Dir(path)
+// writableDir is like dir, for a directory that the server may also write.
+func (s *Server) writableDir(path string) (string, error) {
+	way, err := s.dir(path)
 	if err != nil {
 		return "", err
 	}
-	if err := s.AsUser(func() error { return checkWritable(way) }); err != nil {
+	if err := s.process.asUser(func() error { return checkWritable(way) }); err != nil {
 		return "", fmt.Errorf("the server cannot write to %s: %w", path, err)
 	}
 	return way, nil
 }
 
-// Identities reads the server's --backup-identity-file.
-func (s *Server) Identities() ([]age.Identity, error) {
-	return readFile(s.process, s.Settings.Backup.IdentityFile, agekeys.Identities)
-}
-
-// Getenv returns a variable with which the server was started, or "".
-func (s *Server) Getenv(name string) string {
+// getenv returns a variable with which the server was started, or "".
+func (s *Server) getenv(name string) string {
 	environ, _ := os.ReadFile(filepath.Join(s.process.dir, "environ")) // the caller then lacks a credential, and says so
 	for entry := range strings.SplitSeq(string(environ), "\x00") {
 		if value, ok := strings.CutPrefix(entry, name+"="); ok {
@@ -81,10 +88,10 @@ func (s *Server) Getenv(name string) string {
 	return ""
 }
 
-// File returns a path at which the caller finds the content of a server's file, or "" for "". The path may lead to a copy in memory,
-// which lives as long as s. Pass messages that may quote it through RealNames.
-func (s *Server) File(path string) (string, error) {
-	if path == "" || s.LikeCaller() {
+// file returns a path at which the caller finds the content of a server's file, or "" for "". The path may lead to a copy in memory,
+// which lives as long as s. Pass messages that may quote it through realNames.
+func (s *Server) file(path string) (string, error) {
+	if path == "" || s.likeCaller() {
 		return path, nil
 	}
 	data, err := readFile(s.process, path, os.ReadFile)
@@ -101,8 +108,8 @@ func (s *Server) File(path string) (string, error) {
 
 var descriptorPath = regexp.MustCompile(`/proc/self/fd/\d+`)
 
-// RealNames replaces the paths that File has returned with the names of the server's files.
-func (s *Server) RealNames(text string) string {
+// realNames replaces the paths that file has returned with the names of the server's files.
+func (s *Server) realNames(text string) string {
 	return descriptorPath.ReplaceAllStringFunc(text, func(path string) string {
 		if file, ok := s.process.copies.Load(path); ok {
 			return file.(*os.File).Name()
@@ -114,11 +121,12 @@ func (s *Server) RealNames(text string) string {
 // indirectCredentials matches the settings of an AWS profile that run a program, or take credentials from outside the file.
 var indirectCredentials = regexp.MustCompile(`credential_process|credential_source|web_identity_token_file|sso_role_name|login_session`)
 
-// BucketCredentials is File for the server's --backup-s3-credentials-file, under rule 6.
-func (s *Server) BucketCredentials() (string, error) {
+// bucketCredentials is like file, for the server's --backup-s3-credentials-file. It refuses a profile that would run a program as the
+// caller, or take the caller's own credentials.
+func (s *Server) bucketCredentials() (string, error) {
 	name := s.Settings.Backup.CredentialsFile
-	path, err := s.File(name)
-	if err != nil || path == "" || s.LikeCaller() {
+	path, err := s.file(name)
+	if err != nil || path == "" || s.likeCaller() {
 		return path, err
 	}
 	data, err := os.ReadFile(path)
@@ -131,13 +139,14 @@ func (s *Server) BucketCredentials() (string, error) {
 	return path, nil
 }
 
-// DatabaseURL returns the server's --datastore, under rule 6.
-func (s *Server) DatabaseURL() (string, error) {
+// databaseURL returns the server's --datastore. It replaces each file in the URL with a copy. It refuses a URL with which the caller's
+// own files or user would log in to a database that the server has chosen.
+func (s *Server) databaseURL() (string, error) {
 	u, err := url.Parse(s.Settings.Database.URL)
 	if err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" || u.Opaque != "" {
 		return "", errors.New("the server does not show its --datastore, which may hold a password")
 	}
-	if s.LikeCaller() {
+	if s.likeCaller() {
 		return u.String(), nil
 	}
 	given := u.Query()
@@ -150,7 +159,7 @@ func (s *Server) DatabaseURL() (string, error) {
 			if name == "sslrootcert" && value == "system" {
 				break
 			}
-			if value, err = s.File(value); err != nil {
+			if value, err = s.file(value); err != nil {
 				return "", err
 			}
 		case "host", "port", "user", "dbname", "sslmode", "target_session_attrs", "search_path":

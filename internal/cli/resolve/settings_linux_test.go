@@ -1,4 +1,4 @@
-package local_test
+package resolve_test
 
 import (
 	"fmt"
@@ -51,11 +51,11 @@ func TestSettingsOfRunningServer(t *testing.T) {
 	m.once("check --local", 1, "No server runs", "replace --local with --data-dir")
 }
 
-// show puts up the nameplate of a server that waits.
+// show creates the info file of a server that waits.
 func (m *machine) show(settings *serverinfo.Settings) {
-	plate := new(serverinfo.File)
-	m.must(plate.Show(serverinfo.Info{Name: "a", Settings: settings}))
-	m.Cleanup(plate.Remove)
+	file := new(serverinfo.File)
+	m.must(file.Show(serverinfo.Info{Name: "a", Settings: settings}))
+	m.Cleanup(file.Remove)
 }
 
 func TestOldServerIsPassedOver(t *testing.T) {

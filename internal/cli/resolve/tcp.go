@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"context"
@@ -13,7 +13,9 @@ import (
 	"strings"
 )
 
-// errNotListening is the refusal of rule 2. Its prefix keeps etcdclient from probing the port for TLS.
+// This file makes sure that a TCP connection leads to the process that was found.
+
+// errNotListening refuses a socket of another process. Its prefix keeps etcdclient from probing the port for TLS.
 var errNotListening = errors.New("keelson: the process that was found does not listen there. If it has restarted, run the command again")
 
 func (p *process) dialTCP(ctx context.Context, address string) (net.Conn, error) {

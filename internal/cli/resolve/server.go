@@ -1,9 +1,10 @@
-package local
+package resolve
 
 import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -12,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
-// Server is a server or a host on this machine.
+// Server is a server or a host that runs on this machine. It is safe for concurrent use.
 type Server struct {
 	serverinfo.Info
 	process *process
@@ -26,13 +27,20 @@ func (s *Server) String() string {
 	return fmt.Sprintf("the %s %s (process %d)", kind, printable.Name(s.Name), s.process.pid)
 }
 
+func (s *Server) describeFound() string {
+	if s.Waits() {
+		return fmt.Sprintf("Found %v on this machine.", s)
+	}
+	return fmt.Sprintf("Found %v on this machine, at %s.", s, s.Endpoint())
+}
+
 // PID returns the ID of the server's process.
 func (s *Server) PID() int { return s.process.pid }
 
 // Waits reports whether the server has no client port yet.
 func (s *Server) Waits() bool { return len(s.Endpoints) == 0 }
 
-// Endpoint returns the URL that Dial connects to, or will once the server serves.
+// Endpoint returns the URL that a client connects to, or will once the server serves.
 func (s *Server) Endpoint() string {
 	urls := s.Endpoints
 	if s.Waits() {
@@ -56,30 +64,43 @@ func rank(url string) (n int) {
 	return n
 }
 
-// Address returns Endpoint without its scheme.
-func (s *Server) Address() string {
+// address returns Endpoint without its scheme.
+func (s *Server) address() string {
 	_, address := split(s.Endpoint())
 	return address
 }
 
-// Secure reports whether Endpoint has TLS.
-func (s *Server) Secure() bool { return secure(s.Endpoint()) }
-
-// Flag returns the flag that names the server, for a shell.
-func (s *Server) Flag() string {
-	flag := "--endpoints=" + s.Endpoint()
-	if s.Host {
-		flag = "--admin-socket=" + s.Address()
+// flagFor returns a flag with the value that names this server, for a shell. If the value is unknown, it returns words about the flag.
+func (s *Server) flagFor(flag string) string {
+	var value string
+	switch its := s.Settings; {
+	case flag == "endpoints" && s.Host:
+		flag, value = "admin-socket", s.address()
+	case flag == "endpoints":
+		value = s.Endpoint()
+	case flag == "data-dir":
+		value = its.DataDir
+	case flag == "dir" && its.DataDir != "":
+		value = filepath.Dir(its.DataDir)
+	case flag == "datastore" && its.Database != nil:
+		value = its.Database.URL
+	case flag == "backup-to", flag == "from":
+		value = its.Backup.Destination().String()
 	}
-	return printable.Escape(condition.Command(flag))
+	if value == "" {
+		return "its --" + flag
+	}
+	return printable.Escape(condition.Command("--" + flag + "=" + value))
 }
 
-// Dial connects to Endpoint, under rule 2. It has the signature of a dialer of gRPC, and ignores the address.
-func (s *Server) Dial(ctx context.Context, _ string) (net.Conn, error) {
+// dial connects to Endpoint, but only if the server's own process listens there. The kernel is asked for each connection, because
+// another program may take the port when the server stops, and would then get the credentials. dial has the signature of a dialer of
+// gRPC, and ignores the address.
+func (s *Server) dial(ctx context.Context, _ string) (net.Conn, error) {
 	if strings.HasPrefix(s.Endpoint(), "unix") {
-		return s.process.dialUnix(ctx, s.Address())
+		return s.process.dialUnix(ctx, s.address())
 	}
-	return s.process.dialTCP(ctx, s.Address())
+	return s.process.dialTCP(ctx, s.address())
 }
 
 func (s *Server) has(endpoint string) bool {

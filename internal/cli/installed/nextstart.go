@@ -1,8 +1,4 @@
-// Package nextstart decides what the next start of keelson.service would do.
-//
-// A running server reports that about itself ([Proof]), so that it shows in the status on every machine. A command makes the same
-// decision for the service on its own machine ([Find]). It also sees a server that is stopped, and files that the server may not read.
-package nextstart
+package installed
 
 import (
 	"context"
@@ -15,12 +11,17 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
+
+// This file decides what the next start of keelson.service would do.
+//
+// A running server reports that about itself (ProveNextStart), so that it shows in the status on every machine. A command makes the
+// same decision for the service on its own machine (FindService). It also sees a server that is stopped, and files that the server may
+// not read.
 
 // A service keeps restarting if it has failed so often in that time.
 const (
@@ -30,11 +31,13 @@ const (
 
 // Service is keelson.service on this machine.
 type Service struct {
-	*installed.Layout
-	installed.State
+	*Layout
+	State
 	Options config.Options
 	// Unread says why the options are unknown.
 	Unread error
+	// launch is the zero value if the unit or its files of variables cannot be read.
+	launch Launch
 	// privileged is set if the caller may read all that the service may.
 	privileged bool
 }
@@ -54,30 +57,41 @@ func RunningWith(o *config.Options) Running {
 	return Running{DataDir: o.DataDir, PKIDir: o.PKIDir}
 }
 
-// Find asks systemd. It returns nil if the machine has no such service.
-func Find(ctx context.Context, p *command.Program) *Service {
-	place, err := installed.At(p, "")
+// FindService asks systemd. It returns nil if the machine has no such service.
+func FindService(ctx context.Context, p *command.Program) *Service {
+	place, err := At(p, "")
 	if err != nil {
 		return nil
 	}
 	s := &Service{Layout: place, privileged: os.Geteuid() == 0}
-	if s.State, err = place.State(ctx); err != nil && !errors.Is(err, installed.ErrMasked) && !errors.Is(err, installed.ErrBadUnit) {
+	if s.State, err = place.State(ctx); err != nil && !errors.Is(err, errMasked) && !errors.Is(err, errBadUnit) {
 		return nil
 	}
-	s.Options, s.Unread = place.Options()
+	s.readSettings()
 	return s
 }
 
-// Proof returns the evidence of the server that the service runs. It must be called at the server's start.
-func Proof(ctx context.Context, p *command.Program, running Running) condition.Proof {
-	place, err := installed.At(p, "")
+func (s *Service) readSettings() {
+	if s.launch, s.Unread = s.Launch(); s.Unread == nil {
+		s.Options, s.Unread = s.launch.Options()
+	}
+}
+
+// settingsFile returns the file that has the server's settings. If the launch is unknown, that is the file of variables.
+func (s *Service) settingsFile() string { return s.fileOf(s.launch) }
+
+// ProveNextStart returns the evidence of the server that the service runs. It must be called at the server's start.
+func ProveNextStart(ctx context.Context, p *command.Program, running Running) condition.Proof {
+	place, err := At(p, "")
 	if err != nil {
 		return condition.Always(condition.Kept, "")
 	}
+	files := *place
+	files.fromFiles = true
 	read := func(ctx context.Context) *Service {
-		s := &Service{Layout: place.FromFiles(), privileged: true}
+		s := &Service{Layout: &files, privileged: true}
 		s.State, _ = s.Layout.State(ctx) // faults reports the error
-		s.Options, s.Unread = s.Layout.Options()
+		s.readSettings()
 		return s
 	}
 	// The server has started in spite of these. It may not see all that systemd sees, such as a directory outside of its sandbox.
@@ -111,39 +125,34 @@ func (s *Service) Obstacles(ctx context.Context, running *Running) []condition.C
 	return found[:min(len(found), 1)]
 }
 
-func (s *Service) faults(ctx context.Context, running *Running) (found []condition.Condition) {
-	for _, f := range s.Faults(ctx) {
-		found = append(found, unsafeRestart(f.Text, f.Plan)...)
-	}
+func (s *Service) faults(ctx context.Context, running *Running) []condition.Condition {
 	ofSettings := s.faultsOfSettings(ctx, running)
-	if len(ofSettings) > 0 {
-		launch, _ := s.Launch()                        // without a launch no value was read
-		if name, file := launch.RunsOn(); name != "" { // the text may quote that value
-			ofSettings = unsafeRestart("the settings of the next start are wrong: the value of "+name+" has several lines, as after a quote that is not closed",
-				remedy.Do(remedy.Correct(file)))
-		}
+	// After a quote that is not closed, a value has the lines of other variables. They may be secret, and the text may quote them.
+	if name := s.launch.multiline; len(ofSettings) > 0 && name != "" {
+		ofSettings = unsafeRestart("the settings of the next start are wrong: the value of "+name+" has several lines, as after a quote that is not closed",
+			remedy.Do(remedy.Correct(s.launch.multilineFile)))
 	}
-	return append(found, ofSettings...)
+	return append(s.faultsOfUnit(ctx), ofSettings...)
 }
 
 func (s *Service) faultsOfSettings(ctx context.Context, running *Running) []condition.Condition {
 	const fails = "the next start would fail: "
-	invalid, isInvalid := errors.AsType[installed.InvalidError](s.Unread)
-	unusable, isUnusable := errors.AsType[installed.EnvFileError](s.Unread)
+	invalid, isInvalid := errors.AsType[invalidError](s.Unread)
+	unusable, isUnusable := errors.AsType[envFileError](s.Unread)
 	switch {
 	case isInvalid && !errors.Is(invalid.Cause, fs.ErrPermission):
 		return unsafeRestart(fails+invalid.Cause.Error(), s.correct(invalid.File, invalid.Cause))
 	case isUnusable && errors.Is(unusable, fs.ErrNotExist):
-		return unsafeRestart(fails+unusable.Error(), remedy.If("that path is wrong", installed.CorrectUnit()...).OrIf("it is right", remedy.PutBack(unusable.Path)))
+		return unsafeRestart(fails+unusable.Error(), remedy.If("that path is wrong", correctUnit()...).OrIf("it is right", remedy.PutBack(unusable.Path)))
 	case isUnusable:
 		return unsafeRestart(fails+unusable.Error(), remedy.Do(remedy.Correct(unusable.Path)))
-	case running != nil && running.PKIDir != "" && (errors.Is(s.Unread, installed.ErrNoSettings) || s.Unread == nil && s.Options.PKIDir == ""):
+	case running != nil && running.PKIDir != "" && (errors.Is(s.Unread, ErrNoSettings) || s.Unread == nil && s.Options.PKIDir == ""):
 		return unsafeRestart("the next start would not find the server's settings, because "+s.EnvFile+" no longer has ETCD_CONFIG_FILE="+s.ConfigFile,
 			remedy.Do(remedy.Correct(s.EnvFile)))
 	case s.Unread != nil: // this user may not read the settings, or the unit is unusual
 		return nil
 	}
-	file := s.SettingsFile()
+	file := s.settingsFile()
 	if found := (process.NextStart{Options: s.Options, File: file, Runs: running != nil}).Obstacles(ctx); len(found) > 0 && s.privileged {
 		return found
 	}
@@ -162,8 +171,8 @@ func (s *Service) faultsOfSettings(ctx context.Context, running *Running) []cond
 // correct returns the plan for settings that the server would refuse.
 func (s *Service) correct(file string, cause error) remedy.Plan {
 	switch {
-	case file == installed.TheUnit:
-		return remedy.Do(installed.CorrectUnit()...)
+	case file == TheUnit:
+		return remedy.Do(correctUnit()...)
 	case errors.Is(cause, fs.ErrNotExist) && isAbsent(file):
 		return remedy.If("that path is wrong", remedy.Correct(s.EnvFile)).OrIf("it is right", remedy.PutBack(file))
 	}
@@ -187,7 +196,7 @@ func (s *Service) failure(ctx context.Context, running *Running) []condition.Con
 	text, all := "keelson.service has failed", s.Failures(ctx)
 	if !failed {
 		if s.State.Active == "active" { // this start has succeeded, so whatever kept earlier ones from that is gone
-			all = slices.DeleteFunc(all, func(f installed.Failure) bool { return !f.Started })
+			all = slices.DeleteFunc(all, func(f Failure) bool { return !f.Started })
 		}
 		if len(all) < loopFailures || time.Since(all[len(all)-loopFailures].At) > loopTime {
 			return nil
@@ -202,8 +211,8 @@ func (s *Service) failure(ctx context.Context, running *Running) []condition.Con
 
 // IsNew reports whether the package is as it was installed. A start would then create a new store, which is wrong for a machine of a cluster.
 func (s *Service) IsNew() bool {
-	edited, err := s.Edited()
-	return err == nil && !edited && isAbsent(s.DataDir)
+	known := s.launch.layout != nil
+	return known && !s.launch.Edited && isAbsent(s.DataDir)
 }
 
 func sameFile(a, b string) bool {

@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"crypto/tls"
@@ -6,13 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
-	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
@@ -20,8 +16,8 @@ import (
 // kubeadmClient is the name of the pair that kubeadm puts beside etcd's authority.
 const kubeadmClient = "healthcheck-client"
 
-// AddAuthorities adds those of the server's clients to a pool. They have usually signed the other members' certificates too.
-func (s *Server) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
+// addAuthorities adds the CAs of the server's clients to a pool. They have usually signed the other members' certificates too.
+func (s *Server) addAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
 	all, err := s.authorities(use)
 	for _, cert := range all {
 		pool.AddCert(cert)
@@ -41,10 +37,10 @@ func (s *Server) readPEM(path string) (*pemfile.File, error) {
 	return readFile(s.process, path, func(open string) (*pemfile.File, error) { return pemfile.ReadAs(open, path) })
 }
 
-// ClientCertificate returns the first of the server's pairs that is valid for a client, and the name of its certificate's file.
-func (s *Server) ClientCertificate() (*tls.Certificate, string, error) {
+// clientCertificate returns the first of the server's pairs that is valid for a client, and the name of its certificate's file.
+func (s *Server) clientCertificate() (*tls.Certificate, string, error) {
 	roots := x509.NewCertPool()
-	if err := s.AddAuthorities(roots, x509.ExtKeyUsageClientAuth); err != nil {
+	if err := s.addAuthorities(roots, x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, "", err
 	}
 	kubeadm := filepath.Join(filepath.Dir(s.ClientCAFile), kubeadmClient)
@@ -95,26 +91,4 @@ func (s *Server) loadClient(files serverinfo.KeyPair, roots *x509.CertPool) (*tl
 		return nil, fmt.Errorf("%s: %s", files.CertFile, pemfile.DescribeDistrust(err))
 	}
 	return pair, nil
-}
-
-// RootPassword reads the server's --initial-root-password-file.
-func (s *Server) RootPassword() (string, error) {
-	return readFile(s.process, s.RootPasswordFile, passwordfile.Read)
-}
-
-// readFile opens a file under rule 3, and calls read with a name for the open file. An error has the real name.
-func readFile[T any](p *process, path string, read func(string) (T, error)) (none T, _ error) {
-	f, err := p.open(path, os.O_RDONLY|syscall.O_NONBLOCK)
-	if err != nil {
-		return none, err
-	}
-	defer f.Close()
-	if _, err := statPlain(f); err != nil {
-		return none, err
-	}
-	content, err := read(nameOfOpen(f))
-	if err != nil {
-		return none, errors.New(strings.ReplaceAll(err.Error(), nameOfOpen(f), path))
-	}
-	return content, nil
 }

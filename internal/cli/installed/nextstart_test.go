@@ -1,4 +1,4 @@
-package nextstart
+package installed_test
 
 import (
 	"context"
@@ -57,7 +57,7 @@ func (r root) remove(path string) { assert.OK(r, os.Remove(r.dir+path)) }
 // start returns the proof of a server that starts now.
 func (r root) start() func() condition.Evidence {
 	p := &command.Program{Root: r.dir, Systemctl: func(context.Context, ...string) (string, error) { panic("a server cannot ask systemd") }}
-	proof := Proof(r.Context(), p, Running{DataDir: "/var/lib/keelson/data"})
+	proof := installed.ProveNextStart(r.Context(), p, installed.Running{DataDir: "/var/lib/keelson/data"})
 	return func() condition.Evidence { return proof(r.Context(), condition.Light) }
 }
 
@@ -226,16 +226,16 @@ func TestReasonOfTheLastFailure(t *testing.T) {
 	started := record("1", "Starting keelson.service", "") + record("1", "Started keelson.service", "")
 	for _, c := range []struct {
 		journal, want string
-		running       *Running
+		running       *installed.Running
 	}{
 		{"", "keelson.service has failed", nil},
 		{run("exited", "earlier") + run("exited", starting, failing), "keelson.service has failed: nobody foresaw this", nil},
 		{run("exited", starting, "panic: oops", "goroutine 1", "a", "b", "c"), "keelson.service has failed: panic: oops", nil},
 		{run("exited", "Failed at step EXEC."), "keelson.service has failed: Failed at step EXEC", nil},
 		{run("killed", failing), "keelson.service has failed: Main process exited, code=killed", nil},
-		{strings.Repeat(run("exited", failing), 3), "", new(Running)},
-		{strings.Repeat(started+run("exited", failing), 3), "keelson.service keeps restarting, 7 times so far: nobody foresaw this", new(Running)},
-		{started + run("exited", failing), "", new(Running)},
+		{strings.Repeat(run("exited", failing), 3), "", new(installed.Running)},
+		{strings.Repeat(started+run("exited", failing), 3), "keelson.service keeps restarting, 7 times so far: nobody foresaw this", new(installed.Running)},
+		{started + run("exited", failing), "", new(installed.Running)},
 	} {
 		m := fakesystemd.New(t, nil)
 		m.Unit["SubState"], m.Unit["NRestarts"] = "auto-restart", "7"
@@ -249,7 +249,7 @@ func TestReasonOfTheLastFailure(t *testing.T) {
 		}
 		journalctl := func(context.Context, ...string) (string, error) { return c.journal, nil }
 		var got string
-		for _, found := range Find(t.Context(), &command.Program{Root: m.Root, Systemctl: systemctl, Journalctl: journalctl}).Obstacles(t.Context(), c.running) {
+		for _, found := range installed.FindService(t.Context(), &command.Program{Root: m.Root, Systemctl: systemctl, Journalctl: journalctl}).Obstacles(t.Context(), c.running) {
 			got += found.Text
 		}
 		assert.Equal(t, got, c.want)
@@ -259,7 +259,7 @@ func TestReasonOfTheLastFailure(t *testing.T) {
 func TestOnlyAServerWithDataNeedsItsDirectory(t *testing.T) {
 	m := fakesystemd.New(t, nil)
 	root{t, m.Root}.write(envFile, "")
-	s := Find(t.Context(), &command.Program{Root: m.Root, Systemctl: m.Systemctl})
-	assert.Equal(t, len(s.Obstacles(t.Context(), &Running{DataDir: s.DataDir})), 0)
-	assert.Equal(t, len(s.Obstacles(t.Context(), &Running{DataDir: s.DataDir, HasData: true})), 1)
+	s := installed.FindService(t.Context(), &command.Program{Root: m.Root, Systemctl: m.Systemctl})
+	assert.Equal(t, len(s.Obstacles(t.Context(), &installed.Running{DataDir: s.DataDir})), 0)
+	assert.Equal(t, len(s.Obstacles(t.Context(), &installed.Running{DataDir: s.DataDir, HasData: true})), 1)
 }

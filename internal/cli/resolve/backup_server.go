@@ -1,21 +1,21 @@
-package flaggroup
+package resolve
 
 import (
 	"cmp"
 	"fmt"
 
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/destination"
-	"github.com/keelson-io/keelson/internal/cli/local"
-	"github.com/keelson-io/keelson/internal/status/serverinfo"
+	"github.com/keelson-io/keelson/server/config"
 )
 
-// This file fills in the DestinationFlags from the server of --local. settings.go has the rules.
+// This file fills in the DestinationFlags from the running server, or from the installed settings.
 
-// borrowed is what the DestinationFlags have taken from that server, beside the values of flags.
+// borrowed is what the DestinationFlags have taken from the server, beside the values of flags.
 type borrowed struct {
 	// tried is set at the first attempt. server is nil if that has failed.
 	tried  bool
-	server *local.Server
+	server *Server
 	// credentialsFile and caFile are the paths to open. The flags keep the real names, which remedies quote.
 	credentialsFile, caFile string
 	// writesDir is set if the command writes to the server's own directory.
@@ -24,25 +24,13 @@ type borrowed struct {
 	getenv func(string) string
 }
 
-// placeOf returns a server's --backup-to, or "".
-func placeOf(s *serverinfo.Settings) string { return s.Backup.Destination().String() }
-
 // destinationOf returns the destination of a running server, with its variables.
-func destinationOf(server *local.Server) destination.Destination {
-	d := server.Settings.Backup.Destination().WithGetenv(server.Getenv).PinnedByVariables()
+func destinationOf(server *Server) destination.Destination {
+	d := server.Settings.Backup.Destination().WithGetenv(server.getenv).PinnedByVariables()
 	if server.Host {
 		return d.Sub("")
 	}
 	return d
-}
-
-// sourceFlagsOf returns the flags with which a command reads a server's backups without --local.
-func sourceFlagsOf(b serverinfo.Backup) []string {
-	flags := b.Destination().ReadFlags()
-	if b.IdentityFile != "" {
-		flags = append(flags, "--backup-identity-file="+b.IdentityFile)
-	}
-	return flags
 }
 
 func (s *DestinationFlags) namingFlag() string {
@@ -54,11 +42,11 @@ func (s *DestinationFlags) namingFlag() string {
 
 // borrowPlace takes the server's destination, if no flag or variable names one.
 func (s *DestinationFlags) borrowPlace() error {
-	if err := s.checkUnnamed(); err != nil || s.place != "" || !Local(s.flags) {
+	if err := s.checkUnnamed(); err != nil || s.place != "" || !For(s.flags).Local() {
 		return err
 	}
 	flag := s.namingFlag()
-	server, err := findSettings(s.flags, flag, placeOf)
+	server, err := For(s.flags).running(flag)
 	if err != nil {
 		return err
 	}
@@ -72,14 +60,14 @@ func (s *DestinationFlags) borrowPlace() error {
 		return refuse(flag, "a host has a folder for each store, which keelson backup list --local shows")
 	case its.InBucket():
 		// The server chose the bucket, so the files in the caller's home count only if they are the server's too.
-		if err := s.borrowAccess(its.With(s.opening()), its, its.HasCredentials() || !server.LikeCaller()); err != nil {
+		if err := s.borrowAccess(its.With(s.opening()), its, its.HasCredentials() || !server.likeCaller()); err != nil {
 			return err
 		}
 	case s.writes:
-		name, err = server.WritableDir(name)
+		name, err = server.writableDir(name)
 		s.borrowed.writesDir = true
 	default:
-		name, err = server.Dir(name)
+		name, err = server.dir(name)
 	}
 	if err != nil {
 		return refuse(flag, "the server's --backup-to cannot be used: %v", err)
@@ -93,11 +81,11 @@ func (s *DestinationFlags) borrowPlace() error {
 // borrowFor takes the server's settings for a place or a file that the caller has named. The command may need none of them, so a
 // failure is only a warning.
 func (s *DestinationFlags) borrowFor(name string) {
-	if s.borrowed.tried || !Local(s.flags) {
+	if s.borrowed.tried || !For(s.flags).Local() {
 		return
 	}
 	s.borrowed.tried = true
-	server, err := findSettings(s.flags, "backup-identity-file and the flags for a bucket where needed", nil)
+	server, err := For(s.flags).running("backup-identity-file and the flags for a bucket where needed")
 	if err != nil {
 		if s.flags.Value("endpoints") == nil || s.Offline { // otherwise --local is for the connection, which reports its own error
 			s.flags.Program.Warn("--local", err.Error())
@@ -119,19 +107,49 @@ func (s *DestinationFlags) borrowFor(name string) {
 	}
 }
 
-// borrowAccess lets d inherit from the destination of a running server, under the rules of package local. If one of the server's
-// files cannot be used, d inherits no credentials. It still gets the endpoint, or the caller's own would go to another service.
+// UseSettings fills in the flags that were not given from the installed settings, in place of the running server. getenv has the
+// server's variables. Only the server's own bucket gets its credentials. UseSettings reports whether the source is the server's own
+// backup. Call it before Options.
+func (s *Source) UseSettings(o *config.Options, getenv func(string) string) (own bool, _ error) {
+	s.borrowed.tried = true
+	server := o.BackupDestination().WithGetenv(getenv).Pinned()
+	switch err := s.checkUnnamed(); {
+	case err != nil:
+		return false, err
+	case s.place == "" && !server.IsSet():
+		return false, refuse("from", "the server's settings have no backup-to")
+	case s.place == "":
+		s.place = server.String()
+		s.flags.Program.NoteOnFailure("Using its backups in " + s.place + ".")
+	}
+	if !s.flags.Given("backup-identity-file") {
+		s.Server.BackupIdentityFile = cmp.Or(s.Server.BackupIdentityFile, o.BackupIdentityFile)
+	}
+	d := s.named(s.place)
+	sameBucket := d.SameBucket(server)
+	if sameBucket {
+		s.inherit(d, server.Access())
+	}
+	own = d.SameName(server) && (sameBucket || !d.InBucket())
+	if own && s.Store == "" {
+		s.Store = o.BackupStore
+	}
+	return own, nil
+}
+
+// borrowAccess lets d inherit from the destination of a running server. If one of the server's files cannot be used, d inherits no
+// credentials. It still gets the endpoint, because the caller's own credentials would otherwise go to another service.
 func (s *DestinationFlags) borrowAccess(d, its destination.Destination, withCredentials bool) (err error) {
 	server, lent := s.borrowed.server, its.Access()
 	lent.Getenv = nil
 	if d.Access().S3.CAFile == "" {
-		if s.borrowed.caFile, err = server.File(lent.S3.CAFile); err != nil {
+		if s.borrowed.caFile, err = server.file(lent.S3.CAFile); err != nil {
 			lent.S3.CAFile = ""
 			err = refuse("backup-s3-trusted-ca-file", "%v", err)
 		}
 	}
 	if err == nil && withCredentials && !d.HasCredentials() {
-		if s.borrowed.credentialsFile, err = server.BucketCredentials(); err != nil {
+		if s.borrowed.credentialsFile, err = server.bucketCredentials(); err != nil {
 			err = refuse("backup-s3-credentials-file", "%v", err)
 		} else {
 			lent.Getenv = its.SafeVariables()
@@ -175,7 +193,7 @@ func (s *DestinationFlags) borrowIdentities() {
 		return
 	}
 	var err error
-	if s.keys, err = server.Identities(); err != nil {
+	if s.keys, err = readFile(server.process, server.Settings.Backup.IdentityFile, agekeys.Identities); err != nil {
 		s.flags.Program.NoteOnFailure(fmt.Sprintf("Continuing without the server's secret key: %v.", err))
 	}
 }

@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxDescriptors bounds the search in one process. A server opens its nameplate and its ports before it has clients.
+	// maxDescriptors bounds the search in one process. A server opens its info file and its ports before it has clients.
 	maxDescriptors = 4096
 	maxFileSize    = 4 << 20
 )
@@ -27,7 +27,7 @@ type process struct {
 	uid, gid int
 	groups   []int
 
-	// copies holds the *os.File behind each path that Server.File has made.
+	// copies holds the *os.File behind each path that Server.file has made.
 	copies sync.Map
 }
 

@@ -1,6 +1,6 @@
 //go:build !linux
 
-package local
+package resolve
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"os"
 )
 
-// Only Linux has nameplates, so these functions are never reached.
+// Only Linux has server info files, so these functions are never reached.
 
 func ownerOf(fs.FileInfo) int { return -1 }
 

@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"crypto/x509"
@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
-// CurrentConditions returns the conditions of the nameplate, and the faults of the TLS files that the server has not noticed yet.
+// CurrentConditions returns the conditions of the info file, and the faults of the TLS files that the server has not noticed yet.
 // A caller that those faults keep out cannot ask the server to check.
 func (s *Server) CurrentConditions(now time.Time) []serverinfo.Condition {
 	all := slices.Clone(s.Conditions)

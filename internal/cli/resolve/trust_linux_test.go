@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"cmp"
@@ -33,9 +33,9 @@ func disguise(t *testing.T, other map[string]string) (proc string) {
 }
 
 func TestWhoIsBelieved(t *testing.T) {
-	var plate serverinfo.File
-	assert.OK(t, plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Name: "its own words"}))
-	defer plate.Remove()
+	var file serverinfo.File
+	assert.OK(t, file.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Name: "its own words"}))
+	defer file.Remove()
 	const stranger = 54321
 	dir, me := t.TempDir(), os.Geteuid()
 	assert.OK(t, os.WriteFile(dir+"/status", []byte("Uid:\t54321\t0\t0\t0\nGid:\t1\t1\t1\t1\n"), 0o600))
@@ -52,7 +52,7 @@ func TestWhoIsBelieved(t *testing.T) {
 	} {
 		m, err := search(disguise(t, c.other), []int{c.trusted})
 		assert.OK(t, err)
-		_, err = m.Only()
+		_, err = m.only("endpoints")
 		if text := fmt.Sprint(err); (err == nil) != (c.refusal == "") || !strings.Contains(text, c.refusal) || strings.Contains(text, "own words") {
 			t.Errorf("%s: got the error %v, want %q", name, err, c.refusal)
 		}
@@ -60,25 +60,25 @@ func TestWhoIsBelieved(t *testing.T) {
 }
 
 func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
-	var plate serverinfo.File
-	assert.OK(t, plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings)}))
-	defer plate.Remove()
+	var file serverinfo.File
+	assert.OK(t, file.Show(serverinfo.Info{Settings: new(serverinfo.Settings)}))
+	defer file.Remove()
 	ctx, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	defer stop()
 	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			if err := plate.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Reason: strings.Repeat("x", i%9*1000)}); err != nil {
+			if err := file.Show(serverinfo.Info{Settings: new(serverinfo.Settings), Reason: strings.Repeat("x", i%9*1000)}); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 	proc := disguise(t, nil)
 	for range 200 {
-		m, err := Search(proc)
+		m, err := search(proc, []int{os.Geteuid()})
 		assert.OK(t, err)
-		_, err = m.Only()
+		_, err = m.only("endpoints")
 		assert.OK(t, err)
 	}
 }
@@ -95,11 +95,11 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 		l, err := net.Listen(c.network, c.address)
 		assert.OK(t, err)
 		defer l.Close()
-		text := serverinfo.Info{Settings: new(serverinfo.Settings), Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
-		conn, err := (&Server{text, self}).Dial(t.Context(), "")
+		info := serverinfo.Info{Settings: new(serverinfo.Settings), Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
+		conn, err := (&Server{info, self}).dial(t.Context(), "")
 		assert.OK(t, err)
 		conn.Close()
-		if _, err := (&Server{text, other}).Dial(t.Context(), ""); !errors.Is(err, errNotListening) {
+		if _, err := (&Server{info, other}).dial(t.Context(), ""); !errors.Is(err, errNotListening) {
 			t.Errorf("%s: got the error %v for the socket of another process", c.address, err)
 		}
 	}
@@ -111,15 +111,15 @@ func TestOnlyItsOwnDirectories(t *testing.T) {
 	assert.OK(t, errors.Join(os.MkdirAll(root+"/private", 0o700), os.Chmod(root, 0o755), os.Symlink(dir, root+"/out")))
 	s := &Server{process: &process{dir: dir, uid: os.Geteuid()}}
 	for path, want := range map[string]string{"/private": root + "/private", "/out": "", dir: "", "/..": ""} {
-		if got, err := s.Dir(path); got != want {
+		if got, err := s.dir(path); got != want {
 			t.Errorf("%s: got %q and the error %v, want %q", path, got, err, want)
 		}
 	}
 	s = &Server{process: &process{dir: dir, uid: 54321, gid: 54321}}
-	if _, err := s.Dir("/private"); !errors.Is(err, fs.ErrPermission) {
+	if _, err := s.dir("/private"); !errors.Is(err, fs.ErrPermission) {
 		t.Errorf("got the error %v for a directory that the server's user may not read", err)
 	}
-	if _, err := s.WritableDir("/"); !errors.Is(err, fs.ErrPermission) {
+	if _, err := s.writableDir("/"); !errors.Is(err, fs.ErrPermission) {
 		t.Errorf("got the error %v for a directory that the server's user may not write", err)
 	}
 }
@@ -134,7 +134,7 @@ func TestDatabaseOfAnotherUser(t *testing.T) {
 	} {
 		s := &Server{process: &process{dir: t.TempDir(), uid: 54321}}
 		s.Settings = &serverinfo.Settings{Database: &serverinfo.Database{URL: url}}
-		if got, err := s.DatabaseURL(); got != want {
+		if got, err := s.databaseURL(); got != want {
 			t.Errorf("%s: got %q and the error %v, want %q", url, got, err, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package local_test
+package resolve_test
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/ports"
@@ -95,8 +95,8 @@ func (m *machine) must(err error) {
 }
 
 // client returns the client of a command such as status, but with another default endpoint.
-func (m *machine) client(usual string, args ...string) *flaggroup.Client {
-	c, f := &flaggroup.Client{FindsLocal: true}, command.NewFlags(&command.Program{Environ: m.environ, Proc: m.proc, Stderr: io.Discard})
+func (m *machine) client(usual string, args ...string) *resolve.Client {
+	c, f := &resolve.Client{}, command.NewFlags(&command.Program{Environ: m.environ, Proc: m.proc, Stderr: io.Discard})
 	c.Define(f)
 	if !f.InEnviron("endpoints") {
 		c.Endpoints = usual
@@ -107,7 +107,7 @@ func (m *machine) client(usual string, args ...string) *flaggroup.Client {
 	return c
 }
 
-func (m *machine) reaches(c *flaggroup.Client, flags string) {
+func (m *machine) reaches(c *resolve.Client, flags string) {
 	m.Helper()
 	conn, _, err := c.Connect(m.Context())
 	if err != nil {
@@ -143,6 +143,7 @@ func TestCertificates(t *testing.T) {
 	m.once("migrate --local --from file --to snapshot:other.db", 2, "excludes --from")
 	m.await("status --local --cacert ca.crt", 1, "is not valid for 127.0.0.1")
 	m.reaches(m.client(address), "--local")
+	m.reaches(m.client(address, "--cert=mine.crt", "--key=mine.key"), "--local --cert=mine.crt --key=mine.key")
 }
 
 // TestConditionsWithoutAnswer has a server whose port refuses the caller.

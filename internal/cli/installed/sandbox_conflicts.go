@@ -1,4 +1,4 @@
-package nextstart
+package installed
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
@@ -20,7 +19,7 @@ func (s *Service) conflictsWithSandbox(ctx context.Context) []condition.Conditio
 	}
 	o, sandbox := &s.Options, s.Sandbox(ctx)
 	if sandbox.HasPrivateNetwork() && slices.ContainsFunc(o.ListenClientURLs, isReachable) {
-		open := installed.CorrectUnit()
+		open := correctUnit()
 		open[0].Note = "Remove PrivateNetwork"
 		return unsafeRestart("the unit's PrivateNetwork keeps all clients from a server that it starts", remedy.Do(append(open, remedy.Restart())...))
 	}
@@ -48,19 +47,19 @@ func (s *Service) conflictsWithSandbox(ctx context.Context) []condition.Conditio
 	return nil
 }
 
-func (s *Service) barred(what, dir string, b *installed.Barrier) []condition.Condition {
-	elsewhere := remedy.Correct(s.SettingsFile()).Noting("It needs a directory elsewhere, such as in /mnt, /srv or /var/backups")
+func (s *Service) barred(what, dir string, b *Barrier) []condition.Condition {
+	elsewhere := remedy.Correct(s.settingsFile()).Noting("It needs a directory elsewhere, such as in /mnt, /srv or /var/backups")
 	if b.Private {
 		return unsafeRestart("the unit's "+b.Setting+" replaces "+b.Dir+", so "+what+" in "+dir+" is deleted whenever the server stops",
 			remedy.Do(elsewhere, remedy.Restart()).Losing("what the server has written there, unless keelson snapshot save copies the store first"))
 	}
-	open := installed.CorrectUnit()
+	open := correctUnit()
 	open[0].Note = "Its " + b.Setting + " must not cover " + b.Dir
 	if b.Setting == "ProtectSystem" {
 		open[0].Note = "It needs the line ReadWritePaths=-" + dir + ". That directory must exist at each start, and belong to the server's user"
 	}
 	return unsafeRestart("the unit's "+b.Setting+" keeps the server from writing "+what+" to "+dir,
-		remedy.If("that is the right directory", append(open, remedy.Restart())...).OrIf("it is the wrong one", remedy.Correct(s.SettingsFile()), remedy.Restart()))
+		remedy.If("that is the right directory", append(open, remedy.Restart())...).OrIf("it is the wrong one", remedy.Correct(s.settingsFile()), remedy.Restart()))
 }
 
 // isReachable reports whether other machines may call at a URL.

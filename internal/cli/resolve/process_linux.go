@@ -1,4 +1,4 @@
-package local
+package resolve
 
 import (
 	"context"
@@ -18,7 +18,8 @@ import (
 
 func ownerOf(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
 
-// open implements rule 3.
+// open opens a path inside the process's root directory, and as the process's user. So a server cannot make the caller use a key or
+// a password that the server itself could not read.
 func (p *process) open(path string, flags int) (f *os.File, _ error) {
 	root, err := os.OpenRoot(filepath.Join(p.dir, "root"))
 	if err != nil {
@@ -32,6 +33,7 @@ func (p *process) open(path string, flags int) (f *os.File, _ error) {
 	return f, err
 }
 
+// asUser calls do with the file permissions of the process's user. Goroutines that do starts keep the caller's permissions.
 func (p *process) asUser(do func() error) (err error) {
 	if p.uid == os.Geteuid() {
 		return do()

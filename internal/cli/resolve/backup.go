@@ -1,4 +1,4 @@
-package flaggroup
+package resolve
 
 import (
 	"fmt"
@@ -154,7 +154,7 @@ const orLocal = "On the machine of a running server, --local finds its backup"
 func (s *DestinationFlags) Target() (backup.Target, error) {
 	target, err := s.Server.BackupDestination().With(s.opening()).Create()
 	if dir, ok := target.(*backup.Dir); ok && err == nil && s.borrowed.writesDir {
-		dir.GiveFilesTo(s.borrowed.server.UID())
+		dir.GiveFilesTo(s.borrowed.server.process.uid)
 	}
 	return target, err
 }

@@ -1,4 +1,4 @@
-package flaggroup
+package resolve
 
 import (
 	"cmp"
@@ -9,14 +9,16 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/term"
 
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/migrate"
 )
 
 // Client holds etcdctl's flags for a connection. All commands that call a server have them.
@@ -27,15 +29,20 @@ type Client struct {
 	Bulk bool
 	// UsualTimeout describes what the command does without --command-timeout, if that is neither a duration nor no limit.
 	UsualTimeout string
-	// FindsLocal makes the command act as with --local, if no endpoint is given and the default one does not serve it.
-	FindsLocal bool
-	// Instead is the flag to give if --local finds no server. The zero value is --endpoints.
-	Instead local.Alternative
+	// Destructive is for a command that deletes or replaces something. It goes to the server on this machine only with --local.
+	// Otherwise a command for a test server at the default endpoint would change the real server whenever the test server is down.
+	Destructive bool
+	// Instead names the flag to give if --local finds no server. The default is "endpoints".
+	Instead string
+	// Socket is the admin socket of a host, or "". A command that also works on a host binds --admin-socket to it.
+	Socket string
+	// HostMachine is the name of the host's machine, after ConnectHost.
+	HostMachine string
 
 	flags        *command.Flags
 	passwordFile string
 	prepared     *etcdclient.Dialer
-	found        *local.Server // the server on this machine that the client goes to, or nil
+	found        *Server // the server on this machine that the client goes to, or nil
 }
 
 var (
@@ -105,10 +112,26 @@ func (c *Client) Connect(ctx context.Context) (*etcdclient.Conn, *pb.StatusRespo
 	return dialer.Connect(ctx)
 }
 
-// Dialer checks the parsed flags, and reads their files. It does that once, because a file may be a pipe.
-func (c *Client) Dialer() (_ *etcdclient.Dialer, err error) {
+// Dialer decides which server the command goes to, and with which credentials. The first of these that applies wins:
+//
+//  1. --local: the server on this machine.
+//  2. --admin-socket, or its variable if nothing names an endpoint or a user: a host.
+//  3. --endpoints, or its variable.
+//  4. The default endpoint, if it serves the command.
+//  5. The server on this machine, as with --local. This is not for a Destructive command. And if the caller has a user or a
+//     certificate of its own, the server must be at the default endpoint.
+//
+// The error is ErrHost for a host, and a WaitingError for a server without a client port. Dialer keeps its result, because a file of
+// the flags may be a pipe, which can be read only once.
+func (c *Client) Dialer() (*etcdclient.Dialer, error) {
 	if c.prepared != nil {
 		return c.prepared, nil
+	}
+	if err := c.checkSocket(); err != nil {
+		return nil, err
+	}
+	if c.Socket != "" {
+		return nil, ErrHost
 	}
 	if err := c.ReadPassword(); err != nil {
 		return nil, err
@@ -116,14 +139,18 @@ func (c *Client) Dialer() (_ *etcdclient.Dialer, err error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	dialer, err := etcdclient.NewDialer(c.Options)
-	if err == nil {
-		err = c.findLocal(dialer)
+	d, err := etcdclient.NewDialer(c.Options)
+	if err == nil && c.found == nil {
+		c.found, err = c.findServer(d)
 	}
-	if err == nil {
-		c.prepared = dialer
+	if err == nil && c.found != nil {
+		err = c.route(d)
 	}
-	return dialer, err
+	if err != nil {
+		return nil, err
+	}
+	c.prepared = d
+	return d, nil
 }
 
 func (c *Client) validate() error {
@@ -134,7 +161,7 @@ func (c *Client) validate() error {
 		return command.UsageError("--user %s has no password: set ETCDCTL_PASSWORD, or give --password-file, --password or --user NAME:PASSWORD", c.User)
 	case c.CommandTimeout < 0:
 		return command.UsageError("--command-timeout must not be negative")
-	case Local(c.flags):
+	case For(c.flags).Local():
 		return nil
 	}
 	// A wrong endpoint beside a right one is like a server that is down.
@@ -205,4 +232,52 @@ func WithPassword(user, file, password string) (string, error) {
 		return "", fmt.Errorf("user %s has no password", name)
 	}
 	return name + ":" + password, nil
+}
+
+// SurveyTimeout is how long a server has for its report. One that hangs must not hold up the others for long.
+func (c *Client) SurveyTimeout() time.Duration {
+	return cmp.Or(c.CommandTimeout, c.DialTimeout, etcdclient.Defaults().DialTimeout)
+}
+
+// Survey returns the options with which a collector asks all servers of the store.
+func (c *Client) Survey() (top.Options, error) {
+	dialer, err := c.Dialer()
+	if err != nil {
+		return top.Options{}, err
+	}
+	o, err := top.OptionsOf(dialer)
+	if err != nil {
+		return o, command.UsageError("--endpoints: %v", err)
+	}
+	o.Timeout, o.Flags = c.SurveyTimeout(), c.ConnectionFlags()
+	return o, nil
+}
+
+// ConnectionFlags returns the flags of the command line that another command needs to reach the same store or host. It leaves out
+// the password.
+func (c *Client) ConnectionFlags() (words []string) {
+	if c.Socket != "" {
+		return []string{"--admin-socket=" + c.Socket}
+	}
+	if c.FoundLocal() {
+		words = append(words, "--local")
+	}
+	for _, name := range slices.Concat(NetworkFlags, []string{"user", "password-file"}) {
+		if c.flags.Given(name) {
+			value := c.flags.Text(name)
+			if name == "user" {
+				value, _, _ = strings.Cut(value, ":")
+			}
+			words = append(words, "--"+name+"="+value)
+		}
+	}
+	return words
+}
+
+// ForMigration returns the flags as package migrate takes them. The user lacks a password that was given apart.
+func (c *Client) ForMigration() migrate.Client {
+	return migrate.Client{
+		CACert: c.CAFile, Cert: c.CertFile, Key: c.KeyFile, User: c.User, InsecureSkipTLSVerify: c.SkipVerify,
+		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
+	}
 }

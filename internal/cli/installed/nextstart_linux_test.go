@@ -1,4 +1,4 @@
-package nextstart
+package installed_test
 
 import (
 	"errors"
