@@ -41,7 +41,7 @@ server's retention settings also apply to this backup.
 
 File names, destinations and flags are the same as for the server's --backup-schedule, and the command reads the server's
 KEELSON_BACKUP_* environment variables. --local uses the server's destination and encryption, but not its --backup-keep or
---backup-keep-for.
+--backup-keep-for. With one of those two flags, the command looks for the server on this machine only with --local.
 
 To restore the backup, use 'keelson restore'.`,
 	NewRunner: func() command.Runner { return new(backupCommand) },

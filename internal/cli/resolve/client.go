@@ -57,10 +57,18 @@ func (c *Client) Define(f *command.Flags) {
 	c.begin(f)
 	DefineLocal(f)
 	f.Under("Flags for the connection", func() {
-		f.Client("--endpoints URL[,URL…]", "the servers; the first that responds is used. "+c.Endpoints+" if not given", &c.Endpoints)
+		f.Client("--endpoints URL[,URL…]", "the servers; the first that responds is used. "+c.describeDefault(c.Endpoints, "server"), &c.Endpoints)
 		f.Client("--insecure-transport=false", "use TLS even without a certificate or https://", &c.Plain)
 		c.defineAccess(f)
 	})
+}
+
+// describeDefault returns the help for where the command goes without flags. kind is "server" or "host".
+func (c *Client) describeDefault(usual, kind string) string {
+	if c.Destructive {
+		return "If not given: " + usual + ". The command looks for the " + kind + " on this machine only with --local"
+	}
+	return "If not given: " + usual + ", or else the " + kind + " on this machine"
 }
 
 // DefineForURLs is for a command that has other flags for the URLs of its servers.

@@ -47,7 +47,7 @@ func (c *Host) Define(f *command.Flags) {
 	f.Under("Flags that find the host", func() {
 		f.Server("--admin-socket PATH", "the host's private socket; admin.sock in --data-dir if not given. "+
 			"From another machine, give --endpoints and a certificate signed by a CA in the host's --admin-ca-file instead", &c.Socket)
-		f.Server("--data-dir DIR", "the host's data directory; "+c.dataDir+" if not given", &c.dataDir)
+		f.Server("--data-dir DIR", "the host's data directory. "+c.describeDefault(c.dataDir, "host"), &c.dataDir)
 	})
 	c.Client.Define(f)
 }
