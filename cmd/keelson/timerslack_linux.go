@@ -1,14 +1,14 @@
 package main
 
-// This file saves processor time on machines with one or two processors, by raising the timer slack.
+// This file saves CPU time on machines with one or two CPUs, by raising the timer slack.
 // The timer slack is the time by which Linux may delay the end of a sleep.
 //
 // While a request waits for the disk, Go's scheduler polls, and sleeps a few microseconds between the polls. Waking from these sleeps
-// takes about a fifth of the processor time of a single write. With more slack, the scheduler wakes up far less often.
+// takes about a fifth of the CPU time of a single write. With more slack, the scheduler wakes up far less often.
 // The slack does not delay a thread that is woken by the network or the disk.
 //
 // Larger machines keep the default slack. During some of these sleeps the scheduler starts no other thread, so longer sleeps could
-// leave processors idle.
+// leave CPUs idle.
 //
 // A thread inherits its slack from the parent thread. Go creates threads before main runs, so setting the slack in main would miss them.
 // The code is therefore a C constructor, which runs before Go starts.

@@ -109,15 +109,15 @@ func startSick(t *testing.T, m nt.Members, flags ...string) (_ sickStore, stop f
 	}
 }
 
-// damagedAfter is like damagedMembers, but the members run once with the flags while they are sound.
-func damagedAfter(t *testing.T, count int, sound func(sickStore), flags ...string) nt.Members {
+// damagedAfter is like damagedMembers, but the members run once with the flags while they are intact.
+func damagedAfter(t *testing.T, count int, whileIntact func(sickStore), flags ...string) nt.Members {
 	m := damagedMembers(t, count)
 	for _, dir := range m.Dir {
 		path := nt.Must[string](t)(datadir.DatabasePath(dir))
 		assert.OK(t, os.WriteFile(path, bytes.ReplaceAll(contents(t, path), []byte("replicas=9"), []byte("replicas=1")), 0o600))
 	}
 	s, stop := startSick(t, m, flags...)
-	sound(s)
+	whileIntact(s)
 	stop()
 	for _, dir := range m.Dir {
 		changeByte(t, dir)

@@ -73,6 +73,6 @@ func TestHistoryOfUser(t *testing.T) {
 	checkWarning("ann", "/a/", false)
 	checkWarning("root", "/", false)
 	if got := run(t, environ, "history", "/", "--user", "bob:pw"); got.code != 1 || !strings.Contains(got.stderr, "permission denied") {
-		t.Errorf("a user without rights: %+v", got)
+		t.Errorf("a user without permissions: %+v", got)
 	}
 }

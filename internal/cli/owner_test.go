@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/shortdir"
 )
 
-// These tests must not be parallel: rule OW1 holds for the whole process while any command runs.
+// These tests must not be parallel: while any command runs, each file that the process creates gets the owner of its directory.
 
 const serviceUser, serviceGroup = 4321, 4322
 

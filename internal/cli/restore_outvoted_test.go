@@ -28,7 +28,7 @@ func restoredFirst(t *testing.T, flags ...string) *nt.Site {
 	return s
 }
 
-// The old members have a quorum, but must not undo a restore (H11).
+// The old members have a quorum, but must not undo a restore.
 func TestOldMembersDoNotOutvoteRestore(t *testing.T) {
 	t.Parallel()
 	waits := func(flags ...string) func(*testing.T) {

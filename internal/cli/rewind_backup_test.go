@@ -144,7 +144,7 @@ func TestRewindFromAnotherStore(t *testing.T) {
 	}
 }
 
-// TestRewindFromSnapshotAsUser checks leases and rights, with more keys than the server takes in one transaction.
+// TestRewindFromSnapshotAsUser checks leases and permissions, with more keys than the server takes in one transaction.
 func TestRewindFromSnapshotAsUser(t *testing.T) {
 	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
 	conn, ctx, snapshot := connectTo(t, environ), t.Context(), filepath.Join(t.TempDir(), "snapshot.db")

@@ -97,7 +97,8 @@ func isServer(c *command.Command, args []string) bool {
 	return c == servecmd.Serve || c == servecmd.Kine || c == servecmd.Host
 }
 
-// runCommand runs a command that is not a server. What root creates in it gets the owner of its directory (rule OW1).
+// runCommand runs a command that is not a server. A file that root creates in it gets the owner of its directory, because the
+// server's user could not open a file of root.
 func runCommand(ctx context.Context, p *command.Program, c *command.Command, args []string) error {
 	end := owner.BeginCommand()
 	defer func() {

@@ -294,7 +294,7 @@ func TestClientCertificate(t *testing.T) {
 	}
 }
 
-// TestSnapshotSaveToStandardOutput checks that standard output gets exactly a sound snapshot, or nothing.
+// TestSnapshotSaveToStandardOutput checks that standard output gets exactly an intact snapshot, or nothing.
 func TestSnapshotSaveToStandardOutput(t *testing.T) {
 	blob := contents(t, snapshotFile(t, 100, plain()))
 	for name, c := range map[string]struct {

@@ -16,7 +16,7 @@ import (
 type Options struct {
 	// Endpoints are separated by commas. Each is host:port, or a URL with http, https, unix or unixs.
 	Endpoints         string
-	CAFile            string // the authorities to trust instead of the system's
+	CAFile            string // the CAs to trust instead of the system's
 	CertFile, KeyFile string // the client's key pair
 	SkipVerify        bool   // do not verify the server's certificate
 	// FlagPrefix is what the user's flags for those files begin with, such as "standby-". Errors name these flags.

@@ -71,7 +71,8 @@ func unchanged(checked, r *trust.Record) error {
 	return nil
 }
 
-// begin implements rule KY3. During a rotation it begins another, because a second machine may have been stolen.
+// begin starts a rotation, but only while all machines answer and none is leaving. A machine that does not answer may be stolen, and
+// must not get the key of the new CA. During a rotation begin starts another, because a second machine may have been stolen.
 func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *trust.Record) error {
 	if old, err := c.Signer(checked); err == nil { // otherwise the survey names this machine
 		if err := old.CheckRotation(); err != nil {

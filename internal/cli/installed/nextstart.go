@@ -80,7 +80,8 @@ func (s *Service) readSettings() {
 // settingsFile returns the file that has the server's settings. If the launch is unknown, that is the file of variables.
 func (s *Service) settingsFile() string { return s.fileOf(s.launch) }
 
-// ProveNextStart returns the evidence of the server that the service runs. It must be called at the server's start.
+// ProveNextStart returns the check with which the server of the service tests its own next start.
+// It must be called at the server's start.
 func ProveNextStart(ctx context.Context, p *command.Program, running Running) condition.Proof {
 	place, err := At(p, "")
 	if err != nil {

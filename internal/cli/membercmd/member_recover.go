@@ -117,7 +117,7 @@ const recoveryEffect = "This would make it the only member, and raise the revisi
 
 // confirm asks on a terminal. It returns the server's refusal without a question.
 func (o *memberRecoverCommand) confirm(ctx context.Context, p *command.Program, order datadir.Order) error {
-	if o.yes || !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr) {
+	if o.yes || !p.CanAsk() {
 		return nil
 	}
 	state, err := o.judge(ctx, p.Flags, order)

@@ -146,7 +146,7 @@ func (c *Client) borrowTLS(config *tls.Config) error {
 	if c.CAFile == "" {
 		system, _ := x509.SystemCertPool() // an image may have none
 		config.RootCAs = cmp.Or(system, x509.NewCertPool())
-		_ = c.found.addAuthorities(config.RootCAs, x509.ExtKeyUsageServerAuth) // a member that cannot be verified is reported
+		_ = c.found.addClientCAs(config.RootCAs, x509.ExtKeyUsageServerAuth) // a member that cannot be verified is reported
 	}
 	if c.CertFile != "" {
 		return nil

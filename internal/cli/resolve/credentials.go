@@ -13,19 +13,19 @@ import (
 	"github.com/keelson-io/keelson/internal/status/serverinfo"
 )
 
-// kubeadmClient is the name of the pair that kubeadm puts beside etcd's authority.
+// kubeadmClient is the name of the pair that kubeadm puts beside etcd's CA.
 const kubeadmClient = "healthcheck-client"
 
-// addAuthorities adds the CAs of the server's clients to a pool. They have usually signed the other members' certificates too.
-func (s *Server) addAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
-	all, err := s.authorities(use)
+// addClientCAs adds the CAs of the server's clients to a pool. They have usually signed the other members' certificates too.
+func (s *Server) addClientCAs(pool *x509.CertPool, use x509.ExtKeyUsage) error {
+	all, err := s.clientCAs(use)
 	for _, cert := range all {
 		pool.AddCert(cert)
 	}
 	return err
 }
 
-func (s *Server) authorities(use x509.ExtKeyUsage) ([]*x509.Certificate, error) {
+func (s *Server) clientCAs(use x509.ExtKeyUsage) ([]*x509.Certificate, error) {
 	file, err := s.readPEM(s.ClientCAFile)
 	if err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func (s *Server) readPEM(path string) (*pemfile.File, error) {
 // clientCertificate returns the first of the server's pairs that is valid for a client, and the name of its certificate's file.
 func (s *Server) clientCertificate() (*tls.Certificate, string, error) {
 	roots := x509.NewCertPool()
-	if err := s.addAuthorities(roots, x509.ExtKeyUsageClientAuth); err != nil {
+	if err := s.addClientCAs(roots, x509.ExtKeyUsageClientAuth); err != nil {
 		return nil, "", err
 	}
 	kubeadm := filepath.Join(filepath.Dir(s.ClientCAFile), kubeadmClient)

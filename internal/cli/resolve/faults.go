@@ -50,7 +50,7 @@ func (s *Server) CurrentConditions(now time.Time) []serverinfo.Condition {
 		judge([]string{files.CertFile, files.KeyFile}, chain[:min(1, len(chain))], err)
 	}
 	if s.ClientCAFile != "" {
-		certs, err := s.authorities(x509.ExtKeyUsageClientAuth)
+		certs, err := s.clientCAs(x509.ExtKeyUsageClientAuth)
 		judge([]string{s.ClientCAFile}, certs, err)
 	}
 	return all

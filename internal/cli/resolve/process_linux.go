@@ -68,7 +68,7 @@ func memoryFile(name string, data []byte) (*os.File, error) {
 	return f, nil
 }
 
-// lendUserToThread gives the calling thread the process's rights to files, in place of its own.
+// lendUserToThread gives the calling thread the process's file permissions, in place of its own.
 func (p *process) lendUserToThread() error {
 	err := errors.Join(unix.Setgroups(p.groups), unix.Setfsgid(p.gid), unix.Setfsuid(p.uid))
 	if now, _ := unix.SetfsuidRetUid(p.uid); err != nil || now != p.uid { // setfsuid reports no failure

@@ -177,12 +177,12 @@ func (s *setup) checkAddress(ctx context.Context) error {
 	own := networks(net.InterfaceAddrs())
 	if ip := s.at.ip(); ip.IsValid() {
 		table := readAddressTable(s.p.Proc)
-		if _, found := table.passing(ip); found {
+		if _, found := table.expiring(ip); found {
 			s.p.Warn("address", ip.String()+" is temporary or deprecated, and the server will be unreachable when it expires")
 			return nil
 		}
 		note, err := judgeAddress(ip, slices.DeleteFunc(own, func(n netip.Prefix) bool { // the error suggests the others
-			_, found := table.passing(n.Addr())
+			_, found := table.expiring(n.Addr())
 			return found
 		}))
 		if note != "" {
@@ -231,7 +231,7 @@ func (s *setup) checkPorts(ctx context.Context) error {
 	}
 	for _, a := range addresses {
 		var l net.Listener
-		err := s.service.act(func() (err error) { // the service has no right to low ports
+		err := s.service.act(func() (err error) { // the service may not bind low ports
 			l, err = s.p.Machine.Net().Listen(ctx, new(net.ListenConfig), "tcp", a)
 			return err
 		})

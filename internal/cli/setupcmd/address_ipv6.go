@@ -55,8 +55,8 @@ func parseAddressTable(text string) (t addressTable) {
 	return t
 }
 
-// passing returns the entry of an address that will not last.
-func (t addressTable) passing(ip netip.Addr) (_ localAddress, found bool) {
+// expiring returns the entry of an address that will not last.
+func (t addressTable) expiring(ip netip.Addr) (_ localAddress, found bool) {
 	for _, a := range t {
 		if a.ip == ip && !a.lasts() {
 			return a, true
@@ -67,7 +67,7 @@ func (t addressTable) passing(ip netip.Addr) (_ localAddress, found bool) {
 
 // stable returns ip if it lasts. Otherwise it returns the most similar address of the same interface that does.
 func (t addressTable) stable(ip netip.Addr) (netip.Addr, error) {
-	given, found := t.passing(ip)
+	given, found := t.expiring(ip)
 	if !found {
 		return ip, nil
 	}

@@ -1,17 +1,14 @@
 // Package setupcmd has "keelson init" and "keelson join". Both plan a server, check everything, write its files, start it, and show its
 // status. It restores and migrates through the same functions as those commands, and shows the status by running that command.
 //
-//  1. The checks come before the first change. They run with the user, the variables and the files that the service will have. Only join
+//   - The checks come before the first change. They run with the user, the variables and the files that the service will have. Only join
 //     writes something earlier: it needs the machine's keys to get the cluster's settings.
-//  2. The settings are first written as a draft, keelson.yaml.unfinished. Then keelson.env is pointed at keelson.yaml, which is still
-//     missing. The draft gets that name last. So the service cannot start on a part of the work.
-//  3. The text of the settings identifies a run. Its comments name what no setting does, such as the source of the data. A run that
+//   - The settings are first written as a draft, keelson.yaml.unfinished, so the service cannot start on a part of the work.
+//   - The text of the settings identifies a run. Its comments name what no setting does, such as the source of the data. A run that
 //     would write the same text continues the earlier one. Any other is refused. Each step can be repeated.
-//  4. No data, settings or credentials are overwritten.
-//  5. A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml, in the output, or in
+//   - No data, settings or credentials are overwritten.
+//   - A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml, in the output, or in
 //     a temporary directory.
-//  6. join creates no directory for the backup or the witness. A share that is not mounted would split them.
-//  7. No refusal advises moving the files of a server that runs. A member of a larger cluster is to be evicted first.
 //
 // A lock on the directory of the settings keeps two runs apart. The checks change the effective user of the whole process for a moment,
 // so no other command may run in it meanwhile.

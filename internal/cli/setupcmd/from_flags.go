@@ -128,7 +128,7 @@ func (d *dataSource) completeLogin() (err error) {
 	return nil
 }
 
-// identity describes the data for rule 3.
+// identity describes the data for a comment in keelson.yaml. A repeated run with another source then has another text, and is refused.
 func (d *dataSource) identity() string {
 	text := d.title
 	for _, choice := range [][2]string{{"backup-store", d.store}, {"timeline", d.timeline}, {"to", d.to}} {

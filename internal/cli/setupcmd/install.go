@@ -16,7 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file makes the changes, in the order of rule 2.
+// This file makes the changes. It writes a draft of the settings, points keelson.env at the missing keelson.yaml, and gives the draft
+// that name last. After a crash between those steps the service fails to start, and so never serves from half a setup.
 
 // lock creates the server's directories, and keeps other runs out until unlock is called.
 func (s *setup) lock(ctx context.Context) (unlock func(), _ error) {

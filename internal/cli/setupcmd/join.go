@@ -124,10 +124,10 @@ func (c *joinCommand) sizeFor(machines int) int {
 
 func (c *joinCommand) readToken(p *command.Program, args []string) (_ trust.Token, err error) {
 	var data []byte
-	switch {
-	case len(args) == 1 == (c.tokenFile != ""):
+	switch hasArgument, hasFile := len(args) == 1, c.tokenFile != ""; {
+	case hasArgument == hasFile:
 		return trust.Token{}, command.UsageError("give either the TOKEN or --token-file. keelson member invite prints a token on a member")
-	case len(args) == 1:
+	case hasArgument:
 		data = []byte(args[0])
 	case c.tokenFile == "-":
 		data, err = io.ReadAll(io.LimitReader(p.Stdin, trust.MaxTokenText+1))

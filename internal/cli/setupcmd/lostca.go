@@ -10,7 +10,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
-// This file is for a store in Postgres whose machines and CA are all lost. It carries out rule CE8 of package trust.
+// This file is for a store in Postgres whose machines and CA are all lost. init then creates a new CA, and evicts every
+// recorded machine for good. That would lock a living cluster out, so it needs a database without a running server, and a confirmation.
 
 const giveTheCA = "Copy " + trust.SignerFile + " from one of its machines, and give that file as --ca"
 

@@ -69,7 +69,8 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 	return nil
 }
 
-// checkShared proves that the service can use the same place as the other members. It implements rule 6.
+// checkShared proves that the service can use the same place as the other members. It refuses a missing or empty directory.
+// That is probably a share which is not mounted, and each machine would then have a backup or a witness of its own.
 func (s *setup) checkShared(ctx context.Context, p place) error {
 	const mount = "Mount the members' share at the same path. With a local directory, each machine would see different files"
 	if p.at.InBucket() {

@@ -17,7 +17,8 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// This file has the advice for a machine whose files are in the way (rule 7).
+// This file has the advice for a machine whose files are in the way. The advice never moves the files of a server that runs,
+// because they may be the only copy of the data. A member of a larger cluster must be evicted first.
 
 const onTheNewMachine = "To add a machine to a cluster, run keelson join on the new machine"
 

@@ -54,7 +54,7 @@ func (c *storeDeleteCommand) preview(ctx context.Context, p *command.Program) er
 	})
 }
 
-// effect describes the deletion of a sound store.
+// effect describes the deletion of an intact store.
 func (c *storeDeleteCommand) effect(s *adminpb.StoreInfo) (text string) {
 	switch {
 	case c.request.Purge || s.State == stateCreating:

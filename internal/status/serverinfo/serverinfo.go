@@ -44,7 +44,7 @@ type Info struct {
 	// Host is set for "keelson host". Its only endpoint is the admin socket.
 	Host bool `json:"host,omitempty"`
 
-	// ClientCAFile has the authorities of the clients, if the server asks for certificates.
+	// ClientCAFile has the CAs of the clients, if the server asks for certificates.
 	ClientCAFile string `json:"client_ca_file,omitempty"`
 	// KeyPairs are the server's own.
 	KeyPairs         []KeyPair `json:"key_pairs,omitempty"`
