@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -94,8 +95,9 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
 	path := p.at.Dir()
+	inMemory := mounts.Within(path, filepath.Join(s.p.Root, "dev")) || mounts.Within(path, filepath.Join(s.p.Root, "proc"))
 	switch b := s.sandbox.BarrierTo(path); {
-	case s.place.UnderSystemd && (within(s.p.Root+"/dev", path) || within(s.p.Root+"/proc", path)):
+	case s.place.UnderSystemd && inMemory:
 		return errors.New("it is not on a disk. " + elsewhere)
 	case b == nil:
 	case b.Hides:
@@ -105,7 +107,7 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 	default:
 		return fmt.Errorf("%s is read-only in the service's sandbox. %s", b.Dir, elsewhere)
 	}
-	if within(s.place.DataDir, path) || within(s.place.PKIDir, path) {
+	if mounts.Within(path, s.place.DataDir) || mounts.Within(path, s.place.PKIDir) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
 	var probe func(dir string) error

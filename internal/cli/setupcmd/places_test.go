@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -17,6 +19,17 @@ func TestBareMountPointIsRefused(t *testing.T) {
 		want := p.String() + " is empty on this machine"
 		if err := s.checkShared(t.Context(), p); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+// The root of a real machine is "/", so it ends in a slash.
+func TestDirectoryInMemoryIsRefused(t *testing.T) {
+	root := t.TempDir() + "/"
+	s := setup{p: &command.Program{Root: root}, place: &installed.Layout{UnderSystemd: true}}
+	for _, dir := range []string{"dev/shm/backup", "proc/backup"} {
+		if err := s.checkDir(t.Context(), place{at: destination.Dir(root + dir)}); err == nil || !strings.Contains(err.Error(), "not on a disk") {
+			t.Errorf("/%s: got the error %v", dir, err)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/sharedsettings"
 	"github.com/keelson-io/keelson/server/config"
@@ -49,7 +50,7 @@ func (s *setup) shareFile(key, path string) (located, error) {
 		return nil, err
 	}
 	if s.serviceCanRead(path) {
-		if !within(s.place.SettingsDir, path) {
+		if !mounts.Within(path, s.place.SettingsDir) {
 			s.p.Note("The server reads " + path + " at each start, so keep that file there.")
 		}
 		return fixed(path), nil

@@ -6,8 +6,9 @@ import (
 	"os"
 	"os/user"
 	"strconv"
-	"strings"
 	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/mounts"
 )
 
 // This file knows what the service may do.
@@ -64,12 +65,10 @@ func (a account) give(path string) error {
 	return os.Lchown(path, a.uid, a.gid)
 }
 
-func within(dir, path string) bool { return strings.HasPrefix(path+"/", dir+"/") }
-
 // serviceCanRead reports whether the service can read a file for as long as it runs.
 func (s *setup) serviceCanRead(path string) bool {
 	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() || within("/dev", path) || within("/proc", path) {
+	if err != nil || !info.Mode().IsRegular() || mounts.Within(path, "/dev") || mounts.Within(path, "/proc") {
 		return false
 	}
 	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides {
