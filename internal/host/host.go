@@ -221,7 +221,7 @@ func (h *Host) Run(ctx context.Context) error {
 	if h.saver != nil {
 		g.Go(func() error { return h.saveCatalog(ctx) })
 	}
-	defer h.hosting.ShowNameplate()()
+	defer h.hosting.ShowServerInfo()()
 	h.logger.Info("ready to serve client requests", "addresses", h.settings.clientURLs, "admin_socket", h.settings.adminSocket,
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {

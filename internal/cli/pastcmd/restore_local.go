@@ -17,12 +17,13 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -45,9 +46,9 @@ func isCopy(f *command.Flags) bool { return f.FirstGiven("data-dir", "datastore"
 func (c *restoreCommand) chooseInstallation(ctx context.Context, p *command.Program) (*installation, error) {
 	f := p.Flags
 	switch {
-	case c.rejoins && (isCopy(f) || c.dir == "" && !flaggroup.Local(f)):
+	case c.rejoins && (isCopy(f) || c.dir == "" && !resolve.For(f).Local()):
 		return nil, command.UsageError("--rejoin is for the installed server: give --local or --dir, and neither --data-dir nor --datastore")
-	case c.dir == "" && !flaggroup.Local(f):
+	case c.dir == "" && !resolve.For(f).Local():
 		return nil, nil
 	}
 	in, err := findInstallation(ctx, p, c.dir)
@@ -154,7 +155,7 @@ func (r *replacement) findSource(ctx context.Context) (err error) {
 	if s := in.running; s != nil && s.Settings.Backup.Store != "" {
 		settings.BackupStore = s.Settings.Backup.Store
 		r.guessed = r.source.Store == "" && in.opts.BackupStore == "" &&
-			slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(condition.SeveralStores) })
+			slices.ContainsFunc(s.Conditions, func(c serverinfo.Condition) bool { return c.Name == string(condition.SeveralStores) })
 	}
 	if r.ownBackup, err = r.source.UseSettings(&settings, in.getenv); err != nil {
 		return err

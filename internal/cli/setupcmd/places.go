@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -69,7 +70,8 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 	return nil
 }
 
-// checkShared proves that the service can use the same place as the other members. It implements rule 6.
+// checkShared proves that the service can use the same place as the other members. It refuses a missing or empty directory.
+// That is probably a share which is not mounted, and each machine would then have a backup or a witness of its own.
 func (s *setup) checkShared(ctx context.Context, p place) error {
 	const mount = "Mount the members' share at the same path. With a local directory, each machine would see different files"
 	if p.at.InBucket() {
@@ -93,8 +95,9 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
 	path := p.at.Dir()
+	inMemory := mounts.Within(path, filepath.Join(s.p.Root, "dev")) || mounts.Within(path, filepath.Join(s.p.Root, "proc"))
 	switch b := s.sandbox.BarrierTo(path); {
-	case s.place.UnderSystemd && (within(s.p.Root+"/dev", path) || within(s.p.Root+"/proc", path)):
+	case s.place.UnderSystemd && inMemory:
 		return errors.New("it is not on a disk. " + elsewhere)
 	case b == nil:
 	case b.Hides:
@@ -104,7 +107,7 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 	default:
 		return fmt.Errorf("%s is read-only in the service's sandbox. %s", b.Dir, elsewhere)
 	}
-	if within(s.place.DataDir, path) || within(s.place.PKIDir, path) {
+	if mounts.Within(path, s.place.DataDir) || mounts.Within(path, s.place.PKIDir) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
 	var probe func(dir string) error

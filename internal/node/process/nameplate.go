@@ -13,31 +13,31 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/selfcheck"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/server/config"
 )
 
 // This file describes a server to the commands on its machine.
 
 const (
-	// nameplateInterval is how often a server copies its conditions to its nameplate.
-	nameplateInterval = time.Second
+	// infoInterval is how often a server copies its conditions to its serverinfo.
+	infoInterval = time.Second
 
-	noNameplate = "commands on this machine will not find the server without flags"
+	noInfoFile = "commands on this machine will not find the server without flags"
 )
 
-// keepShowing keeps the nameplate up to date until stop is called. It shows the endpoints that are bound at the call.
+// keepShowing keeps the server info file up to date until stop is called. It shows the endpoints that are bound at the call.
 // A server that has them shows its conditions too, because it may refuse every call, or every login.
 func (p *Process) keepShowing(ctx context.Context) (stop func()) {
-	text := nameplateOf(&p.opts)
+	text := serverInfoOf(&p.opts)
 	text.Endpoints = p.boundEndpoints()
 	if err := p.show(text); err != nil {
-		p.logger.Info(noNameplate, "error", err)
+		p.logger.Info(noInfoFile, "error", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var showing sync.WaitGroup
 	showing.Go(func() {
-		for wait.Sleep(ctx, nameplateInterval) {
+		for wait.Sleep(ctx, infoInterval) {
 			_ = p.show(text) // the next round tries again
 		}
 	})
@@ -47,7 +47,7 @@ func (p *Process) keepShowing(ctx context.Context) (stop func()) {
 	}
 }
 
-func (p *Process) show(text nameplate.Text) error {
+func (p *Process) show(text serverinfo.Info) error {
 	if len(text.Endpoints) == 0 {
 		text.Reason, text.WaitsFor = p.waiting.LastReason()
 		text.Spare = p.waiting.IsSpare()
@@ -55,7 +55,7 @@ func (p *Process) show(text nameplate.Text) error {
 		text.Settings.Backup.Store = archive.StoreID(id).String()
 	}
 	text.Conditions = selfcheck.ShownConditions(p.conditions.All())
-	return p.plate.Show(text)
+	return p.info.Show(text)
 }
 
 func (p *Process) boundEndpoints() (urls []string) {
@@ -73,19 +73,19 @@ func (p *Process) boundEndpoints() (urls []string) {
 	return urls
 }
 
-// ShowNameplate leads the commands on this machine to the admin socket, until remove is called.
-func (h *Hosting) ShowNameplate() (remove func()) {
-	plate := new(nameplate.Plate)
-	text := nameplate.Text{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + config.AbsoluteIfSet(AdminSocket(h.opts))}}
-	text.Settings = &nameplate.Settings{Backup: shownBackupOf(&h.opts)}
-	if err := plate.Show(text); err != nil {
-		h.host.Logger.Info(noNameplate, "error", err)
+// ShowServerInfo leads the commands on this machine to the admin socket, until remove is called.
+func (h *Hosting) ShowServerInfo() (remove func()) {
+	info := new(serverinfo.File)
+	text := serverinfo.Info{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + config.AbsoluteIfSet(AdminSocket(h.opts))}}
+	text.Settings = &serverinfo.Settings{Backup: shownBackupOf(&h.opts)}
+	if err := info.Show(text); err != nil {
+		h.host.Logger.Info(noInfoFile, "error", err)
 	}
-	return plate.Remove
+	return info.Remove
 }
 
-func nameplateOf(o *config.Options) nameplate.Text {
-	text := nameplate.Text{
+func serverInfoOf(o *config.Options) serverinfo.Info {
+	text := serverinfo.Info{
 		Name:             o.Name,
 		ClientURLs:       slices.Concat(o.ListenClientURLs.Strings(), o.AdvertiseClientURLs.Strings()),
 		ClientCAFile:     config.AbsoluteIfSet(o.ClientTLS.TrustedCAFile),
@@ -94,7 +94,7 @@ func nameplateOf(o *config.Options) nameplate.Text {
 	}
 	add := func(cert, key string) {
 		if cert != "" {
-			text.KeyPairs = append(text.KeyPairs, nameplate.KeyPair{CertFile: config.AbsoluteIfSet(cert), KeyFile: config.AbsoluteIfSet(key)})
+			text.KeyPairs = append(text.KeyPairs, serverinfo.KeyPair{CertFile: config.AbsoluteIfSet(cert), KeyFile: config.AbsoluteIfSet(key)})
 		}
 	}
 	for _, t := range []config.TLS{o.ClientTLS, o.PeerTLS} {
@@ -104,25 +104,25 @@ func nameplateOf(o *config.Options) nameplate.Text {
 	return text
 }
 
-func shownSettingsOf(o *config.Options) *nameplate.Settings {
-	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: config.AbsoluteIfSet(o.PKIDir)}
+func shownSettingsOf(o *config.Options) *serverinfo.Settings {
+	s := &serverinfo.Settings{Peers: o.Peers, Backup: shownBackupOf(o), PKIDir: config.AbsoluteIfSet(o.PKIDir)}
 	switch {
 	case o.HasFiles():
 		s.DataDir = config.AbsoluteIfSet(o.DataDir)
 		s.WALDir = config.AbsoluteIfSet(o.WALDir)
 	case !o.InMemory():
-		s.Database = &nameplate.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: config.AbsoluteIfSet(o.DatastorePasswordFile)}
+		s.Database = &serverinfo.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: config.AbsoluteIfSet(o.DatastorePasswordFile)}
 	}
 	return s
 }
 
-func shownBackupOf(o *config.Options) nameplate.Backup {
+func shownBackupOf(o *config.Options) serverinfo.Backup {
 	d := o.BackupDestination().Pinned() // a command cannot read the server's profile
-	// A server refuses a secret in these flags, but its nameplate may be up before that.
+	// A server refuses a secret in these flags, but its server info file may be up before that.
 	if d.Access().S3.HasLogin() || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
-		return nameplate.Backup{}
+		return serverinfo.Backup{}
 	}
-	b := nameplate.BackupIn(d)
+	b := serverinfo.BackupIn(d)
 	b.Store, b.IdentityFile = o.BackupStore, config.AbsoluteIfSet(o.BackupIdentityFile)
 	b.Recipients, b.Unencrypted = o.BackupRecipients, o.BackupUnencrypted
 	return b

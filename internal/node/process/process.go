@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -36,7 +36,7 @@ type Process struct {
 	observer *selfcheck.Observer
 	// These pass from one Process to its successor.
 	waiting *front.Waiting
-	plate   *nameplate.Plate
+	info   *serverinfo.File
 	attempt attempt
 	// connected is set once the server has opened a log in Postgres.
 	connected bool
@@ -55,7 +55,7 @@ func newProcess(opts config.Options, host Host) *Process {
 	}
 	p := &Process{
 		setup: newSetup(opts, host), given: opts, flushLog: flushLog,
-		waiting: front.NewWaiting(&opts, host.OwnsProcess), plate: new(nameplate.Plate), attempt: attempt{ready: make(chan struct{})},
+		waiting: front.NewWaiting(&opts, host.OwnsProcess), info: new(serverinfo.File), attempt: attempt{ready: make(chan struct{})},
 	}
 	p.starter = newStarter(p.setup, p.waiting)
 	p.observer = &selfcheck.Observer{Flags: &p.given, Conditions: p.conditions, Waiting: p.waiting}
@@ -147,7 +147,7 @@ func (p *Process) open(ctx context.Context) (err error) {
 
 // mayWait reports whether the flags are meant to make the server wait without a limit, or an earlier start has waited.
 func (p *Process) mayWait() bool {
-	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.Begun() || p.keeper != nil && p.keeper.Roll().Evicted
+	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.Begun() || p.keeper != nil && p.keeper.MachineList().Evicted
 }
 
 func (p *Process) checkWitness(ctx context.Context) error {
@@ -205,7 +205,7 @@ func (p *Process) Sockets() []net.Addr { return p.front.Endpoints.Addresses() }
 // Close closes the sockets and the log. Run must have returned. A second call does nothing.
 func (p *Process) Close() error {
 	defer p.flushLog()
-	defer p.plate.Remove()
+	defer p.info.Remove()
 	p.waiting.Close()
 	return p.setup.Close()
 }

@@ -136,7 +136,7 @@ func (s *starter) run(ctx context.Context) error {
 	defer s.leaveState()
 	for ctx.Err() == nil {
 		var err error
-		s.followRoll()
+		s.followMachineList()
 		if s.facts.Evicted {
 			s.facts.Reenroll = s.keeper.Reenroll()
 		}
@@ -162,8 +162,8 @@ func (s *starter) run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// followRoll takes up a changed list of machines. Answers and terms that were about the old list no longer count.
-func (s *starter) followRoll() {
+// followMachineList takes up a changed list of machines. Answers and terms that were about the old list no longer count.
+func (s *starter) followMachineList() {
 	if s.keeper == nil || s.cluster != nil {
 		return
 	}
@@ -284,7 +284,7 @@ func (s *setup) memberFlags() cluster.Flags {
 	f := cluster.FlagsOf(&s.opts)
 	f.Installation = s.installation
 	if s.keeper != nil {
-		f.Roll = s.keeper.Roll
+		f.MachineList = s.keeper.MachineList
 	}
 	return f
 }

@@ -36,7 +36,7 @@ func (p *Process) successor(ctx context.Context, ended error) (*Process, error) 
 	}
 	next.starter.facts = start.Facts{Ended: *t, Rejoined: p.starter.facts.Rejoined}
 	p.waiting.HandOver(next.waiting)
-	next.plate, p.plate = p.plate, next.plate // it stays up
+	next.info, p.info = p.info, next.info // it stays up
 	if err := p.Close(); err != nil {
 		next.logger.Warn("the data was not closed cleanly, so the next start is like one after a crash", "error", err)
 	}

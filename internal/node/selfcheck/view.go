@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/look"
-	"github.com/keelson-io/keelson/internal/status/nameplate"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/usage"
@@ -282,10 +282,10 @@ func (p *Observer) spareRoom() *picture.Room {
 }
 
 // ShownConditions returns conditions in the form that other processes read.
-func ShownConditions(all []condition.Condition) (shown []nameplate.Condition) {
+func ShownConditions(all []condition.Condition) (shown []serverinfo.Condition) {
 	for _, c := range all {
 		text, command := c.Released()
-		shown = append(shown, nameplate.Condition{
+		shown = append(shown, serverinfo.Condition{
 			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text, Remedy: text, Command: command, Plan: c.Plan.Encode(),
 		})
 	}
