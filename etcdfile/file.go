@@ -24,6 +24,7 @@ type File struct {
 	hashed  bool
 	buckets []bucket
 	meta    Meta
+	rows    int64
 
 	// compacting is the revision of an unfinished compaction, or 0 if there is none.
 	// File.kept holds the revisions of the rows that survive this compaction.
@@ -94,6 +95,9 @@ func (f *File) Hashed() bool { return f.hashed }
 // Meta returns the file's content other than rows. The caller must not modify the result.
 func (f *File) Meta() *Meta { return &f.meta }
 
+// RowCount returns the number of rows that Rows yields.
+func (f *File) RowCount() int64 { return f.rows }
+
 // load checks a file of the given size and reads its Meta.
 func (f *File) load(r io.ReaderAt, size int64, opts Options) (err error) {
 	if size == 0 {
@@ -140,6 +144,7 @@ func (f *File) scan() (*state, error) {
 		if b.name == keyBucket {
 			err = w.rows(b, func(row Row, _ []byte, _ int64) error {
 				s.last = row.Main
+				f.rows++
 				return nil
 			})
 		} else {
@@ -168,9 +173,13 @@ func (f *File) settle(s *state) error {
 	c := compaction{at: f.compacting, keys: map[string]candidate{}}
 	err := f.each(func(row Row, key []byte, _ int64) error {
 		c.add(row, key)
+		if row.Main <= f.compacting {
+			f.rows--
+		}
 		return nil
 	})
 	f.kept = c.kept()
+	f.rows += int64(len(f.kept))
 	return err
 }
 

@@ -1,6 +1,8 @@
 package etcdfile
 
 import (
+	"cmp"
+
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -72,4 +74,18 @@ type Auth struct {
 	Revision uint64
 	Users    []*authpb.User // sorted by name
 	Roles    []*authpb.Role // sorted by name
+}
+
+// Complete fills in what a recent etcd expects, and returns m. A file of etcd 3.4 has no term, members or version. Data from kine or from
+// a backup have no Raft state at all. Any state will do, because a restore starts a new Raft log.
+func (m *Meta) Complete() *Meta {
+	m.Version = StorageVersion
+	m.ClusterVersion = cmp.Or(m.ClusterVersion, StorageVersion)
+	m.Index = cmp.Or(m.Index, uint64(m.Revision))
+	m.Term = cmp.Or(m.Term, 1)
+	m.Auth.Revision = max(m.Auth.Revision, 1)
+	if len(m.ConfState) == 0 {
+		m.ConfState = []byte(`{"voters":[1],"auto_leave":false}`)
+	}
+	return m
 }

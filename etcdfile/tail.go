@@ -11,15 +11,15 @@ import (
 
 var errLacks = errors.New("the database may lack a change")
 
-// Covers reports whether f provably has every change of the write-ahead log in dir. The log must not end before Meta.Index.
+// covers reports whether f provably has every change of the write-ahead log in dir. The log must not end before Meta.Index.
 //
 // etcd 3.4 stores Meta.Index only together with a change of keys or users, and early versions of 3.5 skip it for some requests. So
-// their log can be ahead even after a clean stop. Covers examines the entries after Meta.Index, which are called the tail:
+// their log can be ahead even after a clean stop. covers examines the entries after Meta.Index, which are called the tail:
 //
 //   - The keys in f are exactly those at Meta.Index. So a request for keys is harmless if it changes nothing when applied to f.
 //   - Leases, alarms, members, compactions and "auth enable" may be newer than Meta.Index. f must agree with the last request for each of them.
 //   - Any other request must only read, or belong to the version 2 API: see V2Keys.
-func (f *File) Covers(dir string) (bool, error) {
+func (f *File) covers(dir string) (bool, error) {
 	var entries []entry
 	wal, err := readWAL(dir, func(e entry) error {
 		for len(entries) > 0 && entries[len(entries)-1].index >= e.index {

@@ -20,7 +20,7 @@ import (
 //
 // etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index equals
 // WAL.Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed the
-// log's last entries. Old versions of etcd are an exception to the equality: see File.Covers.
+// log's last entries. Old versions of etcd are an exception to the equality: see File.covers.
 type WAL struct {
 	Member  uint64 // id of the member that wrote the log
 	Cluster uint64
@@ -34,6 +34,27 @@ var ErrWAL = errors.New("etcdfile: not a complete write-ahead log")
 // ReadWAL reads the write-ahead log in dir, and checks every record as etcd does (server/storage/wal). It ignores a last record
 // that a crash has truncated. It returns fs.ErrNotExist if there is no log, and ErrWAL if the log is damaged.
 func ReadWAL(dir string) (WAL, error) { return readWAL(dir, func(entry) error { return nil }) }
+
+// ErrBehind means that a member's database lacks changes that its write-ahead log has.
+var ErrBehind = errors.New("the write-ahead log has more than the database")
+
+// CheckWAL reads the write-ahead log in dir, and checks that f has all of its changes. A copy of f could otherwise lack acknowledged
+// writes. The errors are ErrBehind and those of ReadWAL.
+func (f *File) CheckWAL(dir string) (WAL, error) {
+	wal, err := ReadWAL(dir)
+	switch applied := f.meta.Index; {
+	case err != nil, wal.Last == applied:
+		return wal, err
+	case wal.Last < applied:
+		return wal, fmt.Errorf("%w: the database is at entry %d, but the write-ahead log ends at %d, because they belong to different etcds or the log was cut off",
+			ErrWAL, applied, wal.Last)
+	}
+	if covered, err := f.covers(dir); covered || err != nil {
+		return wal, err
+	}
+	return wal, fmt.Errorf("%w: it ends at entry %d, but the database at %d, because the etcd was killed or had not caught up with the others",
+		ErrBehind, wal.Last, f.meta.Index)
+}
 
 // entry is an entry of the Raft log. It replaces all earlier entries whose index is at least as high.
 type entry struct {

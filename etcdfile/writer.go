@@ -67,6 +67,20 @@ func Create(path string) (*Writer, error) {
 	return w, nil
 }
 
+// WriteFile creates a file without a hash. The callback adds the rows, and returns the metadata. After an error there is no file.
+func WriteFile(path string, fill func(*Writer) (*Meta, error)) (err error) {
+	w, err := Create(path)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, w.Close()) }()
+	meta, err := fill(w)
+	if err != nil {
+		return err
+	}
+	return w.Finish(meta)
+}
+
 // Add writes a copy of the row. Rows must come in revision order. The caller must omit compacted rows, because etcd treats the
 // compaction at Meta.Compact as finished. After an error the Writer is unusable.
 func (w *Writer) Add(row Row) error {

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/scratch"
@@ -297,21 +296,4 @@ func (s *comparer) conclude(hidden map[int64]bool) {
 func shortHash(value []byte) [16]byte {
 	sum := sha256.Sum256(value)
 	return [16]byte(sum[:])
-}
-
-// changes calls fn with each change of a key in f. It stops at the first error.
-func changes(f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
-	for row, err := range f.Rows() {
-		var kv mvccpb.KeyValue
-		if err == nil {
-			err = proto.Unmarshal(row.KeyValue, &kv)
-		}
-		if err == nil && !row.Marker() {
-			err = fn(&row, &kv)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

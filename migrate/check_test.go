@@ -24,7 +24,7 @@ type put struct {
 func storeFile(t *testing.T, compact, current int64, puts ...put) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "snapshot")
-	err := writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+	err := etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		for _, p := range puts {
 			kv := &mvccpb.KeyValue{Key: []byte(p.key)}
 			if p.value != "" {
@@ -44,8 +44,7 @@ func storeFile(t *testing.T, compact, current int64, puts ...put) (path string) 
 			}
 		}
 		m := &etcdfile.Meta{Compact: compact}
-		complete(m)
-		return m, nil
+		return m.Complete(), nil
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -90,29 +90,24 @@ func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 	return c.Login(ctx, name, password)
 }
 
-// download saves a server's snapshot at path. It returns the revision that the cluster had before the download, so that the caller
-// can detect a stale snapshot. If m.LostQuorum is set, download returns 0.
-func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
+// download saves a server's snapshot at path.
+func (m *migration) download(ctx context.Context, p Place, path string) (err error) {
 	conn, err := etcdclient.First(p.Where, func(endpoint string) (*etcdclient.Conn, error) {
 		m.reached = endpoint
 		return m.Client.dialOne(ctx, endpoint)
 	})
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	if m.LostQuorum {
-		ctx = etcdclient.AcceptOld(ctx)
-	} else if acknowledged, err = Acknowledged(ctx, conn); err != nil {
-		return 0, err
-	}
-	out, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	got, err := etcdclient.Download(ctx, conn, out, func(done, total int64) { m.Progress("reading (bytes)", done, total) })
+	progress := func(done, total int64) { m.Progress("reading (bytes)", done, total) }
+	got, err := etcdclient.Save(ctx, conn, out, etcdclient.SaveOptions{LostQuorum: m.LostQuorum, Progress: progress})
 	if s, ok := status.FromError(err); ok && got.Size == 0 && (s.Code() == codes.Unimplemented || s.Code() == codes.Unknown) {
 		err = fmt.Errorf("%s (kine makes no snapshots: %s)", s.Message(), kineAdvice)
 	}
-	return acknowledged, errors.Join(err, out.Close())
+	return errors.Join(err, out.Close())
 }

@@ -54,8 +54,8 @@ func (c *Content) authAndAlarms() (lines []string) {
 	return lines
 }
 
-// summarize scans f once, and keeps all live keys in memory. For progress reports, rows is the expected row count, or 0 if unknown.
-func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File, rows int64) (*Content, error) {
+// summarize scans f once, and keeps all live keys in memory.
+func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File) (*Content, error) {
 	meta := f.Meta()
 	c := &Content{
 		Revision: meta.Revision, Compact: meta.Compact, Leases: int64(len(meta.Leases)), Users: int64(len(meta.Auth.Users)), Roles: int64(len(meta.Auth.Roles)),
@@ -67,14 +67,7 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 	}
 	h := sha256.New()
 	var last int64
-	for row, err := range f.Rows() {
-		if err == nil && c.Rows%1024 == 0 {
-			err = ctx.Err()
-			m.Progress(step, c.Rows, rows)
-		}
-		if err != nil {
-			return nil, err
-		}
+	err := m.eachRow(ctx, step, f, func(row *etcdfile.Row) error {
 		c.Rows++
 		c.Bytes += int64(len(row.KeyValue))
 		// Count the changes that share a revision. Leave out a tombstone at the compact revision, because only watches need it.
@@ -84,23 +77,11 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 			}
 			last = row.Main
 		}
-		hashRow(h, &row)
-		if row.Marker() {
-			continue
-		}
-		var kv mvccpb.KeyValue
-		if err := proto.Unmarshal(row.KeyValue, &kv); err != nil {
-			return nil, fmt.Errorf("the row of revision %v: %w", row.Revision, err)
-		}
-		if row.Tombstone {
-			delete(c.live, string(kv.Key))
-			continue
-		}
-		c.Largest = max(c.Largest, int64(len(kv.Key)+len(kv.Value)))
-		if kv.Version > 1 {
-			c.versions++
-		}
-		c.live[string(kv.Key)] = row.Revision
+		hashRow(h, row)
+		return withChange(row, c.add)
+	})
+	if err != nil {
+		return nil, err
 	}
 	c.Keys = int64(len(c.live))
 	if err := hashMeta(h, meta); err != nil {
@@ -108,6 +89,64 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 	}
 	c.hash = hex.EncodeToString(h.Sum(nil))
 	return c, nil
+}
+
+// add counts a change of a key.
+func (c *Content) add(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	if row.Tombstone {
+		delete(c.live, string(kv.Key))
+		return nil
+	}
+	c.Largest = max(c.Largest, int64(len(kv.Key)+len(kv.Value)))
+	if kv.Version > 1 {
+		c.versions++
+	}
+	c.live[string(kv.Key)] = row.Revision
+	return nil
+}
+
+// isLive reports whether a change is the last one of a key that exists.
+func (c *Content) isLive(row *etcdfile.Row, kv *mvccpb.KeyValue) bool {
+	return c.live[string(kv.Key)] == row.Revision
+}
+
+// progressRows is the number of rows between two reports of the progress.
+const progressRows = 256
+
+// eachRow calls fn with each row of f, and reports the progress of a step. It stops at the first error, or when ctx ends.
+func (m *migration) eachRow(ctx context.Context, step string, f *etcdfile.File, fn func(*etcdfile.Row) error) error {
+	var done int64
+	for row, err := range f.Rows() {
+		if err == nil && done%progressRows == 0 {
+			m.Progress(step, done, f.RowCount())
+			err = ctx.Err()
+		}
+		if err == nil {
+			err = fn(&row)
+		}
+		if err != nil {
+			return err
+		}
+		done++
+	}
+	return nil
+}
+
+// changes calls fn with each change of a key in f. It stops at the first error.
+func changes(f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
+	return f.VisitRows(func(row etcdfile.Row, _ int64) error { return withChange(&row, fn) })
+}
+
+// withChange decodes a row, and passes it to fn. It skips a marker, which changes no key.
+func withChange(row *etcdfile.Row, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
+	if row.Marker() {
+		return nil
+	}
+	var kv mvccpb.KeyValue
+	if err := proto.Unmarshal(row.KeyValue, &kv); err != nil {
+		return fmt.Errorf("the row of revision %v: %w", row.Revision, err)
+	}
+	return fn(row, &kv)
 }
 
 func hashRow(h hash.Hash, row *etcdfile.Row) {

@@ -18,7 +18,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -122,20 +121,10 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 		return err
 	}
 	w := &txns{ctx: ctx, conn: conn, leases: c.leases, keys: map[string]struct{}{}}
-	var n, last int64
-	for row, err := range f.Rows() {
-		if err != nil {
-			return err
-		}
-		if n++; n%256 == 0 {
-			t.Progress("writing", n, c.Rows)
-		}
-		var kv mvccpb.KeyValue
-		if err := proto.Unmarshal(row.KeyValue, &kv); err != nil {
-			return fmt.Errorf("the row of revision %v: %w", row.Revision, err)
-		}
-		if row.Marker() || !t.History && c.live[string(kv.Key)] != row.Revision {
-			continue
+	var last int64
+	add := func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+		if !t.History && !c.isLive(row, kv) {
+			return nil
 		}
 		// With Options.History, each revision is complete before the next begins.
 		if t.History && row.Main != last {
@@ -144,9 +133,10 @@ func (t *endpointTarget) write(ctx context.Context, f *etcdfile.File, c *Content
 			}
 		}
 		last = row.Main
-		if err := w.add(&row, &kv); err != nil {
-			return err
-		}
+		return w.add(row, kv)
+	}
+	if err := t.eachRow(ctx, "writing", f, func(row *etcdfile.Row) error { return withChange(row, add) }); err != nil {
+		return err
 	}
 	return w.flush()
 }
@@ -306,7 +296,7 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 	}()
 	var source, back liveSum
 	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-		if len(kv.Key) > 0 && c.live[string(kv.Key)] == row.Revision {
+		if c.isLive(row, kv) {
 			if _, ok := c.leases[kv.Lease]; !ok {
 				kv.Lease = 0
 			}

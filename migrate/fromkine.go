@@ -12,21 +12,18 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 )
 
-// fromKine converts kine's table into an etcd database file at path.
-func (m *migration) fromKine(ctx context.Context, p Place, path string) (err error) {
-	source, err := p.source()
+// fromKine converts kine's table into an etcd database file at path. It then reads the table in another way, and returns the audit
+// that the file must match.
+func (m *migration) fromKine(ctx context.Context, p Place, path string) (audit *kineconv.Audit, err error) {
+	db, err := p.openKine(ctx)
 	if err != nil {
-		return err
-	}
-	db, err := kinetable.Open(ctx, p.Dialect, source)
-	if err != nil {
-		return err
+		return nil, err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	if err := m.checkTakeover(ctx, p, source); err != nil {
-		return err
+	if err := m.checkTakeover(ctx, p); err != nil {
+		return nil, err
 	}
-	return db.View(ctx, func(v *kinetable.View) error {
+	err = db.View(ctx, func(v *kinetable.View) error {
 		if err := m.checkKine(ctx, v); err != nil {
 			return err
 		}
@@ -51,8 +48,10 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 			}
 		}
 		m.notes = append(m.notes, k.Notes(meta)...)
-		return m.audit(ctx, v)
+		audit, err = kineconv.AuditTable(ctx, v, m.countRows("reading it the other way", v))
+		return err
 	})
+	return audit, err
 }
 
 // roomForRows returns how many bytes of kine's rows a target takes, with room to grow. Members must get the same log, whatever their disks have.
@@ -66,11 +65,11 @@ func (m *migration) roomForRows() int64 {
 }
 
 // checkTakeover refuses a table whose rows "keelson kine drop" has removed. It records a loss if the table is only out of date.
-func (m *migration) checkTakeover(ctx context.Context, p Place, source string) error {
+func (m *migration) checkTakeover(ctx context.Context, p Place) error {
 	if p.Dialect == kinetable.MySQL {
 		return nil
 	}
-	db, err := kinetable.Open(ctx, p.Dialect, source)
+	db, err := p.openKine(ctx)
 	if err != nil {
 		return err
 	}
@@ -115,35 +114,21 @@ func (m *migration) checkKine(ctx context.Context, v *kinetable.View) error {
 
 // copyKine converts the table's rows and writes them to a new file.
 func (m *migration) copyKine(ctx context.Context, v *kinetable.View, path string) (k *kineconv.Converter, meta *etcdfile.Meta, err error) {
-	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
-		k = kineconv.NewConverter(v.State().Compact, w.Add)
-		var n int64
-		err := v.Kept(ctx, func(c *kinetable.Change) error {
-			if n++; n%1024 == 0 {
-				m.Progress("reading", n, v.State().Rows)
-			}
-			return k.Add(c)
-		})
-		if err != nil {
+	err = etcdfile.WriteFile(path, func(w *etcdfile.Writer) (_ *etcdfile.Meta, err error) {
+		if k, meta, err = kineconv.Convert(ctx, v, w.Add, m.countRows("reading", v)); err != nil {
 			return nil, err
 		}
-		if meta, err = k.Finish(v.State().Current); err == nil {
-			complete(meta)
-		}
-		return meta, err
+		return meta.Complete(), nil
 	})
 	return k, meta, err
 }
 
-// audit reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.
-func (m *migration) audit(ctx context.Context, v *kinetable.View) error {
-	m.seen = kineconv.NewAudit(v.State().Compact)
-	var n int64
-	return v.Backward(ctx, func(c *kinetable.Change) error {
-		if n++; n%1024 == 0 {
-			m.Progress("reading it the other way", n, v.State().Rows)
+// countRows returns a function that reports the progress of a pass over the table.
+func (m *migration) countRows(step string, v *kinetable.View) func(*kinetable.Change) {
+	var done int64
+	return func(*kinetable.Change) {
+		if done++; done%progressRows == 0 {
+			m.Progress(step, done, v.State().Rows)
 		}
-		m.seen.Add(c)
-		return nil
-	})
+	}
 }

@@ -68,10 +68,7 @@ func (t *hostedTarget) plan(_ context.Context, c *Content, p *Plan) error {
 
 func (t *hostedTarget) write(ctx context.Context, f *etcdfile.File, c *Content) error {
 	path := t.temp()
-	if err := (&snapshotTarget{t.migration}).copy(ctx, path, f, c); err != nil {
-		return err
-	}
-	if err := etcdfile.AppendHash(path); err != nil {
+	if err := t.writeSnapshot(ctx, path, f); err != nil {
 		return err
 	}
 	copied, err := etcdfile.Open(path, etcdfile.Options{NeedHash: true})
@@ -79,7 +76,7 @@ func (t *hostedTarget) write(ctx context.Context, f *etcdfile.File, c *Content) 
 		return err
 	}
 	defer copied.Close()
-	switch back, err := t.summarize(ctx, "reading the copy back", copied, c.Rows); {
+	switch back, err := t.summarize(ctx, "reading the copy back", copied); {
 	case err != nil:
 		return err
 	case back.digest() != c.digest():

@@ -15,10 +15,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
@@ -174,12 +176,18 @@ func TestFromKine(t *testing.T) {
 		if m := f.Meta(); m.Revision != current || max(m.Compact, 0) != compact {
 			t.Errorf("seed %d: revision %d, compacted at %d, want %d, %d", seed, m.Revision, m.Compact, current, compact)
 		}
-		log := memory.NewStore().Open()
-		if _, err := restore.Write(t.Context(), log, f, restore.Options{}); err != nil {
+		o := config.Default()
+		o.DataDir = t.TempDir()
+		o.EnsureDefaults()
+		if _, err := (restore.Target{Flags: &o, Logger: quiet()}).Restore(t.Context(), restore.Request{From: source.FromFile(f, ""), AsIs: true}); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+		log, err := datastore.OpenDatabase(t.Context(), o, quiet(), true)
+		if err != nil {
+			t.Fatal(err)
+		}
 		sum, err := verify.Walk(t.Context(), log, verify.Options{Report: func(f verify.Finding) { t.Errorf("seed %d: %v", seed, f) }})
-		if err != nil || sum.Revision != current {
+		if err = errors.Join(err, log.Close()); err != nil || sum.Revision != current {
 			t.Errorf("seed %d: verify.Walk = %+v, %v; want the table's current revision", seed, sum, err)
 		}
 		back := filepath.Join(t.TempDir(), "state.db")
@@ -272,7 +280,7 @@ func TestSharedRevision(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	err := writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+	err := etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		row(w, 4, 0, 4, 1, "a")
 		row(w, 4, 1, 4, 1, "b")
 		row(w, 4, 2, 2, 3, "c")
@@ -280,8 +288,7 @@ func TestSharedRevision(t *testing.T) {
 		row(w, 7, 1, 0, 0, "c")
 		row(w, 8, 0, 8, 1, "c")
 		m := &etcdfile.Meta{Compact: 6}
-		complete(m)
-		return m, nil
+		return m.Complete(), nil
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -100,7 +100,7 @@ func (m *migration) serverRevision(ctx context.Context, c *Content) (int64, erro
 		return 0, err
 	}
 	defer conn.Close()
-	ctx, cancel := etcdclient.WithCeiling(ctx, acknowledgedTimeout)
+	ctx, cancel := etcdclient.WithCeiling(ctx, etcdclient.RevisionTimeout)
 	defer cancel()
 	r := &pb.RangeRequest{Key: []byte("/"), CountOnly: true, Serializable: m.LostQuorum}
 	if m.Prefix != "" {
@@ -120,11 +120,7 @@ func (m *migration) serverRevision(ctx context.Context, c *Content) (int64, erro
 }
 
 func (m *migration) kineRevision(ctx context.Context) (revision int64, err error) {
-	source, err := m.From.source()
-	if err != nil {
-		return 0, err
-	}
-	db, err := kinetable.Open(ctx, m.From.Dialect, source)
+	db, err := m.From.openKine(ctx)
 	if err != nil {
 		return 0, err
 	}

@@ -17,7 +17,7 @@ import (
 func TestLineageOfTheCopy(t *testing.T) {
 	source := new(lineage.Lineage).Begin(7, 1).At(lineage.Tally{Revision: 2})
 	from := Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "db")}
-	err := writeFile(from.Where, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+	err := etcdfile.WriteFile(from.Where, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		kv, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte("/a/k"), CreateRevision: 2, ModRevision: 2, Version: 1})
 		err = errors.Join(err, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: 2}, KeyValue: kv}))
 		return &etcdfile.Meta{Compact: -1, Lineage: source.Seal(2, 0)}, err

@@ -14,11 +14,10 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/scratch"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -124,9 +123,8 @@ type migration struct {
 	Options
 	dir   string // for temporary files
 	n     int
-	notes []string        // remarks on the source
-	lost  []string        // data already missing from the source
-	seen  *kineconv.Audit // the independent checksum of a kine source
+	notes []string // remarks on the source
+	lost  []string // data already missing from the source
 
 	limit   int64  // the quota of a hosted target, or 0
 	reached string // the URL of the running server that sent the snapshot
@@ -196,7 +194,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if m.Prefix != "" || !m.toKeelson() {
 		f.Meta().Lineage, f.Meta().Owner = nil, nil // the copy is not the same store
 	}
-	c, err := m.summarize(ctx, "reading the source", f, 0)
+	c, err := m.summarize(ctx, "reading the source", f)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}
@@ -331,7 +329,7 @@ func (m *migration) proveLossless(ctx context.Context, c *Content) (Proof, error
 	if err != nil {
 		return proof, err
 	}
-	back, err := m.summarize(ctx, "reading the target back", f, c.Rows)
+	back, err := m.summarize(ctx, "reading the target back", f)
 	if err = errors.Join(err, f.Close()); err != nil {
 		return proof, err
 	}
@@ -342,25 +340,22 @@ func (m *migration) proveLossless(ctx context.Context, c *Content) (Proof, error
 // keelsonTarget is a Keelson data directory, or a Keelson log in a database.
 type keelsonTarget struct {
 	*migration
-	restored restore.Summary
+	restored restore.Result
+}
+
+func (t *keelsonTarget) into() restore.Target {
+	return restore.Target{Flags: new(t.member(t.To)), Logger: t.Logger}
 }
 
 func (t *keelsonTarget) vacant(ctx context.Context) error {
-	if t.To.Kind == Datastore {
-		log, err := datastore.Open(ctx, t.member(t.To), t.Logger, true)
-		switch {
-		case errors.Is(err, drivers.ErrForeign):
-			return nil // there is no Keelson log. If another program's data are there, t.write reports that.
-		case err != nil:
-			return err
-		}
-		return errors.Join(fmt.Errorf("%w: %v", ErrNotEmpty, t.To), log.Close())
-	}
-	opts := t.member(t.To)
-	if err := restore.Vacant(&opts); err != nil {
+	switch err := t.into().CheckVacant(ctx); {
+	case errors.Is(err, datastore.ErrExists):
+		return fmt.Errorf("%w: %v", ErrNotEmpty, t.To)
+	case err != nil && t.To.Kind == KeelsonDir:
 		return fmt.Errorf("%w: %w", ErrNotEmpty, err)
+	default:
+		return err
 	}
-	return nil
 }
 
 func (t *keelsonTarget) plan(_ context.Context, c *Content, p *Plan) error {
@@ -369,20 +364,15 @@ func (t *keelsonTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	return nil
 }
 
-func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content) (err error) {
-	write := restore.Dir
-	if t.To.Kind == Datastore {
-		write = restore.Database
-	}
-	opts := t.member(t.To)
-	t.restored, err = write(ctx, f, &opts, restore.Options{
-		Term:     f.Meta().Term + headroom.Terms, // the target may have the source's cluster ID
-		Progress: func(rows int64) { t.Progress("writing", rows, c.Rows) },
-		Proved:   func(rows int64) { t.Progress("reading the copy back", rows, c.Rows) },
-	}, t.Logger)
-	if err == nil && t.wentBack != "" && t.toSeveralMembers() {
-		err = datadir.NoteUnraised(opts.DataDir, c.Revision)
-	}
+func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, _ *Content) (err error) {
+	steps := map[string]string{restore.StepWrite: "writing", restore.StepReadBack: "reading the copy back"}
+	t.restored, err = t.into().Restore(ctx, restore.Request{
+		From:         source.FromFile(f, ""),
+		AsIs:         true,                           // the migration has raised the revision, if the source needs that
+		Term:         f.Meta().Term + headroom.Terms, // the target may have the source's cluster ID
+		RaiseAtStart: t.wentBack != "" && t.toSeveralMembers(),
+		Progress:     func(step string, done, total int64) { t.Progress(steps[step], done, total) },
+	})
 	return err
 }
 

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -272,4 +273,13 @@ func (p Place) source() (string, error) {
 		return mysqlDSN(source)
 	}
 	return source, nil
+}
+
+// openKine opens kine's database for reading.
+func (p Place) openKine(ctx context.Context) (*kinetable.DB, error) {
+	source, err := p.source()
+	if err != nil {
+		return nil, err
+	}
+	return kinetable.Open(ctx, p.Dialect, source)
 }

@@ -70,7 +70,7 @@ func (m *migration) openFrom(ctx context.Context) (*etcdfile.File, error) {
 		return nil, fmt.Errorf("no key begins with %q: check --prefix", m.Prefix)
 	}
 	path := m.temp()
-	if err := writeFile(path, p.write); err != nil {
+	if err := etcdfile.WriteFile(path, p.write); err != nil {
 		return nil, err
 	}
 	m.notes = append(m.notes, fmt.Sprintf("only the keys under %q are copied, and no users, roles, alarms or quotas", m.Prefix))
@@ -186,12 +186,12 @@ func (p *part) fromFile(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	c, err := p.summarize(ctx, "reading the source", f, 0)
+	c, err := p.summarize(ctx, "reading the source", f)
 	if err != nil {
 		return err
 	}
 	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-		if c.live[string(kv.Key)] != row.Revision {
+		if !c.isLive(row, kv) {
 			return ctx.Err()
 		}
 		return cmp.Or(p.add(kv), ctx.Err())
@@ -226,6 +226,5 @@ func (p *part) write(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 	maps.DeleteFunc(p.leases, func(_ int64, l etcdfile.Lease) bool { return l.TTL == 0 })
 	meta := &etcdfile.Meta{Revision: p.revision, Compact: p.revision}
 	meta.Leases = slices.SortedFunc(maps.Values(p.leases), func(a, b etcdfile.Lease) int { return cmp.Compare(uint64(a.ID), uint64(b.ID)) })
-	complete(meta)
-	return meta, nil
+	return meta.Complete(), nil
 }

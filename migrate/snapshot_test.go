@@ -20,7 +20,7 @@ import (
 func smallFile(t *testing.T, meta etcdfile.Meta) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "db")
-	err := writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+	err := etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		for i := int64(2); i < 50; i++ {
 			b, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte("k"), Value: []byte("v"), CreateRevision: 2, ModRevision: i, Version: i - 1})
 			if err = errors.Join(err, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: i}, KeyValue: b})); err != nil {

@@ -11,80 +11,101 @@ import (
 	"filippo.io/age"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"io/fs"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotfile"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
+// ErrBehind means that a server may have newer data in its write-ahead log than in its database.
+var ErrBehind = errors.New("the write-ahead log has, or may have, more than the database")
+
 // openSource returns the store at p as an etcd database file. Stores in other formats are converted to a temporary file.
-func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, error) {
+func (m *migration) openSource(ctx context.Context, p Place) (_ *etcdfile.File, err error) {
+	path := m.temp()
+	var audit *kineconv.Audit
 	switch p.Kind {
 	case Snapshot:
-		identities := func() ([]age.Identity, error) { return agekeys.Identities(m.IdentityFile) }
-		f, err := snapshotfile.Open(ctx, p.Where, snapshotfile.Options{Identities: identities, TempDir: m.TempDir})
-		if err == nil && !f.Hashed() { // the file is a member's database
-			m.noteOtherMembers(f)
-		}
-		return f, err
+		return m.openSnapshot(ctx, p)
 	case Backup:
 		if m.OpenBackup == nil || p != m.From {
 			return nil, noPlace("%v cannot be read here: restore it first", p)
 		}
 		return m.OpenBackup(ctx)
 	case EtcdDir:
-		f, err := etcdfile.Open(filepath.Join(p.Where, etcdDatabase), etcdfile.Options{})
-		switch {
-		case errors.Is(err, etcdfile.ErrInUse):
-			return nil, fmt.Errorf("%w: stop the etcd, or give its endpoint, http://… or https://…", err)
-		case err != nil:
-			return nil, err
-		}
-		m.noteOtherMembers(f)
-		if m.IgnoreWAL {
-			return f, nil
-		}
-		if err := checkWAL(cmp.Or(m.WALDir, filepath.Join(p.Where, etcdWAL)), f); err != nil {
-			return nil, errors.Join(err, f.Close())
-		}
-		return f, nil
-	}
-	path := m.temp()
-	var err error
-	var acknowledged int64
-	switch p.Kind {
+		return m.openEtcdDir(p)
 	case Endpoint:
-		acknowledged, err = m.download(ctx, p, path)
+		err = m.download(ctx, p, path)
 	case KeelsonDir, Datastore:
 		err = m.dump(ctx, p, path)
 	case Kine:
-		err = m.fromKine(ctx, p, path)
+		audit, err = m.fromKine(ctx, p, path)
 	default:
 		err = noPlace("%v", p)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := etcdfile.Open(path, etcdfile.Options{})
-	if err != nil {
-		return nil, err
+	if err != nil || audit == nil {
+		return f, err
 	}
-	err = CheckRevision(f.Meta().Revision, acknowledged)
-	if err == nil && p.Kind == Kine {
-		err = confirm(m.seen, f)
-	}
-	if err != nil {
+	if err := confirm(audit, f); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+func (m *migration) openSnapshot(ctx context.Context, p Place) (*etcdfile.File, error) {
+	identities := func() ([]age.Identity, error) { return agekeys.Identities(m.IdentityFile) }
+	f, err := source.OpenFile(ctx, source.Options{Name: p.Where, Identities: identities, TempDir: m.TempDir})
+	if err == nil && !f.Hashed() { // the file is a member's database
+		m.noteOtherMembers(f)
+	}
+	return f, err
+}
+
+// openEtcdDir opens and locks the database of a stopped etcd.
+func (m *migration) openEtcdDir(p Place) (*etcdfile.File, error) {
+	f, err := etcdfile.Open(filepath.Join(p.Where, etcdDatabase), etcdfile.Options{})
+	switch {
+	case errors.Is(err, etcdfile.ErrInUse):
+		return nil, fmt.Errorf("%w: stop the etcd, or give its endpoint, http://… or https://…", err)
+	case err != nil:
+		return nil, err
+	}
+	m.noteOtherMembers(f)
+	if m.IgnoreWAL {
+		return f, nil
+	}
+	if err := checkWAL(cmp.Or(m.WALDir, filepath.Join(p.Where, etcdWAL)), f); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// checkWAL adds the advice for a migration to the errors of etcdfile.File.CheckWAL.
+func checkWAL(dir string, f *etcdfile.File) error {
+	_, err := f.CheckWAL(dir)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, fs.ErrNotExist):
+		err = fmt.Errorf("%w: %s is missing (see --wal-dir)", ErrBehind, dir)
+	}
+	return fmt.Errorf("%w: start etcd on it again and stop it with SIGTERM (with etcd 3.4, put a key before the stop), "+
+		"or give the endpoint of a member, or accept the loss with --ignore-wal", err)
 }
 
 // noteOtherMembers records the loss that one member's database may mean. Nothing in its files shows whether the member has lagged.
@@ -98,7 +119,7 @@ func (m *migration) noteOtherMembers(f *etcdfile.File) {
 // raise closes the file of a source that may have gone back, and returns a copy that is raised and compacted.
 func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File, error) {
 	defer f.Close() // it is only read
-	c, err := m.summarize(ctx, "reading the source", f, 0)
+	c, err := m.summarize(ctx, "reading the source", f)
 	if err != nil {
 		return nil, err
 	}
@@ -128,10 +149,10 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 	}
 	meta.Compact = meta.Revision
 	m.notes = append(m.notes, fmt.Sprintf("%s, so its revision %d is raised and compacted: clients list again", m.wentBack, f.Meta().Revision))
-	complete(&meta)
-	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+	meta.Complete()
+	err = etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
 		err := changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-			if c.live[string(kv.Key)] != row.Revision {
+			if !c.isLive(row, kv) {
 				return ctx.Err()
 			}
 			return w.Add(*row)

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -34,7 +35,7 @@ func TestMemberRefused(t *testing.T) {
 			}
 		}
 		o.EnsureDefaults()
-		if _, err := restore.Dir(t.Context(), f, &o, restore.Options{}, quiet()); err != nil {
+		if _, err := (restore.Target{Flags: &o, Logger: quiet()}).Restore(t.Context(), restore.Request{From: source.FromFile(f, ""), AsIs: true}); err != nil {
 			t.Fatal(err)
 		}
 		return o.DataDir

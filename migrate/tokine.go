@@ -10,7 +10,6 @@ import (
 	"math"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -48,18 +47,14 @@ func newToKine(c *Content, add func(*kinetable.Change) error) *toKine {
 }
 
 func (k *toKine) row(row *etcdfile.Row) error {
-	id := row.Main + k.shift
-	if row.Marker() {
-		if row.Main <= k.compact {
-			return nil
-		}
-		return k.gap(id)
+	if row.Marker() && row.Main > k.compact {
+		return k.gap(row.Main + k.shift)
 	}
-	var kv mvccpb.KeyValue
-	if err := proto.Unmarshal(row.KeyValue, &kv); err != nil {
-		return fmt.Errorf("the row of revision %v: %w", row.Revision, err)
-	}
-	name := string(kv.Key)
+	return withChange(row, k.change)
+}
+
+func (k *toKine) change(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	id, name := row.Main+k.shift, string(kv.Key)
 	if row.Tombstone && row.Main <= k.compact {
 		return nil // kine keeps no tombstones at or below the compact revision
 	}
@@ -180,17 +175,9 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 		if err := counted(&kinetable.Change{ID: 1, Name: kinetable.CompactName, Created: true, PrevRevision: bound}); err != nil {
 			return err
 		}
-		k, n := newToKine(c, counted), int64(0)
-		for row, err := range f.Rows() {
-			if err != nil {
-				return err
-			}
-			if n++; n%1024 == 0 {
-				t.Progress("writing", n, c.Rows)
-			}
-			if err := k.row(&row); err != nil {
-				return err
-			}
+		k := newToKine(c, counted)
+		if err := t.eachRow(ctx, "writing", f, k.row); err != nil {
+			return err
 		}
 		return k.gap(f.Meta().Revision + k.shift)
 	})
@@ -201,11 +188,7 @@ func (t *kineTarget) write(ctx context.Context, f *etcdfile.File, c *Content) er
 func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error) {
 	proof := Proof{Of: "all rows: revisions, keys, values and seconds to live", Source: t.sum.digest()}
 	t.sum.keys = nil // the keys are already counted, so free this large map before the read builds another one
-	at, err := t.To.source()
-	if err != nil {
-		return proof, err
-	}
-	db, err := kinetable.Open(ctx, t.To.Dialect, at)
+	db, err := t.To.openKine(ctx)
 	if err != nil {
 		return proof, err
 	}

@@ -60,7 +60,7 @@ func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 
 // founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
 // With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
-// The random ID is stored in the log, and members that are added later use it too. restore.Dir follows the same rule.
+// The random ID is stored in the log, and members that are added later use it too. A restore follows the same rule.
 func founder(ctx context.Context, o Founding) (raft.Identity, error) {
 	if err := o.verify(ctx); err != nil {
 		return raft.Identity{}, err

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
@@ -264,7 +265,7 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	o := config.Default()
 	o.DataDir = filepath.Join(dir, "data")
 	o.EnsureDefaults()
-	if _, err := restore.Dir(t.Context(), f, &o, restore.Options{}, slog.New(slog.DiscardHandler)); err != nil {
+	if _, err := (restore.Target{Flags: &o, Logger: slog.New(slog.DiscardHandler)}).Restore(t.Context(), restore.Request{From: source.FromFile(f, ""), AsIs: true}); err != nil {
 		t.Fatal(err)
 	}
 	process := launch.Run(t, launch.Options{Dir: dir})

@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
@@ -25,9 +25,6 @@ import (
 
 // ErrNotAlone means that etcd's data belong to one of several members, so another member may have newer data.
 var ErrNotAlone = errors.New("the data directory belongs to one of several members of an etcd cluster, and another member may have newer data: save a snapshot of one member (etcdctl snapshot save) and restore it for each (keelson restore --from FILE)")
-
-// ErrBehind means that etcd did not stop cleanly: its write-ahead log has entries that are missing from its database.
-var ErrBehind = errors.New("the etcd's write-ahead log has more than its database: start etcd on it again and stop it with SIGTERM")
 
 // Adopt converts etcd's data in the data directory, so that a server can start there. The data must come from a stopped one-member etcd,
 // or from "etcdutl snapshot restore" with any number of members. Adopt does nothing if there are no etcd data, or if --datastore is set.
@@ -43,8 +40,7 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 	if opts.Datastore != "" {
 		return nil
 	}
-	a := adoption{opts: opts, logger: logger, work: *opts}
-	a.work.DataDir = filepath.Join(opts.DataDir, datadir.Adopting)
+	a := adoption{opts: opts, logger: logger, work: filepath.Join(opts.DataDir, datadir.Adopting)}
 	p, err := a.inspect()
 	switch {
 	case errors.Is(err, fs.ErrPermission):
@@ -54,7 +50,7 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 	case p.own, !p.etcd && !p.aside:
 		// There is nothing to convert. Remove the empty work directory and the lock file that a killed conversion may have left. No
 		// conversion needs them any more, so this is safe without taking the lock.
-		_ = removeHeld(a.work.DataDir)
+		_ = removeHeld(a.work)
 		return nil // the server reports any other problem
 	}
 	if err := a.run(ctx); err != nil {
@@ -65,7 +61,7 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 
 type adoption struct {
 	opts   *config.Options
-	work   config.Options // opts, with the work directory as DataDir
+	work   string // the data directory of the draft
 	logger *slog.Logger
 }
 
@@ -87,20 +83,20 @@ func (a *adoption) inspect() (p parts, err error) {
 	}
 	p = parts{
 		has(datadir.Database.In(a.opts.DataDir)), has(a.path(datadir.Member, "snap", "db")), has(a.path(datadir.Member)),
-		has(a.path(datadir.AdoptedFrom)), has(datadir.MemberDir(a.work.DataDir)),
+		has(a.path(datadir.AdoptedFrom)), has(datadir.MemberDir(a.work)),
 	}
 	return p, err
 }
 
 func (a *adoption) run(ctx context.Context) error {
-	release, err := hold(a.work.DataDir)
+	release, err := hold(a.work)
 	if err != nil {
 		return err
 	}
 	defer release()
 	p, err := a.inspect()
 	if err != nil || p.own {
-		_ = removeHeld(a.work.DataDir)
+		_ = removeHeld(a.work)
 		return err
 	}
 	var from io.Closer // holds the lock on etcd's database until the rename, so that etcd cannot start meanwhile
@@ -114,7 +110,7 @@ func (a *adoption) run(ctx context.Context) error {
 			a.path(datadir.AdoptedFrom), a.path(datadir.Member))
 	}
 	if err != nil {
-		return errors.Join(err, removeIf(p.etcd, a.work.DataDir))
+		return errors.Join(err, removeIf(p.etcd, a.work))
 	}
 	if p.etcd {
 		defer from.Close()
@@ -122,11 +118,11 @@ func (a *adoption) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := move(filepath.Join(a.work.DataDir, datadir.Member), a.path(datadir.Member)); err != nil {
+	if err := move(filepath.Join(a.work, datadir.Member), a.path(datadir.Member)); err != nil {
 		return err
 	}
 	a.logger.Warn("etcd's data is converted; new writes go only to Keelson's files. etcd's files are kept; you may remove them", "kept", a.path(datadir.AdoptedFrom))
-	if err := removeHeld(a.work.DataDir); err != nil {
+	if err := removeHeld(a.work); err != nil {
 		a.logger.Warn("temporary files of the conversion could not be removed; they are no longer needed", "error", err)
 	}
 	return nil
@@ -156,7 +152,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := empty(a.work.DataDir); err != nil {
+	if err := empty(a.work); err != nil {
 		return nil, err
 	}
 	path := a.path(datadir.Member, "snap", "db")
@@ -172,14 +168,8 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 			f.Close()
 		}
 	}()
-	wal, err := etcdfile.ReadWAL(a.path(datadir.Member, "wal"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no write-ahead log in %s, so the database may be incomplete: to use it anyway, restore it (keelson restore --skip-hash-check --from %s)", a.path(datadir.Member, "wal"), path)
-	}
+	wal, err := a.checkWAL(f)
 	if err != nil {
-		return nil, err
-	}
-	if err := a.checkComplete(f, wal); err != nil {
 		return nil, err
 	}
 	if err := checkConvertible(f.Meta(), wal, founders, self); err != nil {
@@ -189,27 +179,31 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 		return nil, err
 	}
 	a.logger.Warn("the data directory holds etcd's data; converting it", "revision", f.Meta().Revision, "kept-at", a.path(datadir.AdoptedFrom))
-	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Term: wal.Term, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
-	if err != nil {
+	r := &restoration{From: source.FromFile(f, path), AsIs: true, Progress: a.progressLogger()}
+	m := member{dirs: datadir.Dirs{DataDir: a.work}, id: self, founders: founders, term: wal.Term}
+	m.hasRaftLog = len(founders.Members) > 1 || wal.Term > 1
+	if err := r.writeMember(ctx, m, a.logger); err != nil {
 		return nil, err
 	}
+	summary := r.result.Summary
 	a.logger.Info("the data is written and checked", "revision", summary.Revision, "compact_revision", summary.Compact, "keys", summary.Keys, "hash", summary.Hash)
 	return f, nil
 }
 
-// checkComplete returns ErrBehind if the write-ahead log has a change that the database may lack.
-func (a *adoption) checkComplete(f *etcdfile.File, wal etcdfile.WAL) error {
-	m := f.Meta()
-	if wal.Last <= m.Index {
-		return nil
+// checkWAL refuses a database that may lack acknowledged writes.
+func (a *adoption) checkWAL(f *etcdfile.File) (etcdfile.WAL, error) {
+	dir := a.path(datadir.Member, "wal")
+	wal, err := f.CheckWAL(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		err = fmt.Errorf("there is no write-ahead log in %s, so the database may be incomplete: to use it anyway, restore it (keelson restore --skip-hash-check --from %s)",
+			dir, a.path(datadir.Member, "snap", "db"))
+	case errors.Is(err, etcdfile.ErrBehind):
+		err = fmt.Errorf("%w: start etcd on it again and stop it with SIGTERM (with etcd 3.4, put a key before the stop)", err)
+	case errors.Is(err, etcdfile.ErrWAL):
+		err = fmt.Errorf("%w: start an etcd on them and save a snapshot, or restore a backup", err)
 	}
-	if covered, err := f.Covers(a.path(datadir.Member, "wal")); covered || err != nil {
-		return err
-	}
-	if m.Term == 0 {
-		return fmt.Errorf("%w; with etcd 3.4, put a key before the stop (entries %d and %d)", ErrBehind, wal.Last, m.Index)
-	}
-	return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
+	return wal, err
 }
 
 // checkNoV2Keys refuses an etcd that has keys of the version 2 API. They are not in the database, so the conversion would lose them.
@@ -224,12 +218,9 @@ func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
 	return err
 }
 
-// checkConvertible checks that the database belongs to the write-ahead log, and that etcd's cluster matches the options.
+// checkConvertible checks that no other member may have newer data, and that etcd's cluster matches the options.
 func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
-	switch {
-	case wal.Last < m.Index:
-		return fmt.Errorf("the database is at entry %d, but the write-ahead log ends at %d, because they belong to different etcds or the log was cut off: start an etcd on them and save a snapshot, or restore a backup", m.Index, wal.Last)
-	case slices.Contains(m.Removed, wal.Member):
+	if slices.Contains(m.Removed, wal.Member) {
 		return fmt.Errorf("they belong to a member that was removed from its cluster (%x): the other members have newer data", wal.Member)
 	}
 	var ids, initial []uint64
@@ -255,13 +246,13 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	return fmt.Errorf("they belong to member %x of %x, but --name, --initial-cluster and --initial-cluster-token say %x of %x: use the same values for the restore and for the start", wal.Member, ids, self, initial)
 }
 
-// progressLogger returns a function that logs the number of rows, at most every five seconds.
-func (a *adoption) progressLogger(what string) func(int64) {
+// progressLogger returns a Request.Progress that logs the number of rows, at most every five seconds.
+func (a *adoption) progressLogger() func(step string, done, total int64) {
 	logged := time.Now()
-	return func(rows int64) {
+	return func(step string, done, _ int64) {
 		if time.Since(logged) > 5*time.Second {
 			logged = time.Now()
-			a.logger.Info("converting etcd's data", what, rows)
+			a.logger.Info("converting etcd's data", map[string]string{StepWrite: "written", StepReadBack: "proven"}[step], done)
 		}
 	}
 }

@@ -30,21 +30,20 @@ func TestDatabase(t *testing.T) {
 		t.Fatal(err)
 	}
 	lost.Close() // so that its rows cannot be read
-	if _, err := Database(t.Context(), lost, &o, Options{}, discard()); err == nil {
+	if _, err := restoreFile(t, lost, &o, 0); err == nil {
 		t.Error("a file that cannot be read was restored")
 	}
 	schemas("")
-	// Options.Members is ignored: the servers started on the log are its members.
-	summary, err := Database(t.Context(), f, &o, Options{Members: members(1)}, discard())
+	summary, err := restoreFile(t, f, &o, 0)
 	if err != nil || summary.Revision != f.Meta().Revision || summary.Rows != int64(len(rows(t, f))) {
 		t.Errorf("got summary %+v, error %v; want the revision and row count of the file", summary, err)
 	}
 	schemas("keelson")
-	if _, err := Database(t.Context(), f, &o, Options{}, discard()); !errors.Is(err, postgres.ErrExists) || !strings.Contains(err.Error(), "--datastore-name") {
+	if _, err := restoreFile(t, f, &o, 0); !errors.Is(err, postgres.ErrExists) || !strings.Contains(err.Error(), "--datastore-name") {
 		t.Errorf("existing log: got %v, want ErrExists and a remedy", err)
 	}
 	o.DatastoreName = "keelson_bumped"
-	bumped, err := Database(t.Context(), f, &o, Options{Bump: 50}, discard())
+	bumped, err := restoreFile(t, f, &o, 50)
 	if err != nil || bumped.Revision != summary.Revision+50 {
 		t.Errorf("got summary %+v, error %v; want the revision raised by 50", bumped, err)
 	}

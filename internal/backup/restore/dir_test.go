@@ -12,10 +12,12 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // options returns the options of the named member. The remaining arguments name the other members of its cluster.
@@ -36,6 +38,21 @@ func options(t *testing.T, dir, name string, others ...string) *config.Options {
 	return &o
 }
 
+// restoreFile restores a file as it is, or raised by a bump.
+func restoreFile(t *testing.T, f *etcdfile.File, o *config.Options, bump int64) (Summary, error) {
+	result, err := Target{Flags: o, Logger: discard()}.Restore(t.Context(), copying{bump: bump}.of(f).Request)
+	return result.Summary, err
+}
+
+// The note that makes the members raise their revision is in the draft. So a kill cannot leave a store without it.
+func TestRaiseAtStartIsPublishedWithStore(t *testing.T) {
+	f := snapshotOf(t, filled(t))
+	o := options(t, t.TempDir(), "a", "b")
+	_, err := Target{Flags: o, Logger: discard()}.Restore(t.Context(), Request{From: source.FromFile(f, ""), AsIs: true, RaiseAtStart: true})
+	assert.OK(t, err)
+	assert.Equal(t, datadir.UnraisedAt(o.DataDir), f.Meta().Revision)
+}
+
 func TestDir(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	for _, wal := range []bool{false, true} {
@@ -44,7 +61,7 @@ func TestDir(t *testing.T) {
 		if wal {
 			o.WALDir = filepath.Join(base, "wal")
 		}
-		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
+		if _, err := restoreFile(t, f, o, 0); err != nil {
 			t.Fatal(err)
 		}
 		log, err := raft.Open(t.Context(), raft.Options{Database: sqlite.Options{Path: filepath.Join(o.DataDir, "member", "keelson.db")}, Dir: datastore.Dirs(o).RaftDir(), Logger: discard()})
@@ -60,7 +77,7 @@ func TestDir(t *testing.T) {
 			t.Errorf("leftover files:\n%s", got)
 		}
 		before := tree(t, base)
-		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), "not empty") {
+		if _, err := restoreFile(t, f, o, 0); err == nil || !strings.Contains(err.Error(), "not empty") {
 			t.Errorf("non-empty directory: got %v, want a refusal", err)
 		}
 		if after := tree(t, base); !bytes.Equal(before, after) {
@@ -89,7 +106,7 @@ func tree(t *testing.T, dir string) []byte {
 func TestDirAlone(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	o := options(t, t.TempDir(), "a")
-	if _, err := Dir(t.Context(), f, o, Options{Bump: 5}, discard()); err != nil {
+	if _, err := restoreFile(t, f, o, 5); err != nil {
 		t.Fatal(err)
 	}
 	if hasRaftLog, err := raft.HasRaftLog(datastore.Dirs(o).RaftDir()); hasRaftLog || err != nil {
@@ -105,7 +122,7 @@ func TestDirRandomizesDefaultClusterID(t *testing.T) {
 		o := config.Default()
 		o.DataDir = t.TempDir()
 		o.EnsureDefaults()
-		if _, err := Dir(t.Context(), f, &o, Options{}, discard()); err != nil {
+		if _, err := restoreFile(t, f, &o, 0); err != nil {
 			t.Fatal(err)
 		}
 		path, err := datadir.DatabasePath(o.DataDir)
@@ -143,7 +160,7 @@ func TestDirInterrupted(t *testing.T) {
 	lost.Close() // so that its rows cannot be read
 	fail := func(want string) {
 		t.Helper()
-		if _, err := Dir(t.Context(), lost, o, Options{}, discard()); err == nil {
+		if _, err := restoreFile(t, lost, o, 0); err == nil {
 			t.Error("a file that cannot be read was restored")
 		}
 		if got := string(tree(t, base)); got != want {
@@ -163,7 +180,7 @@ func TestDirInterrupted(t *testing.T) {
 		t.Errorf("DatabasePath after a killed restore: got %v, want a refusal", err)
 	}
 	fail(base + "\n" + o.DataDir + "\n" + o.WALDir + "\n")
-	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
+	if _, err := restoreFile(t, f, o, 0); err != nil {
 		t.Error(err)
 	}
 	if _, err := datadir.DatabasePath(o.DataDir); err != nil {
@@ -177,30 +194,29 @@ func TestDirRefusesConcurrentRestore(t *testing.T) {
 	base := t.TempDir()
 	first, second, third := options(t, filepath.Join(base, "1"), "a", "b"), options(t, filepath.Join(base, "2"), "a", "b"), options(t, filepath.Join(base, "1"), "a", "b")
 	first.WALDir, second.WALDir, third.WALDir = filepath.Join(base, "wal"), filepath.Join(base, "wal"), filepath.Join(base, "wal of 3")
-	s, err := lockVacant(first)
+	s, err := Target{Flags: first}.lock()
 	if err != nil {
 		t.Fatal(err)
 	}
 	before := tree(t, base)
 	for _, o := range []*config.Options{first, second, third} {
-		if _, err := Dir(t.Context(), f, o, Options{}, discard()); !errors.Is(err, ErrBusy) {
+		if _, err := restoreFile(t, f, o, 0); !errors.Is(err, ErrBusy) {
 			t.Errorf("data dir %s, WAL dir %s: got %v, want ErrBusy", o.DataDir, o.WALDir, err)
 		}
 	}
 	if got := tree(t, base); !bytes.Equal(got, before) {
 		t.Errorf("got\n%s\nwant\n%s", got, before)
 	}
-	s.leave()
 	s.release()
-	if _, err := Dir(t.Context(), f, second, Options{}, discard()); err != nil {
+	if _, err := restoreFile(t, f, second, 0); err != nil {
 		t.Error(err)
 	}
-	if _, err := Dir(t.Context(), f, first, Options{}, discard()); err == nil || !strings.Contains(err.Error(), "wal-dir") {
+	if _, err := restoreFile(t, f, first, 0); err == nil || !strings.Contains(err.Error(), "wal-dir") {
 		t.Errorf("with a --wal-dir in which there is something: %v", err)
 	}
 }
 
-// Dir can restore into an empty directory, a symlink to an empty directory, or the current directory.
+// A restore can go into an empty directory, a symlink to an empty directory, or the current directory.
 // It must write into the existing directory, and must not replace the directory or the symlink.
 func TestDirPlaces(t *testing.T) {
 	f := snapshotOf(t, filled(t))
@@ -236,8 +252,8 @@ func TestDirPlaces(t *testing.T) {
 		}
 		o := options(t, c.data, "a", "b")
 		o.WALDir = c.wal
-		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
-			t.Errorf("%s: Dir failed: %v", name, err)
+		if _, err := restoreFile(t, f, o, 0); err != nil {
+			t.Errorf("%s: the restore failed: %v", name, err)
 			continue
 		}
 		hasRaftLog, err := raft.HasRaftLog(filepath.Join(c.wal, "raft"))
@@ -255,7 +271,7 @@ func TestDirPlaces(t *testing.T) {
 	}
 }
 
-// Dir refuses unusable paths before it creates anything.
+// A restore refuses unusable paths before it creates anything.
 func TestDirRefused(t *testing.T) {
 	f := snapshotOf(t, filled(t))
 	base := t.TempDir()
@@ -278,7 +294,7 @@ func TestDirRefused(t *testing.T) {
 	} {
 		o := options(t, c.data, "a", "b")
 		o.WALDir = c.wal
-		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), c.text) {
+		if _, err := restoreFile(t, f, o, 0); err == nil || !strings.Contains(err.Error(), c.text) {
 			t.Errorf("data dir %s, WAL dir %s: got %v, want an error that explains the refusal", c.data, c.wal, err)
 		}
 		if got := tree(t, base); !bytes.Equal(got, before) {
@@ -294,7 +310,7 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 	base := t.TempDir()
 	o := options(t, filepath.Join(base, "data"), "a", "b")
 	o.WALDir = filepath.Join(base, "wal")
-	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
+	if _, err := restoreFile(t, f, o, 0); err != nil {
 		t.Fatal(err)
 	}
 	whole := tree(t, base)
@@ -319,7 +335,7 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 	if _, err := datadir.DatabasePath(o.DataDir); err == nil {
 		t.Error("DatabasePath accepted an unfinished restore")
 	}
-	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
+	if _, err := restoreFile(t, f, o, 0); err != nil {
 		t.Fatal(err)
 	}
 	if got := tree(t, base); !bytes.Equal(got, whole) {
@@ -329,7 +345,7 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 	if err := errors.Join(os.RemoveAll(placed), os.Mkdir(placed, 0o700), os.WriteFile(filepath.Join(placed, "other"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err == nil || !strings.Contains(err.Error(), "wal-dir") {
+	if _, err := restoreFile(t, f, o, 0); err == nil || !strings.Contains(err.Error(), "wal-dir") {
 		t.Errorf("unrelated Raft directory: got %v, want an error about wal-dir", err)
 	}
 	if _, err := os.Stat(filepath.Join(placed, "other")); err != nil {
@@ -343,7 +359,7 @@ func TestDirUnsynced(t *testing.T) {
 		base := t.TempDir()
 		o := options(t, filepath.Join(base, "data"), "a", "b")
 		o.WALDir = filepath.Join(base, "wal")
-		s, err := lockVacant(o)
+		s, err := Target{Flags: o}.lock()
 		if err == nil {
 			err = errors.Join(os.Mkdir(s.data.work("member"), 0o700), os.Mkdir(s.wal.work("raft"), 0o700))
 		}

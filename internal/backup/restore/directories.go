@@ -42,9 +42,10 @@ func lockDestDir(dir string) (*destDir, error) {
 	return p, nil
 }
 
-// release unlocks p.dir. If the restore created p.dir and left it empty, the directory is also removed.
+// release removes the work directory if it is empty, and unlocks p.dir. If the restore created p.dir and left it empty, that is removed too.
 // Unlocking must come first, because NFS keeps the removed lock file in the directory while that file is open.
 func (p *destDir) release() {
+	_ = removeHeld(p.work(""))
 	p.free()
 	if p.made {
 		_ = os.Remove(p.dir)
@@ -58,14 +59,14 @@ type lockedDirs struct {
 	sync func(dir string) error // fsyncs a directory, so that its entries are durable
 }
 
-// target holds the resolved paths of a member's directories.
-type target struct {
+// resolvedDirs holds the real paths of a member's directories.
+type resolvedDirs struct {
 	opts      *config.Options
 	data, wal string // without symlinks; wal is empty if there is no --wal-dir
 	within    string // the name of the --wal-dir, if it is inside the data directory
 }
 
-func newTarget(opts *config.Options) (t target, err error) {
+func resolveDirs(opts *config.Options) (t resolvedDirs, err error) {
 	t.opts = opts
 	if t.data, err = resolve(opts.DataDir); err != nil || opts.WALDir == "" {
 		return t, err
@@ -79,7 +80,7 @@ func newTarget(opts *config.Options) (t target, err error) {
 
 // Vacant returns an error unless the data directory and the WAL directory are empty. It ignores files left by a killed restore.
 func Vacant(opts *config.Options) error {
-	t, err := newTarget(opts)
+	t, err := resolveDirs(opts)
 	if err != nil {
 		return err
 	}
@@ -87,7 +88,7 @@ func Vacant(opts *config.Options) error {
 }
 
 // vacant implements Vacant. The error text is etcdutl's.
-func (t *target) vacant() error {
+func (t *resolvedDirs) vacant() error {
 	if err := vacant(t.data, t.within); err != nil {
 		return fmt.Errorf("data-dir %q not empty or could not be read: %w", t.opts.DataDir, err)
 	}
@@ -104,14 +105,10 @@ func (t *target) vacant() error {
 	return nil
 }
 
-// lockVacant locks a member's directories, checks that they are empty, and cleans up after a killed restore.
-func lockVacant(opts *config.Options) (*lockedDirs, error) {
-	return lockChecked(opts, (*target).vacant)
-}
-
-// lockChecked implements lockVacant. check returns an error if the directories must not be restored to.
-func lockChecked(opts *config.Options, check func(*target) error) (*lockedDirs, error) {
-	t, err := newTarget(opts)
+// lockDirs locks a member's directories, and cleans up after a killed restore. check returns an error if the directories must not be
+// restored to. The caller must call release.
+func lockDirs(opts *config.Options, check func(*resolvedDirs) error) (*lockedDirs, error) {
+	t, err := resolveDirs(opts)
 	if err == nil {
 		err = check(&t)
 	}
@@ -134,7 +131,6 @@ func lockChecked(opts *config.Options, check func(*target) error) (*lockedDirs, 
 		err = s.removeUnfinished()
 	}
 	if err != nil {
-		s.leave()
 		s.release()
 		return nil, err
 	}
@@ -204,14 +200,13 @@ func hasOrphanedWAL(data, wal string) bool {
 	return err == nil && string(note) == identify(info)
 }
 
-// work returns a copy of opts that points to the work directories.
-func (s *lockedDirs) work(opts *config.Options) *config.Options {
-	work := *opts
-	work.DataDir = s.data.work("")
+// work returns the work directories.
+func (s *lockedDirs) work() datadir.Dirs {
+	work := datadir.Dirs{DataDir: s.data.work("")}
 	if s.wal != nil {
 		work.WALDir = s.wal.work("")
 	}
-	return &work
+	return work
 }
 
 // removeUnfinished removes the files of an unfinished restore.
@@ -255,7 +250,7 @@ func (s *lockedDirs) place() error {
 		return err
 	}
 	// A server may already be running on the data, so a failed sync must not undo the restore.
-	// Return ErrUnsynced, which tells destination.finish to keep the files.
+	// Return ErrUnsynced, which tells lockedDirs.finish to keep the files.
 	if err := s.sync(s.data.dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnsynced, err)
 	}
@@ -264,23 +259,15 @@ func (s *lockedDirs) place() error {
 	return nil
 }
 
-// finish removes the work directories and returns err. If the restore failed, the unfinished files are removed first.
+// finish returns err. If the restore has failed, it removes the unfinished files first.
 func (s *lockedDirs) finish(err error) error {
 	if err != nil && !errors.Is(err, ErrUnsynced) {
 		err = errors.Join(err, s.removeUnfinished())
 	}
-	s.leave()
 	return err
 }
 
-// leave removes the work directories if they are empty.
-func (s *lockedDirs) leave() {
-	if s.wal != nil {
-		_ = removeHeld(s.wal.work(""))
-	}
-	_ = removeHeld(s.data.work(""))
-}
-
+// release removes the work directories if they are empty, and unlocks the member's directories.
 func (s *lockedDirs) release() {
 	if s.wal != nil {
 		s.wal.release()

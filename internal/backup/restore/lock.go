@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // ErrBusy means that another process is already restoring to the same directory.
@@ -82,19 +83,17 @@ func lock(path string, by func(*os.File) error) (*os.File, error) {
 		return nil, err
 	}
 	err = by(file)
-	var mine, there os.FileInfo
+	var mine os.FileInfo
 	if err == nil {
 		mine, err = file.Stat()
 	}
 	if err == nil {
-		if there, err = os.Lstat(path); errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(mine, there) {
-			err = errMoved
-		}
+		err = datadir.LeadsTo(path, mine)
 	}
 	switch {
 	case errors.Is(err, syscall.EWOULDBLOCK):
 		err = ErrBusy
-	case errors.Is(err, syscall.ESTALE): // another host removed the file
+	case errors.As(err, new(*datadir.AlteredError)), errors.Is(err, syscall.ESTALE): // the last holder, maybe on another host, has removed the file
 		err = errMoved
 	}
 	if err != nil {

@@ -11,16 +11,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file keeps the lineage of a member that has restored separately from the others (rule LI6).
-
-func writePendingLineage(dataDir string, p lineage.Pending) error {
-	if p.Lineage == nil {
-		return nil
-	}
-	return datadir.WriteFile(datadir.Lineage.In(dataDir), p.Encode())
-}
-
 // PendingLineage returns the lineage that a restore has left in a data directory, or the zero value.
+// Only a member that was restored separately from the others has one: see restoration.addLineage.
 func PendingLineage(dataDir string, logger *slog.Logger) (lineage.Pending, error) {
 	path := datadir.Lineage.In(dataDir)
 	data, err := os.ReadFile(path)

@@ -12,15 +12,17 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-// entriesOf returns the entries that Write makes from f, and the ID of the last batch.
-func entriesOf(t *testing.T, f *etcdfile.File, o Options) (all []drivers.Entry, id drivers.BatchID) {
+// entriesOf returns the entries that a restore makes from f, and the ID of the last batch.
+func entriesOf(t *testing.T, f *etcdfile.File, o copying) (all []drivers.Entry, id drivers.BatchID) {
 	t.Helper()
 	log := memory.NewStore().Open()
-	end, err := Write(t.Context(), log, f, o)
+	end, err := write(t, log, f, o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,10 +45,25 @@ func logOf(t *testing.T, entries []drivers.Entry, id drivers.BatchID) drivers.Lo
 	return log
 }
 
-func made(t *testing.T, f *etcdfile.File, o Options) drivers.Log {
-	t.Helper()
-	entries, id := entriesOf(t, f, o)
-	return logOf(t, entries, id)
+// compareEntries compares a file with a log that has the given entries and valid batch IDs, as after a bug in the conversion.
+func compareEntries(t *testing.T, entries []drivers.Entry, f *etcdfile.File, o copying) error {
+	r := o.of(f)
+	state, err := r.open(t.Context())
+	assert.OK(t, err)
+	c, err := newFileCopy(r, state)
+	assert.OK(t, err)
+	log := memory.NewStore().Open()
+	return draftOn(log, log).Fill(t.Context(), func(w *datastore.Writer) (err error) {
+		for _, e := range entries {
+			err = errors.Join(err, w.Add(e))
+		}
+		return err
+	}, func(log *datastore.Reader) error { return c.compare(t.Context(), log) })
+}
+
+// readBackFrom copies a file, and then reads another log back in place of the copy.
+func readBackFrom(t *testing.T, log drivers.Log, f *etcdfile.File, o copying) error {
+	return o.of(f).fill(t.Context(), draftOn(memory.NewStore().Open(), log))
 }
 
 func members(id uint64) *mvcc.Bootstrap {
@@ -61,20 +78,19 @@ func TestProveAcceptsWrittenLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	rev, keys, count := s.Index().Rev, s.Index().Keys(), int64(len(rows(t, f)))
-	for _, o := range []Options{{}, {Members: members(1)}, {Bump: 1000}, {Bump: 7, Members: members(1)}} {
+	for _, o := range []copying{{}, {members: members(1)}, {bump: 1000}, {bump: 7, members: members(1)}} {
 		var proved int64
-		o.Proved = func(rows int64) { proved = rows }
-		got, err := Prove(t.Context(), made(t, f, o), f, o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		r, log := o.of(f), memory.NewStore().Open()
+		r.Progress = func(_ string, rows, _ int64) { proved = rows }
+		assert.OK(t, r.fill(t.Context(), draftOn(log, log)))
+		got := r.result.Summary
 		if proved != count {
 			t.Errorf("%d rows were proven, of %d", proved, count)
 		}
-		summary := Summary{Revision: rev + o.Bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
-		if o.Bump > 0 {
+		summary := Summary{Revision: rev + o.bump, Compact: 200, Keys: keys, Rows: count, Leases: 1, Hash: want.Sum}
+		if o.bump > 0 {
 			summary.Compact = summary.Revision
-			restored := serve(t, made(t, f, o))
+			restored := serve(t, log)
 			h, err := restored.HashKV(t.Context(), 0)
 			if err != nil {
 				t.Fatal(err)
@@ -82,21 +98,21 @@ func TestProveAcceptsWrittenLog(t *testing.T) {
 			summary.Hash = h.Sum
 		}
 		if got != summary {
-			t.Errorf("bumped by %d: %+v, want %+v", o.Bump, got, summary)
+			t.Errorf("bumped by %d: %+v, want %+v", o.bump, got, summary)
 		}
 	}
 }
 
-// Prove detects every missing, duplicated or altered entry.
+// The verification detects every missing, duplicated or altered entry.
 func TestProveDiffers(t *testing.T) {
 	slow.Test(t)
 	f := snapshotOf(t, filled(t))
-	for _, o := range []Options{{Members: members(1)}, {Bump: 1000}} {
+	for _, o := range []copying{{members: members(1)}, {bump: 1000}} {
 		entries, id := entriesOf(t, f, o)
 		check := func(what string, i int, altered []drivers.Entry) {
 			t.Helper()
-			if _, err := Prove(t.Context(), logOf(t, altered, id), f, o); err == nil {
-				t.Errorf("bumped by %d: entry %d of %d, of kind %d: %s", o.Bump, i+1, len(entries), entries[i].Kind, what)
+			if err := readBackFrom(t, logOf(t, altered, id), f, o); err == nil {
+				t.Errorf("bumped by %d: entry %d of %d, of kind %d: %s", o.bump, i+1, len(entries), entries[i].Kind, what)
 			}
 		}
 		for i := range entries {
@@ -121,13 +137,13 @@ func TestProveDiffers(t *testing.T) {
 	}
 }
 
-// Prove refuses a log that was made from another file, has different members, or has a gap in its positions.
+// The verification refuses a log that was made from another file, has different members, or has a gap in its positions.
 func TestProveRefusesMismatchedLog(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)
-	entries, id := entriesOf(t, f, Options{Members: members(1)})
-	for _, o := range []Options{{}, {Members: members(2)}, {Members: members(1), Bump: 3}} {
-		if _, err := Prove(t.Context(), logOf(t, entries, id), f, o); !errors.Is(err, ErrDiffers) {
+	entries, id := entriesOf(t, f, copying{members: members(1)})
+	for _, o := range []copying{{}, {members: members(2)}, {members: members(1), bump: 3}} {
+		if err := compareEntries(t, entries, f, o); !errors.Is(err, datastore.ErrDiffers) {
 			t.Errorf("options %+v: got %v, want ErrDiffers", o, err)
 		}
 	}
@@ -135,7 +151,7 @@ func TestProveRefusesMismatchedLog(t *testing.T) {
 	if err := log.Scrub(t.Context(), []int64{3}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Prove(t.Context(), log, f, Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
+	if err := readBackFrom(t, log, f, copying{members: members(1)}); !errors.Is(err, datastore.ErrDiffers) {
 		t.Errorf("log with a missing position: got %v, want ErrDiffers", err)
 	}
 	do(t, s, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: 3, Alarm: pb.AlarmType_NOSPACE})
@@ -144,34 +160,24 @@ func TestProveRefusesMismatchedLog(t *testing.T) {
 		&pb.PutRequest{Key: []byte("more")},
 	} {
 		do(t, s, r)
-		if _, err := Prove(t.Context(), logOf(t, entries, id), snapshotOf(t, s), Options{Members: members(1)}); !errors.Is(err, ErrDiffers) {
+		if err := compareEntries(t, entries, snapshotOf(t, s), copying{members: members(1)}); !errors.Is(err, datastore.ErrDiffers) {
 			t.Errorf("log from before %T: got %v, want ErrDiffers", r, err)
 		}
 	}
 }
 
-// Prove detects a missing entry by comparing the log with the file, even if the batch IDs were computed without that entry.
+// The verification detects a missing entry by comparing the log with the file, even if the batch IDs were computed without that entry.
 func TestProveDetectsMissingEntryWithValidBatchIDs(t *testing.T) {
 	s := filled(t)
 	f := snapshotOf(t, s)
-	entries, _ := entriesOf(t, f, Options{Bump: 10})
+	entries, _ := entriesOf(t, f, copying{bump: 10})
 	for i := range entries {
 		if entries[i].Kind == mvcc.KindBarrier {
 			// Skip barrier entries. They change no data, so only the batch IDs can reveal that one is missing.
 			continue
 		}
 		altered := slices.Delete(slices.Clone(entries), i, i+1)
-		log := memory.NewStore().Open()
-		w := &writer{ctx: t.Context(), log: log}
-		for _, e := range altered {
-			if err := w.add(e); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := w.flush(); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := Prove(t.Context(), log, f, Options{Bump: 10}); err == nil {
+		if err := compareEntries(t, altered, f, copying{bump: 10}); err == nil {
 			t.Errorf("entry %d of %d, of kind %d, is missing", i+1, len(entries), entries[i].Kind)
 		}
 	}

@@ -6,9 +6,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
@@ -29,21 +29,21 @@ func TestReadBackOfBackup(t *testing.T) {
 	} {
 		old := serve(t, memory.NewStore().Open())
 		do(t, old, c.source...)
-		copied := newCopier(&restoration{Request: Request{Revision: 9}}, &source.State{Store: 1}, old.Index())
-		write := func(log drivers.Log, value string) drivers.End {
-			w := &writer{ctx: t.Context(), log: log}
-			r := mvcc.NewRestorer(9, w.add)
-			assert.OK(t, errors.Join(r.Put("k", &mvcc.Version{Main: 2, Create: 2, Count: 1, Size: 1}, []byte(value)),
-				r.Add(&mvcc.Row{Main: 9}), r.Finish(&mvcc.Metadata{}), r.Identify(copied.identity()), w.flush()))
-			return w.end
+		copied := newLiveCopy(&restoration{Revision: 9}, &source.State{Store: 1}, old.Index())
+		write := func(value string) func(*datastore.Writer) error {
+			return func(w *datastore.Writer) error {
+				r := mvcc.NewRestorer(9, w.Add)
+				return errors.Join(r.Put("k", &mvcc.Version{Main: 2, Create: 2, Count: 1, Size: 1}, []byte(value)),
+					r.Add(&mvcc.Row{Main: 9}), r.Finish(&mvcc.Metadata{}), r.Identify(copied.identity()))
+			}
 		}
 		log := memory.NewStore().Open()
-		write(log, c.value)
-		err := copied.readBack(t.Context(), log, write(nil, "v"))
+		assert.OK(t, draftOn(log, log).Fill(t.Context(), write(c.value), nil))
+		err := draftOn(memory.NewStore().Open(), log).Fill(t.Context(), write("v"), func(r *datastore.Reader) error { return copied.compare(t.Context(), r) })
 		if name == "" {
 			assert.OK(t, err)
 		} else {
-			assert.Fails(t, err, errDiffersFromBackup.Error()+": "+name)
+			assert.Fails(t, err, datastore.ErrDiffers.Error()+": "+name)
 		}
 	}
 }

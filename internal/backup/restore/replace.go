@@ -49,7 +49,7 @@ func (s Target) Replace(ctx context.Context, request Request, old *Aside) (Resul
 // Vacate sets the store aside, so that the server starts empty. After an error the store is in place, unless the error is ErrDisplaced.
 func (s Target) Vacate(old *Aside) error {
 	s.old = old
-	d, err := s.lock(s.Flags)
+	d, err := s.lock()
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (s Target) Vacate(old *Aside) error {
 
 // setAside moves the member directory first. A server does not start on the Raft log that a kill then leaves.
 func (s Target) setAside() error {
-	t, err := newTarget(s.Flags)
+	t, err := resolveDirs(s.Flags)
 	if err != nil {
 		return err
 	}

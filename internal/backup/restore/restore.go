@@ -11,15 +11,12 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -36,7 +33,8 @@ type Request struct {
 	Revision int64
 	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
 	Seen int64
-	// Term is Options.Term. A restore that raises the revision needs none, because the term follows that raise.
+	// Term is a Raft term that clients may have seen under the new cluster's ID. The new members begin above it.
+	// A restore that raises the revision needs none, because the term follows that raise.
 	Term uint64
 	// Replaced has the points of the data in whose place a host puts the new store, and those of their backups. Optional.
 	Replaced []lineage.Point
@@ -44,6 +42,9 @@ type Request struct {
 	AsIs bool
 	// SeveralMembers is set if other members restore the same state separately.
 	SeveralMembers bool
+	// RaiseAtStart makes the members raise the revision to the clock's floor when they start. The restore cannot do that for several
+	// members: their clocks differ, and they must get the same log. Restore sets it for several members, unless AsIs is set.
+	RaiseAtStart bool
 	// Alone lets a member with --peers serve before the other peers have joined.
 	Alone bool
 	// Store is the new store's ID in its own backup. If it is 0, the new store continues the backup that it comes from.
@@ -57,9 +58,6 @@ type Request struct {
 	Progress func(step string, done, total int64)
 	// Confirm is called when the new store is verified. An error keeps the store from being moved into place. Optional.
 	Confirm func() error
-
-	// unfinished is set if the members take the floor later. Their clocks differ, and they must get the same log.
-	unfinished bool
 }
 
 // WantsNewest reports whether nobody has named a moment, or accepted a loss.
@@ -67,9 +65,19 @@ func (r *Request) WantsNewest() bool { return !r.AcceptLoss && r.At == source.Mo
 
 // The steps of Request.Progress.
 const (
-	stepWrite    = "restoring"
-	stepReadBack = "reading back"
+	StepWrite    = "restoring"
+	StepReadBack = "reading back"
 )
+
+// Summary summarizes a restored log.
+type Summary struct {
+	Revision int64 // the current revision
+	Compact  int64 // the compact revision, -1 if there was no compaction
+	Keys     int64 // the number of keys at Revision
+	Rows     int64 // the number of key changes in the file
+	Leases   int64
+	Hash     uint32 // the result of HashKV at Revision
+}
 
 // Result describes the new store, and where it comes from.
 type Result struct {
@@ -104,8 +112,8 @@ const attempts = 4
 // A directory must be empty. It may be a mount point or a symlink. The work is done in a subdirectory "restoring", or in a schema with
 // the suffix ".restoring". A kill may leave that behind, and the next restore removes it.
 func (s Target) Restore(ctx context.Context, request Request) (Result, error) {
-	if others, _ := s.Flags.Others(); len(others) > 0 && s.Flags.Datastore == "" && !request.AsIs { // toDir reports the error
-		request.unfinished = true
+	if others, _ := s.Flags.Others(); len(others) > 0 && s.Flags.Datastore == "" && !request.AsIs { // newMember reports the error
+		request.RaiseAtStart = true
 	}
 	r, err := plan(ctx, request, s.Flags.Machine)
 	if err != nil {
@@ -180,7 +188,7 @@ func (e sourceError) Unwrap() []error { return []error{e.error, ErrSource} }
 func (r *restoration) chooseRevision() error {
 	reached := max(r.From.Reached(), r.Seen)
 	var now time.Time
-	if !r.unfinished {
+	if !r.RaiseAtStart {
 		now = r.machine.Now()
 	}
 	switch first := headroom.First(headroom.Restored, reached, now); {
@@ -205,23 +213,22 @@ func (r *restoration) begunByOthers(h source.History) bool {
 	return r.SeveralMembers && h.Began >= r.Revision && (h.Began < r.Revision+headroom.Revisions || slices.ContainsFunc(h.Points, same))
 }
 
-// waiver returns the function that gives up the writes which this restore has seen, and passes over (rule LI6). It may return nil.
-func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineage.Lineage {
-	if r.Revision == 0 {
-		return nil
-	}
-	return func(l *lineage.Lineage) *lineage.Lineage {
-		var points []lineage.Point
-		for _, h := range r.From.Histories {
-			if !r.begunByOthers(h) && (state.File != nil || h.Own || slices.ContainsFunc(h.Points, l.Related)) {
-				points = append(points, h.Points...)
-			}
+// givenUp returns the ends of the histories that this restore has seen, and passes over. l is the lineage of the new store.
+// Once l has waived them, the status does not report their writes as buried, and their backups may expire.
+func (r *restoration) givenUp(state *source.State, l *lineage.Lineage) (points []lineage.Point) {
+	isSnapshot := state.File != nil
+	for _, h := range r.From.Histories {
+		isRelated := isSnapshot || h.Own || slices.ContainsFunc(h.Points, l.Related)
+		if isRelated && !r.begunByOthers(h) {
+			points = append(points, h.Points...)
 		}
-		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // a restore of the store's own newest moment accepts no loss
-			points = append(points, r.Replaced...)
-		}
-		return l.Waive(points...)
 	}
+	// A restore of the store's own newest moment accepts no loss, so writes that only the replaced data have must still be reported.
+	ownNewest := !isSnapshot && r.Store == 0 && r.WantsNewest()
+	if !ownNewest {
+		points = append(points, r.Replaced...)
+	}
+	return points
 }
 
 // open opens the moment. The other members get it by its revision, which also covers later changes of leases and users. So a member of
@@ -267,66 +274,6 @@ func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Ind
 	}
 	r.result.Alarms, r.result.Fenced = len(ix.Alarms()), ix.Fenced()
 	return ix, nil
-}
-
-// write is one attempt.
-func (s Target) write(ctx context.Context, r *restoration) error {
-	fill := func(open opener) (drivers.End, error) { return r.fill(ctx, open) }
-	if s.Flags.Datastore != "" {
-		return s.toDatabase(ctx, fill)
-	}
-	return toDir(ctx, s.Flags, s.lock, func(work *config.Options, founders *mvcc.Bootstrap, id raft.Identity) error {
-		r.members = founders
-		m := member{opts: work, id: id, logger: s.Logger}
-		if !work.HasDefaultClusterID() || len(founders.Members) > 1 { // otherwise the cluster ID is new
-			m.term = r.Term
-		}
-		// A single server that creates its Raft log later would ignore --wal-dir.
-		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs || m.term > 0 {
-			m.voters = founders.Members
-		}
-		if err := m.write(ctx, fill); err != nil {
-			return err
-		}
-		if err := writePendingLineage(work.DataDir, r.pending); err != nil {
-			return err
-		}
-		if r.unfinished {
-			if err := datadir.NoteUnraised(work.DataDir, r.Revision); err != nil {
-				return err
-			}
-		}
-		if r.Alone {
-			const note = "This member was restored with --alone, and serves without its peers.\n"
-			if err := datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte(note)); err != nil {
-				return err
-			}
-		}
-		if s.old != nil {
-			return s.setAside()
-		}
-		return nil
-	})
-}
-
-// fill writes the new log, and verifies it.
-func (r *restoration) fill(ctx context.Context, open opener) (drivers.End, error) {
-	state, err := r.open(ctx)
-	if err != nil {
-		return drivers.End{}, err
-	}
-	defer state.Close()
-	copyState := r.copyLive
-	if state.File != nil {
-		copyState = r.copyFile
-	}
-	r.pending = lineage.Pending{}
-	end, err := copyState(ctx, state, open)
-	r.pending.Batch = end.Batch
-	if err == nil && r.Confirm != nil {
-		err = r.Confirm()
-	}
-	return end, err
 }
 
 // Patiently returns the context for a server's restore. Its reads outlast an outage of the bucket, and log what they wait for.

@@ -25,6 +25,11 @@ type Target struct {
 	old *Aside // set by Replace and Vacate
 }
 
+// Schema returns the destination in a database. Flags.Datastore must be set.
+func (s Target) Schema() datastore.Schema {
+	return datastore.SchemaOf(s.Flags, s.Database, s.Logger)
+}
+
 // ErrHasData means that a store has appeared since Target.HasData said no.
 var ErrHasData = errors.New("the server has data")
 
@@ -34,7 +39,7 @@ func (s Target) HasData(ctx context.Context) (bool, error) {
 	if s.Flags.Datastore != "" {
 		return s.Schema().Exists(ctx)
 	}
-	t, err := newTarget(s.Flags)
+	t, err := resolveDirs(s.Flags)
 	if err != nil {
 		return false, err
 	}
@@ -45,7 +50,7 @@ func (s Target) HasData(ctx context.Context) (bool, error) {
 }
 
 // noStore returns ErrHasData if the directories hold a database or a Raft log. Other files do not count.
-func (t *target) noStore() error {
+func (t *resolvedDirs) noStore() error {
 	dirs := datadir.Dirs{DataDir: t.data, WALDir: t.wal}
 	if hasOrphanedWAL(t.data, t.wal) {
 		dirs.WALDir = ""
@@ -60,19 +65,19 @@ func (t *target) noStore() error {
 	return err
 }
 
-func (s Target) lock(opts *config.Options) (*lockedDirs, error) {
-	if s.old != nil {
-		return lockChecked(opts, func(*target) error { return nil })
+// lock locks the member's directories, and checks that they can take a new store.
+func (s Target) lock() (*lockedDirs, error) {
+	switch {
+	case s.old != nil: // the store that is there will be set aside
+		return lockDirs(s.Flags, func(*resolvedDirs) error { return nil })
+	case !s.AtStart:
+		return lockDirs(s.Flags, (*resolvedDirs).vacant)
 	}
-	if !s.AtStart {
-		return lockVacant(opts)
-	}
-	d, err := lockChecked(opts, (*target).noStore)
+	d, err := lockDirs(s.Flags, (*resolvedDirs).noStore)
 	if err != nil {
 		return nil, err
 	}
 	if err := s.makeRoom(d); err != nil {
-		d.leave()
 		d.release()
 		return nil, err
 	}
@@ -102,19 +107,13 @@ func (s Target) makeRoom(d *lockedDirs) error {
 // Clear removes what a killed restore has left. It returns ErrBusy or datastore.ErrBusy if a restore is running.
 func (s Target) Clear(ctx context.Context) error {
 	if s.Flags.Datastore != "" {
-		draft, err := s.Schema().NewDraft(ctx)
-		if err != nil {
-			return err
-		}
-		return draft.Discard()
+		return s.Schema().RemoveDraft(ctx)
 	}
-	d, err := lockChecked(s.Flags, (*target).noStore)
-	if err != nil {
-		return err
+	d, err := lockDirs(s.Flags, (*resolvedDirs).noStore)
+	if err == nil {
+		d.release()
 	}
-	d.leave()
-	d.release()
-	return nil
+	return err
 }
 
 // CheckVacant returns an error if a restore would find data in its way. It changes nothing.

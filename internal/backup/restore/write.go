@@ -1,194 +1,253 @@
 package restore
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
 
-	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotlog"
-	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Options configures the copy of a file.
-type Options struct {
-	// Bump is added to the file's revision, and the store is compacted at the new revision. This invalidates client caches that are
-	// newer than the snapshot. 0 keeps the revision. See etcdutl's --bump-revision and --mark-compacted.
-	Bump int64
-	// DropAlarms leaves the alarms out.
-	DropAlarms bool
-	// Members are the initial members of the new cluster. If nil, the first server started on the store creates the cluster.
-	Members *mvcc.Bootstrap
-	// Term is a Raft term that clients may have seen under the cluster ID of Members. The new members begin above it. Optional.
-	Term uint64
-	// Progress is called periodically with the number of rows written. Optional.
-	Progress func(rows int64)
-	// Proved is called periodically with the number of rows verified. Optional.
-	Proved func(rows int64)
-	// Machine has the wall clock. Only tests set it.
-	Machine machine.Machine
+// This file writes the new store. datastore.Draft has the steps that make this safe against a crash.
 
-	// waive, if set, adds the writes that the restore gives up.
-	waive func(*lineage.Lineage) *lineage.Lineage
-	// pending, if set, gets the lineage that stays out of the log of several members.
-	pending *lineage.Pending
+// ErrOvertaken means that a server created an empty log while the restore was running.
+var ErrOvertaken = errors.New("a server began an empty store during the restore: stop all servers, drop the schema, and restore again")
+
+// write is one attempt of a restore.
+func (s Target) write(ctx context.Context, r *restoration) error {
+	switch {
+	case s.Flags.Datastore == "":
+		return s.writeDirs(ctx, r)
+	case s.Flags.InMemory():
+		return datastore.ErrInMemory
+	}
+	err := s.Schema().Create(ctx, func(d *datastore.Draft) error { return r.fill(ctx, d) })
+	switch {
+	case !errors.Is(err, datastore.ErrExists):
+		return err
+	case r.opened: // the schema was still empty when the draft began
+		return fmt.Errorf("%w: %w", err, ErrOvertaken)
+	}
+	return fmt.Errorf("%w: rename the old schema, or give another --datastore-name", err)
 }
 
-// A batch ends when it reaches one of these limits.
-const (
-	batchEntries = 5_000
-	batchBytes   = 4 << 20
-)
-
-// Write appends the contents of f to an empty log, and returns the log's end. As in etcd, Write omits the old cluster's members. The
-// entries and batch IDs depend only on f and o, so all members restore the same log. After an error the log is unusable.
-func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (drivers.End, error) {
-	m := f.Meta()
-	w := &writer{ctx: ctx, log: log, o: o}
-	r := mvcc.NewRestorer(m.Compact, w.add)
-	for row, err := range f.Rows() {
-		if err != nil {
-			return drivers.End{}, err
-		}
-		if err := r.Add(&mvcc.Row{Main: row.Main, Sub: int32(row.Sub), Tombstone: row.Tombstone, KeyValue: row.KeyValue}); err != nil {
-			return drivers.End{}, err
-		}
-		w.rows++
-	}
-	if o.Bump > 0 {
-		if err := r.Bump(m.Revision + o.Bump); err != nil {
-			return drivers.End{}, err
-		}
-	}
-	rest, err := o.metadata(m)
+// writeDirs locks a member's directories, writes the store into their work directories, and moves it into place.
+func (s Target) writeDirs(ctx context.Context, r *restoration) error {
+	m, err := s.newMember(ctx, r)
 	if err != nil {
-		return drivers.End{}, err
-	}
-	if err := r.Finish(rest); err != nil {
-		return drivers.End{}, err
-	}
-	if l := source.LineageOf(m); l != nil || o.Bump > 0 {
-		if err := w.descend(r, l, m.Revision, m.Revision+o.Bump); err != nil {
-			return drivers.End{}, err
-		}
-	}
-	if err := w.members(); err != nil {
-		return drivers.End{}, err
-	}
-	err = w.flush()
-	return w.end, err
-}
-
-// metadata returns the leases, alarms, quotas and authentication that the new log gets.
-func (o Options) metadata(m *etcdfile.Meta) (*mvcc.Metadata, error) {
-	rest, err := snapshotlog.Metadata(m)
-	if err == nil && o.DropAlarms {
-		rest.Alarms = nil
-	}
-	return rest, err
-}
-
-// writer appends entries in batches.
-type writer struct {
-	ctx   context.Context
-	log   drivers.Log // nil for a dry run, which only computes writer.end
-	o     Options
-	end   drivers.End
-	batch []drivers.Entry
-	bytes int
-	rows  int64
-	// stamper has seen the barriers.
-	stamper mvcc.LineageReader
-}
-
-// add adds e to the batch, without copying its bytes.
-func (w *writer) add(e drivers.Entry) error {
-	if mvcc.HoldsLineage(&e) {
-		_ = w.stamper.Add(&e) // a barrier never fails
-	}
-	w.batch = append(w.batch, e)
-	w.bytes += len(e.Meta) + len(e.Value)
-	if len(w.batch) < batchEntries && w.bytes < batchBytes {
-		return nil
-	}
-	if err := w.flush(); err != nil {
 		return err
 	}
-	if w.o.Progress != nil {
-		w.o.Progress(w.rows)
+	dirs, err := s.lock()
+	if err != nil {
+		return err
 	}
-	return nil
+	defer dirs.release()
+
+	m.dirs = dirs.work()
+	err = r.writeMember(ctx, m, s.Logger)
+	if err == nil {
+		err = r.writeNotes(m.dirs.DataDir)
+	}
+	if err == nil && s.old != nil {
+		err = s.setAside()
+	}
+	if err == nil {
+		err = dirs.place()
+	}
+	return dirs.finish(err)
 }
 
-func (w *writer) flush() error {
-	if len(w.batch) == 0 {
-		return nil
+// member describes the files of a new member.
+type member struct {
+	dirs     datadir.Dirs // the work directories
+	id       uint64
+	founders *mvcc.Bootstrap
+	// term is a Raft term that clients may have seen under the cluster ID of the founders, or 0. The member begins above it.
+	term uint64
+	// hasRaftLog is false if the server creates the Raft log at its first start.
+	hasRaftLog bool
+}
+
+// newMember chooses the identity of the restored member.
+func (s Target) newMember(ctx context.Context, r *restoration) (m member, err error) {
+	if err := s.Flags.VerifyBootstrap(ctx); err != nil {
+		return m, err
 	}
-	b := &drivers.Batch{ID: w.id(), Time: w.o.Machine.Now(), Entries: w.batch}
-	if w.log != nil {
-		if err := w.log.Append(w.ctx, w.end, b); err != nil {
+	if m.founders, m.id, err = founding(s.Flags); err != nil {
+		return m, err
+	}
+	several := len(m.founders.Members) > 1
+	if several || !s.Flags.HasDefaultClusterID() {
+		m.term = r.Term
+	} else {
+		// Backups are told apart by cluster ID. With default flags, the restored server would have the same ID as the original server.
+		m.founders.ClusterID = rand.Uint64()
+	}
+	usesWALDir := s.Flags.WALDir != "" && !r.AsIs // a single server that creates its Raft log later would ignore --wal-dir
+	m.hasRaftLog = several || usesWALDir || m.term > 0
+	return m, nil
+}
+
+// writeMember writes and verifies a member's database, and adds its Raft log.
+func (r *restoration) writeMember(ctx context.Context, m member, logger *slog.Logger) error {
+	r.members = m.founders
+	return datastore.CreateIn(m.dirs.DataDir, logger, func(d *datastore.Draft) error {
+		if err := r.fill(ctx, d); err != nil || !m.hasRaftLog {
 			return err
 		}
-	}
-	w.end = drivers.End{Position: w.end.Position + int64(len(w.batch)), Batch: b.ID}
-	w.batch, w.bytes = w.batch[:0], 0
-	return nil
+		dir := m.dirs.RaftDir()
+		if err := syncdir.MkdirAll(filepath.Dir(dir)); err != nil {
+			return err
+		}
+		var voters []uint64
+		for _, v := range m.founders.Members {
+			voters = append(voters, v.ID)
+		}
+		id := raft.Identity{Cluster: m.founders.ClusterID, Member: m.id}
+		return raft.Bootstrap(raft.Options{Dir: dir, Logger: logger, FirstTerm: m.term}, id, voters, d.End())
+	})
 }
 
-// id returns a hash of all entries up to the end of the batch.
-func (w *writer) id() (id drivers.BatchID) {
-	h := sha256.New()
-	h.Write(w.end.Batch[:])
-	var head []byte
-	for i := range w.batch {
-		e := &w.batch[i]
-		head = binary.AppendUvarint(append(head[:0], e.Kind), uint64(len(e.Meta)))
-		head = binary.AppendUvarint(head, uint64(len(e.Value)))
-		h.Write(head)
-		h.Write(e.Meta)
-		h.Write(e.Value)
+// writeNotes writes the files that tell the first start what is left to do. They lie in the draft, so no crash leaves a store without them.
+func (r *restoration) writeNotes(dataDir string) (err error) {
+	if r.pending.Lineage != nil {
+		err = datadir.WriteFile(datadir.Lineage.In(dataDir), r.pending.Encode())
 	}
-	copy(id[:], h.Sum(nil))
-	w.stamper.Stamp(&id)
-	return id
+	if err == nil && r.RaiseAtStart {
+		err = datadir.NoteUnraised(dataDir, r.result.Revision)
+	}
+	if err == nil && r.Alone {
+		err = datadir.WriteFile(datadir.Alone.In(dataDir), []byte("This member was restored with --alone, and serves without its peers.\n"))
+	}
+	return err
 }
 
-// descend records the lineage of a store that is restored from one revision to another (rule LI6). A state without one is adopted.
-func (w *writer) descend(r *mvcc.Restorer, l *lineage.Lineage, from, to int64) error {
+// fill copies the requested moment into a draft, and verifies it.
+func (r *restoration) fill(ctx context.Context, d *datastore.Draft) error {
+	state, err := r.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+
+	d.Machine = r.machine
+	r.pending = lineage.Pending{}
+	if state.File != nil {
+		err = r.copyFile(ctx, state, d)
+	} else {
+		err = r.copyLive(ctx, state, d)
+	}
+	r.pending.Batch = d.End().Batch
+	if err == nil && r.Confirm != nil {
+		err = r.Confirm()
+	}
+	return err
+}
+
+// progress reports that a step has done so many rows.
+func (r *restoration) progress(step string, done, total int64) {
+	if r.Progress != nil {
+		r.Progress(step, min(done, total), total)
+	}
+}
+
+// origin is the state that a restore copies.
+type origin struct {
+	state    *source.State
+	revision int64
+	lineage  *lineage.Lineage // nil if the state has none
+}
+
+// addLineage records how the new store descends from the state. A state without a lineage begins one.
+//
+// The lineage names the writes that the restore gives up, and those depend on what each member has seen of the backup. So several members
+// keep it out of their logs, which must be equal. They leave it in a file for the first leader instead.
+func (r *restoration) addLineage(w *datastore.Writer, to *mvcc.Restorer, from origin) error {
+	l := from.lineage
 	if l == nil {
-		id := w.id()
-		l = lineage.Adopt(max(binary.BigEndian.Uint64(id[:]), 1), from)
+		id := w.Sum()
+		l = lineage.Adopt(max(binary.BigEndian.Uint64(id[:]), 1), from.revision)
 	}
-	if l = l.Restore(to); w.o.waive != nil {
-		l = w.o.waive(l)
+	revision := cmp.Or(r.Revision, from.revision)
+	l = l.Restore(revision)
+	if r.Revision != 0 {
+		l = l.Waive(r.givenUp(from.state, l)...)
 	}
-	if w.o.Members == nil || len(w.o.Members.Members) <= 1 {
-		return r.Descend(l, to)
-	}
-	if w.o.pending != nil {
-		w.o.pending.Lineage = l
-	}
-	return nil
-}
-
-// members appends the entries for the initial members of the new cluster.
-func (w *writer) members() error {
-	if w.o.Members == nil {
+	if r.members != nil && len(r.members.Members) > 1 {
+		r.pending.Lineage = l
 		return nil
 	}
-	b, results := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{w.o.Members})
+	return to.Descend(l, revision)
+}
+
+// addMembers adds the entries for the initial members of the new cluster. As in etcd, the old cluster's members are left out.
+func (r *restoration) addMembers(w *datastore.Writer) error {
+	if r.members == nil {
+		return nil
+	}
+	b, results := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{r.members})
 	if results[0].Err != nil {
 		return fmt.Errorf("members: %w", results[0].Err)
 	}
 	for _, e := range b.Entries() {
-		if err := w.add(e); err != nil {
+		if err := w.Add(e); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// compareMetadata compares the index of the new log with all that the log must have beside its keys.
+func (r *restoration) compareMetadata(ix *mvcc.Index, want *mvcc.Metadata) error {
+	got := ix.Metadata()
+	lacksLease := func(l mvcc.Lease) bool {
+		found := ix.Lease(l.ID)
+		return found == nil || found.TTL != l.TTL || found.Remaining != l.Remaining
+	}
+	for _, what := range []struct {
+		name string
+		same bool
+	}{
+		{"leases", len(got.Leases) == len(want.Leases) && !slices.ContainsFunc(want.Leases, lacksLease)},
+		{"alarms", slices.EqualFunc(got.Alarms, want.Alarms, func(a, b mvcc.Alarm) bool { return a.Member == b.Member && a.Type == b.Type })},
+		{"quotas", slices.Equal(got.Quotas, want.Quotas)},
+		{"users", slices.EqualFunc(got.Users, want.Users, func(a, b *authpb.User) bool { return proto.Equal(a, b) })},
+		{"roles", slices.EqualFunc(got.Roles, want.Roles, func(a, b *authpb.Role) bool { return proto.Equal(a, b) })},
+		{"authentication", got.AuthRev == want.AuthRev && got.AuthEnabled == want.AuthEnabled},
+		{"members", sameMembers(ix, r.members)},
+	} {
+		if !what.same {
+			return datastore.Differs("%s", what.name)
+		}
+	}
+	return nil
+}
+
+func sameMembers(ix *mvcc.Index, founders *mvcc.Bootstrap) bool {
+	var want []*pb.Member
+	if founders != nil {
+		want = founders.Members
+	}
+	for i, m := range want {
+		if got := ix.MemberByID(m.ID); got == nil || !proto.Equal(got.Member, m) || got.Founder() != (i == 0) || got.ClusterID != founders.ClusterID {
+			return false
+		}
+	}
+	return len(ix.Members()) == len(want)
 }

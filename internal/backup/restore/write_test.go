@@ -17,6 +17,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -121,6 +123,41 @@ func without(m *etcdfile.Meta) etcdfile.Meta {
 	return c
 }
 
+// copying says how a test copies a file.
+type copying struct {
+	bump    int64
+	members *mvcc.Bootstrap
+}
+
+func (o copying) of(f *etcdfile.File) *restoration {
+	r := &restoration{From: source.FromFile(f, ""), AsIs: true, members: o.members}
+	if o.bump > 0 {
+		r.Revision = f.Meta().Revision + o.bump
+	}
+	return r
+}
+
+type staysOpen struct{ drivers.Log }
+
+func (staysOpen) Close() error { return nil }
+
+// draftOn returns a draft that is written to one log, and read back from another. The two differ if a test plays a failing disk.
+func draftOn(written, read drivers.Log) *datastore.Draft {
+	return &datastore.Draft{Open: func(_ context.Context, readOnly bool) (datastore.DraftLog, error) {
+		if readOnly {
+			return staysOpen{read}, nil
+		}
+		return staysOpen{written}, nil
+	}}
+}
+
+// write copies a file into a log.
+func write(t *testing.T, log drivers.Log, f *etcdfile.File, o copying) (drivers.End, error) {
+	d := draftOn(log, log)
+	err := o.of(f).fill(t.Context(), d)
+	return d.End(), err
+}
+
 // A restored store is valid, produces the same snapshot, and accepts writes.
 func TestRoundTrip(t *testing.T) {
 	first := snapshotOf(t, filled(t))
@@ -129,7 +166,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 	mem := memory.NewStore()
 	log := mem.Open()
-	end, err := Write(t.Context(), log, first, Options{})
+	end, err := write(t, log, first, copying{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +186,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("the restore changed the metadata from\n%s\nto\n%s", a, b)
 	}
 	again := memory.NewStore().Open()
-	if same, err := Write(t.Context(), again, first, Options{}); err != nil || same != end {
+	if same, err := write(t, again, first, copying{}); err != nil || same != end {
 		t.Errorf("restored once more it ends at %v, %v, want %v", same, err, end)
 	}
 	do(t, s, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: 3, Alarm: pb.AlarmType_NOSPACE}, &pb.PutRequest{Key: []byte("next")})
@@ -163,7 +200,7 @@ func TestBump(t *testing.T) {
 	first := snapshotOf(t, filled(t))
 	rev := first.Meta().Revision
 	mem := memory.NewStore()
-	if _, err := Write(t.Context(), mem.Open(), first, Options{Bump: 1000}); err != nil {
+	if _, err := write(t, mem.Open(), first, copying{bump: 1000}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := verify.Walk(t.Context(), mem.Open(), verify.Options{Report: func(f verify.Finding) { t.Error(f) }}); err != nil {
@@ -186,7 +223,7 @@ func TestBump(t *testing.T) {
 		t.Errorf("%d rows of %d keys", len(all), ix.Keys())
 	}
 	third := memory.NewStore()
-	if _, err := Write(t.Context(), third.Open(), second, Options{}); err != nil {
+	if _, err := write(t, third.Open(), second, copying{}); err != nil {
 		t.Fatal(err)
 	}
 	if got := rows(t, snapshotOf(t, serve(t, third.Open()))); !reflect.DeepEqual(got, all) {
@@ -200,7 +237,7 @@ func TestWriteRecordsFounders(t *testing.T) {
 	var ends []drivers.End
 	for range 2 {
 		log := memory.NewStore().Open()
-		end, err := Write(t.Context(), log, first, Options{Members: founders})
+		end, err := write(t, log, first, copying{members: founders})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -232,7 +269,7 @@ func TestWriteKeepsAuthEnabled(t *testing.T) {
 	}
 	defer f.Close()
 	log := memory.NewStore().Open()
-	if _, err := Write(t.Context(), log, f, Options{}); err != nil {
+	if _, err := write(t, log, f, copying{}); err != nil {
 		t.Fatal(err)
 	}
 	if ix := serve(t, log).Index(); !ix.AuthEnabled() || ix.AuthRev != 4 || len(ix.TokenKey()) > 0 {
@@ -243,7 +280,7 @@ func TestWriteKeepsAuthEnabled(t *testing.T) {
 func TestWriteRefusesNonEmptyLog(t *testing.T) {
 	mem := memory.NewStore()
 	do(t, serve(t, mem.Open()), &pb.PutRequest{Key: []byte("k")})
-	if _, err := Write(t.Context(), mem.Open(), snapshotOf(t, filled(t)), Options{}); !errors.Is(err, drivers.ErrConflict) {
+	if _, err := write(t, mem.Open(), snapshotOf(t, filled(t)), copying{}); !errors.Is(err, drivers.ErrConflict) {
 		t.Error(err)
 	}
 }

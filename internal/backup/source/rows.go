@@ -31,10 +31,7 @@ func (s *State) Meta(ctx context.Context) (*etcdfile.Meta, error) {
 	rest := ix.Metadata()
 	m := &etcdfile.Meta{
 		Compact: s.CompleteAfter, Revision: ix.Rev,
-		Auth: etcdfile.Auth{Enabled: rest.AuthEnabled, Revision: uint64(rest.AuthRev), Users: rest.Users, Roles: rest.Roles},
-		// The format requires a state of Raft. Any will do, because a restore starts a new Raft log.
-		Version: etcdfile.StorageVersion, ClusterVersion: etcdfile.StorageVersion,
-		Term: 1, Index: uint64(ix.Rev), ConfState: []byte(`{"voters":[1],"auto_leave":false}`),
+		Auth:    etcdfile.Auth{Enabled: rest.AuthEnabled, Revision: uint64(rest.AuthRev), Users: rest.Users, Roles: rest.Roles},
 		Lineage: ix.LoggedLineage().Seal(ix.Rev, uint64(rest.AuthRev)),
 		Owner:   rest.Standby.EncodeOwner(),
 	}
@@ -44,7 +41,7 @@ func (s *State) Meta(ctx context.Context) (*etcdfile.Meta, error) {
 	for _, q := range rest.Quotas {
 		m.Quotas = append(m.Quotas, q.Encode())
 	}
-	return m, nil
+	return m.Complete(), nil
 }
 
 var errEnough = errors.New("the caller wants no more rows")
@@ -111,28 +108,21 @@ func (s *State) AsFile(ctx context.Context, tempDir string) (*etcdfile.File, err
 }
 
 // writeLive writes the file, and adds its rows to sum.
-func (s *State) writeLive(ctx context.Context, path string, sum hash.Hash) (err error) {
+func (s *State) writeLive(ctx context.Context, path string, sum hash.Hash) error {
 	m, err := s.Meta(ctx)
 	if err != nil {
 		return err
 	}
 	m.Compact = m.Revision
-	w, err := etcdfile.Create(path)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, w.Close()) }()
-	var row etcdfile.Row
-	err = s.Live(ctx, func(key string, v *mvcc.Version, value []byte) error {
-		row.Main, row.Sub = v.Main, int64(v.Sub)
-		row.KeyValue = mvcc.AppendKeyValue(row.KeyValue[:0], key, v, value)
-		sum.Write(row.KeyValue)
-		return w.Add(row)
+	return etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+		var row etcdfile.Row
+		return m, s.Live(ctx, func(key string, v *mvcc.Version, value []byte) error {
+			row.Main, row.Sub = v.Main, int64(v.Sub)
+			row.KeyValue = mvcc.AppendKeyValue(row.KeyValue[:0], key, v, value)
+			sum.Write(row.KeyValue)
+			return w.Add(row)
+		})
 	})
-	if err != nil {
-		return err
-	}
-	return w.Finish(m)
 }
 
 // checkRows reads a written file back. Later proofs compare only with the file, so they would miss a fault in it.

@@ -42,6 +42,25 @@ func RenameNoReplace(work, path string) error {
 	return renameLocked(work, path)
 }
 
+// CreateWhole makes a file that appears at path only when it is complete and synced. The callback creates the file under the name "work".
+// CreateWhole removes what a killed process or a failure has left under that name. It fails if path exists. The caller must sync the directory.
+func CreateWhole(path, work string, write func() error) error {
+	if err := os.Remove(work); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err := write()
+	if err == nil {
+		err = Strict(work)
+	}
+	if err == nil {
+		err = RenameNoReplace(work, path)
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(work))
+	}
+	return nil
+}
+
 // renameLocked checks that path is free, and renames work to it. A lock file keeps other callers from coming between the two steps.
 // The lock file is removed only once path exists. From then on the check fails for every caller, whichever file it has locked.
 func renameLocked(work, path string) error {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"os"
 	"path/filepath"
@@ -13,12 +12,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/etcdclient"
-	"github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 type saveOptions struct {
@@ -82,34 +80,16 @@ func saveToStream(ctx context.Context, conn grpc.ClientConnInterface, w io.Write
 	}
 }
 
-// downloadSnapshot fills and verifies the file.
-// Unless to.lostQuorum is set, it fails if the snapshot lacks a write that the cluster acknowledged before the call.
-func downloadSnapshot(ctx context.Context, conn grpc.ClientConnInterface, file *os.File, to saveOptions) (s etcdclient.Snapshot, err error) {
-	var acknowledged int64
-	if to.lostQuorum {
-		ctx = etcdclient.AcceptOld(ctx)
-	} else if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
-		return s, err
-	}
+// downloadSnapshot fills and verifies the file, and shows the progress.
+func downloadSnapshot(ctx context.Context, conn grpc.ClientConnInterface, file *os.File, to saveOptions) (etcdclient.Snapshot, error) {
 	to.bar.Set("waiting for the server to make the snapshot")
 	show := to.bar.Meter(display.Bytes)
-	s, err = etcdclient.Download(ctx, conn, file, func(done, total int64) { show("saving", done, total) })
+	progress := func(done, total int64) { show("saving", done, total) }
+	s, err := etcdclient.Save(ctx, conn, file, etcdclient.SaveOptions{LostQuorum: to.lostQuorum, Progress: progress})
 	if err != nil {
 		err = etcdclient.PlainError(err)
-	} else if !to.lostQuorum {
-		err = checkRevision(file, acknowledged)
 	}
 	return s, err
-}
-
-// checkRevision returns an error if the snapshot's revision is below the revision that the cluster has acknowledged.
-// It does not check the sha256, because the download has already done that.
-func checkRevision(file *os.File, acknowledged int64) error {
-	f, err := etcdfile.FromFile(file, etcdfile.Options{SkipHash: true})
-	if err != nil {
-		return err
-	}
-	return migrate.CheckRevision(f.Meta().Revision, acknowledged)
 }
 
 var errSaving = errors.New("another snapshot is being saved to the same file")
@@ -145,9 +125,8 @@ func lockPart(file *os.File) (hasName bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	named, err := os.Stat(file.Name())
-	if errors.Is(err, fs.ErrNotExist) {
+	if err = datadir.LeadsTo(file.Name(), mine); errors.As(err, new(*datadir.AlteredError)) {
 		return false, nil
 	}
-	return err == nil && os.SameFile(mine, named), err
+	return err == nil, err
 }

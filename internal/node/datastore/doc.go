@@ -5,4 +5,6 @@
 //
 // The database is Postgres, and only this package and those for kine import its driver.
 // The others ask a [Schema], which is the place of one store in the database.
+//
+// A store that is made from other data begins as a [Draft].
 package datastore

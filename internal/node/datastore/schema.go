@@ -33,6 +33,9 @@ func SchemaOf(o *config.Options, t Tuning, logger *slog.Logger) Schema {
 	return Schema{t}
 }
 
+// SchemaFor is like SchemaOf, for kine's takeover, which has the options of the driver instead of flags.
+func SchemaFor(o postgres.Options) Schema { return Schema{o} }
+
 // ReadOnly returns the schema for a caller that must create and change nothing.
 func (s Schema) ReadOnly() Schema {
 	s.o.ReadOnly = true
@@ -50,11 +53,6 @@ func (s Schema) Open(ctx context.Context) (*postgres.Log, error) { return postgr
 
 // Exists reports whether the schema has a store. It creates nothing.
 func (s Schema) Exists(ctx context.Context) (bool, error) { return postgres.Exists(ctx, s.o) }
-
-// NewDraft begins a store that appears in the schema only when it is published. The error may be ErrExists or ErrBusy.
-func (s Schema) NewDraft(ctx context.Context) (*postgres.Draft, error) {
-	return postgres.NewDraft(ctx, s.o)
-}
 
 // Mend writes back the values, by position, that match their checksums, and returns those positions in ascending order.
 // In a ReadOnly schema it only compares.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -47,7 +48,7 @@ func TestClusterRestoredWithAuthentication(t *testing.T) {
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=a=" + peers["a"] + ",b=" + peers["b"],
 		}})
 		assert.OK(t, err)
-		_, err = restore.Dir(t.Context(), f, &o, restore.Options{}, slog.New(slog.DiscardHandler))
+		_, err = restore.Target{Flags: &o, Logger: slog.New(slog.DiscardHandler)}.Restore(t.Context(), restore.Request{From: source.FromFile(f, ""), AsIs: true})
 		assert.OK(t, err)
 		n, err := process.Open(t.Context(), o, process.Host{Logger: slog.New(slog.DiscardHandler)})
 		assert.OK(t, err)

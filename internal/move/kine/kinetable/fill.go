@@ -141,39 +141,28 @@ func Fill(ctx context.Context, dialect Dialect, source string, fill func(add fun
 // fillFile writes an SQLite file under a temporary name, and renames the file to path.
 func fillFile(ctx context.Context, path string, fill func(add func(*Change) error) error) error {
 	work := path + unfinished
-	if err := os.Remove(work); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("kine: %w", err)
-	}
-	// The file holds all values, so only its owner may read it.
-	file, err := owner.OpenFile(work, os.O_CREATE|os.O_EXCL, 0o600)
+	err := syncdir.CreateWhole(path, work, func() error {
+		file, err := owner.OpenFile(work, os.O_CREATE|os.O_EXCL, 0o600) // the file holds all values, so only its owner may read it
+		if err != nil {
+			return err
+		}
+		if err := file.Close(); err != nil {
+			return err
+		}
+		// Turn off syncs, because the file need not be durable until it is renamed.
+		d, err := open(ctx, SQLite, sqliteURI(work, "mode=rwc&_journal_mode=MEMORY&_synchronous=OFF"))
+		if err != nil {
+			return err
+		}
+		return errors.Join(d.fill(ctx, fill), d.Close())
+	})
 	if err == nil {
-		err = file.Close()
+		err = syncdir.Strict(filepath.Dir(path))
 	}
 	if err != nil {
-		return fmt.Errorf("kine: %w", err)
-	}
-	// Turn off syncs, because the file need not be durable until it is renamed.
-	d, err := open(ctx, SQLite, sqliteURI(work, "mode=rwc&_journal_mode=MEMORY&_synchronous=OFF"))
-	if err != nil {
-		return err
-	}
-	if err = errors.Join(d.fill(ctx, fill), d.Close()); err == nil {
-		err = install(work, path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("kine: fill: %w", err), os.RemoveAll(work))
+		return fmt.Errorf("kine: fill: %w", err)
 	}
 	return nil
-}
-
-func install(work, path string) error {
-	if err := syncdir.Strict(work); err != nil {
-		return err
-	}
-	if err := syncdir.RenameNoReplace(work, path); err != nil {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(path))
 }
 
 func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) error {

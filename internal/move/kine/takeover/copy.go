@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -28,7 +29,6 @@ type copier struct {
 	*tableAndStore
 	state    kinetable.State
 	settings mirror.Settings
-	written  uint64 // the result of writeDraft
 	// step and reached say how far the copy has got.
 	step    atomic.Pointer[string]
 	reached atomic.Int64
@@ -53,19 +53,27 @@ type newStore struct {
 // errGaps means that the copy must be repeated with newStore.compact as the compact revision.
 var errGaps = errors.New("the history in kine's table has gaps")
 
+// createStore drafts and publishes the store.
+func (s *tableAndStore) createStore(ctx context.Context, fill func(*datastore.Draft) error) error {
+	return s.store.create(ctx, func(d *datastore.Draft) error {
+		d.Unique = true // machines that were cloned with kine's data must not pass for one store in a shared backup
+		return fill(d)
+	})
+}
+
 // makeStore creates the store from kine's table.
 func (s *tableAndStore) makeStore(ctx context.Context) error {
-	fill := func(open opener) error { return s.copy(ctx, open) }
-	err := s.store.create(ctx, fill)
+	fill := func(d *datastore.Draft) error { return s.copy(ctx, d) }
+	err := s.createStore(ctx, fill)
 	if errors.Is(err, errGaps) {
 		s.Logger.Warn("the store will lack " + kineconv.Shortened(s.compact))
-		err = s.store.create(ctx, fill)
+		err = s.createStore(ctx, fill)
 	}
 	return err
 }
 
 // copy chooses the rows of kine's table, and copies them into a draft store. It then compares the draft with the table.
-func (s *tableAndStore) copy(ctx context.Context, open opener) error {
+func (s *tableAndStore) copy(ctx context.Context, d *datastore.Draft) error {
 	start := time.Now()
 	settings, err := s.inherited(ctx)
 	if err != nil {
@@ -82,10 +90,9 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 	var failed error // keeps the callback's error, because View wraps every error as a read error
 	err = s.table.View(ctx, func(v *kinetable.View) error {
 		if failed = c.choose(ctx, v); failed == nil {
-			failed = c.write(ctx, v, open)
-		}
-		if failed == nil {
-			failed = c.verifyCopy(ctx, v, open)
+			failed = d.Fill(ctx,
+				func(w *datastore.Writer) error { return c.write(ctx, v, w) },
+				func(log *datastore.Reader) error { return c.compare(ctx, v, log) })
 		}
 		return failed
 	})
@@ -112,22 +119,13 @@ func (c *copier) choose(ctx context.Context, v *kinetable.View) error {
 	return err
 }
 
-func (c *copier) write(ctx context.Context, v *kinetable.View, open opener) (err error) {
-	c.written, err = writeDraft(ctx, open, func(ctx context.Context, emit func(drivers.Entry) error) error {
-		return c.convert(ctx, v, mvcc.NewRestorer(c.state.Compact, emit))
-	})
-	return err
-}
-
-// convert turns the table's rows into entries.
-func (c *copier) convert(ctx context.Context, v *kinetable.View, restorer *mvcc.Restorer) error {
-	converter := kineconv.NewConverter(c.state.Compact, func(r etcdfile.Row) error {
+// write turns the table's rows into the entries of the draft.
+func (c *copier) write(ctx context.Context, v *kinetable.View, w *datastore.Writer) error {
+	restorer := mvcc.NewRestorer(v.State().Compact, w.Add)
+	add := func(r etcdfile.Row) error {
 		return restorer.Add(&mvcc.Row{Main: r.Main, Tombstone: r.Tombstone, KeyValue: r.KeyValue})
-	})
-	if err := v.Kept(ctx, c.withProgress("copying kine's data", converter.Add)); err != nil {
-		return err
 	}
-	meta, err := converter.Finish(c.state.Current)
+	converter, meta, err := kineconv.Convert(ctx, v, add, c.beginStep("copying kine's data"))
 	if err != nil {
 		return err
 	}
@@ -152,44 +150,36 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, restorer *mvcc.
 	return c.settings.Finish(restorer, c.begins, c.replaced)
 }
 
-func (c *copier) verifyCopy(ctx context.Context, v *kinetable.View, open opener) error {
-	audit := kineconv.NewAudit(c.state.Compact)
-	copied := new(kineconv.Sum)
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return c.readBack(ctx, open, copied) })
-	g.Go(func() error {
-		return v.Backward(ctx, c.withProgress("comparing the copy with kine's table", func(row *kinetable.Change) error {
-			audit.Add(row)
-			return nil
-		}))
-	})
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	return audit.Confirm(copied)
-}
-
-// readBack adds each change that clients will see to the given checksum.
-func (c *copier) readBack(ctx context.Context, open opener, events *kineconv.Sum) error {
-	dump := mvcc.NewDump(mvcc.NewIndex())
+// compare checks that clients will see the same changes in the draft as in kine's table. It reads both at the same time.
+func (c *copier) compare(ctx context.Context, v *kinetable.View, log *datastore.Reader) error {
+	var copied kineconv.Sum
 	var kv mvccpb.KeyValue
 	add := func(r *mvcc.Row) error {
 		err := proto.Unmarshal(r.KeyValue, &kv)
 		if len(kv.Key) > 0 {
-			events.Add(kineconv.Event{Revision: r.Main, Key: string(kv.Key), Value: kv.Value, Seconds: kv.Lease, Deleted: r.Tombstone})
+			copied.Add(kineconv.Event{Revision: r.Main, Key: string(kv.Key), Value: kv.Value, Seconds: kv.Lease, Deleted: r.Tombstone})
 		}
 		return err
 	}
-	return readDraft(ctx, open, c.written, func(e *drivers.Entry) error { return dump.Add(e, add) })
+	dump := mvcc.NewDump(mvcc.NewIndex())
+
+	var audit *kineconv.Audit
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return log.Entries(ctx, func(e *drivers.Entry) error { return dump.Add(e, add) }) })
+	g.Go(func() (err error) {
+		audit, err = kineconv.AuditTable(ctx, v, c.beginStep("comparing the copy with kine's table"))
+		return err
+	})
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return audit.Confirm(&copied)
 }
 
-// withProgress returns a wrapper for fn that notes the step and the row.
-func (c *copier) withProgress(step string, fn func(*kinetable.Change) error) func(*kinetable.Change) error {
+// beginStep notes the step for logProgress, and returns the function that notes each of its rows.
+func (c *copier) beginStep(step string) func(*kinetable.Change) {
 	c.step.Store(&step)
-	return func(row *kinetable.Change) error {
-		c.reached.Store(row.ID)
-		return fn(row)
-	}
+	return func(row *kinetable.Change) { c.reached.Store(row.ID) }
 }
 
 // logProgress has a clock of its own, because one query of a swollen table can take long.

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
@@ -91,7 +92,7 @@ func newSchema(o Options, kineSchema string) schema {
 }
 
 // findSchema returns the store that belongs to kine's table.
-func (s *tableAndStore) findSchema(ctx context.Context) (store, error) {
+func (s *tableAndStore) findSchema(ctx context.Context) (location, error) {
 	if s.status.Shadowed && !s.status.Exists {
 		return nil, fmt.Errorf("the role's own schema %s hides kine's table: add search_path to the URL, with only the schema that has your data", s.status.Schema)
 	}
@@ -127,16 +128,8 @@ func (s schema) name() string { return s.opts.Name }
 
 func (s schema) exists(ctx context.Context) (bool, error) { return postgres.Exists(ctx, s.opts) }
 
-func (s schema) create(ctx context.Context, fill func(opener) error) (err error) {
-	d, err := postgres.NewDraft(ctx, s.opts)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, d.Discard()) }()
-	if err := fill(func(readOnly bool) (draft, error) { return d.Open(ctx, readOnly) }); err != nil {
-		return err
-	}
-	return d.Publish(ctx)
+func (s schema) create(ctx context.Context, fill func(*datastore.Draft) error) error {
+	return datastore.SchemaFor(s.opts).Create(ctx, fill)
 }
 
 // asideName returns an unused name for the store after Release. It fails if a server is running on the store.

@@ -10,15 +10,14 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
@@ -160,20 +159,13 @@ func (d directory) exists(context.Context) (bool, error) {
 	return err == nil, err
 }
 
-func (d directory) create(ctx context.Context, fill func(opener) error) error {
+func (d directory) create(ctx context.Context, fill func(*datastore.Draft) error) error {
 	work := d.path + ".new"
 	if err := os.RemoveAll(work); err != nil { // a crash may have left this directory
 		return err
 	}
 	defer os.RemoveAll(work)
-	path, err := datadir.DatabasePath(work)
-	if err != nil {
-		return err
-	}
-	err = fill(func(readOnly bool) (draft, error) {
-		return openLog(ctx, sqlite.Options{Path: path, Logger: d.logger, ReadOnly: readOnly, Lazy: true}) // Close writes the data to disk
-	})
-	if err = errors.Join(err, syncdir.Strict(filepath.Dir(path)), syncdir.Strict(work)); err != nil {
+	if err := datastore.CreateIn(work, d.logger, fill); err != nil {
 		return err
 	}
 	if d.publishing != nil {
@@ -188,7 +180,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 // lock holds the database open, so that no server starts on it. It also succeeds if the file is damaged: the user must always be able to
 // go back to kine.
 func (d directory) lock(ctx context.Context) (unlock func(), _ error) {
-	log, err := openLog(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
+	log, err := datastore.ReopenSQLite(ctx, sqlite.Options{Path: d.database(), Logger: d.logger, ReadOnly: true})
 	switch {
 	case err == nil:
 		return func() { log.Close() }, nil
@@ -210,21 +202,4 @@ func (d directory) rename(ctx context.Context, layout string) (string, error) {
 		return "", err
 	}
 	return aside, datadir.Rename(d.path, aside)
-}
-
-var lockBackoff = wait.Backoff{First: time.Millisecond, Max: 2 * time.Second}
-
-// openLog opens the log, and retries for about two seconds if the log is locked. The lock may outlive Close: a forked child of this
-// process inherits the lock, and holds it until exec.
-func openLog(ctx context.Context, o sqlite.Options) (draft, error) {
-	for attempt := 1; ; attempt++ {
-		log, err := sqlite.Open(ctx, o)
-		pause := lockBackoff.Pause(attempt)
-		if !errors.Is(err, drivers.ErrLocked) || pause == lockBackoff.Max {
-			return log, err
-		}
-		if !wait.Sleep(ctx, pause) {
-			return nil, ctx.Err()
-		}
-	}
 }

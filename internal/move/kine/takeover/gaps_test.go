@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -44,12 +45,12 @@ func TestRowsDeletedByHand(t *testing.T) {
 // describe returns the create revisions of a store's keys, and the result of its verification.
 func describe(t *testing.T, d kinetest.Database, store string) string {
 	ctx, o := await.Context(t), options(d)
-	var log draft
+	var log datastore.DraftLog
 	var err error
 	if d.File == "" {
 		log, err = postgres.Open(ctx, postgres.Options{URL: d.URL, Name: store, ReadOnly: true, Logger: o.Logger})
 	} else {
-		log, err = openLog(ctx, sqlite.Options{Path: directory{path: store}.database(), ReadOnly: true, Logger: o.Logger})
+		log, err = datastore.ReopenSQLite(ctx, sqlite.Options{Path: directory{path: store}.database(), ReadOnly: true, Logger: o.Logger})
 	}
 	assert.OK(t, err)
 	defer log.Close()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -13,16 +14,16 @@ import (
 
 // idleEnder ends all idle sessions before and after the copy, as idle_session_timeout does during a long takeover.
 type idleEnder struct {
-	store
+	location
 	end func()
 }
 
-func (e idleEnder) create(ctx context.Context, fill func(opener) error) error {
+func (e idleEnder) create(ctx context.Context, fill func(*datastore.Draft) error) error {
 	defer e.end()
-	return e.store.create(ctx, func(open opener) error {
+	return e.location.create(ctx, func(draft *datastore.Draft) error {
 		e.end()
 		defer e.end()
-		return fill(open)
+		return fill(draft)
 	})
 }
 

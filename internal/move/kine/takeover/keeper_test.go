@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -45,7 +46,7 @@ func tryServe(t *testing.T, o Options) (*served, error) {
 	if err != nil {
 		return nil, err
 	}
-	log, err := openLog(t.Context(), sqlite.Options{Path: datadir.Database.In(dir), Logger: o.Logger})
+	log, err := datastore.ReopenSQLite(t.Context(), sqlite.Options{Path: datadir.Database.In(dir), Logger: o.Logger})
 	assert.OK(t, err)
 	observers := []sqllog.Observer{func(u sqllog.Update) { s.Observe(u) }}
 	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: o.Logger, Lineage: true, Observers: observers})

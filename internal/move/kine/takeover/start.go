@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
@@ -17,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -226,24 +226,20 @@ func (s *tableAndStore) restoreFile(ctx context.Context, d statefile.Decision) (
 		return err
 	}
 	s.Logger.Info("restoring the store from kine's file, which "+d.Why, "file", s.File, "revision", s.marks.Revision)
-	err = s.store.create(ctx, func(open opener) error {
-		written, err := writeDraft(ctx, open, func(ctx context.Context, emit func(drivers.Entry) error) error {
-			r := mvcc.NewRestorer(s.begins, emit)
-			settings, err := mirror.Restore(ctx, s.table, r)
-			if err != nil {
-				return err
-			}
-			if err := r.Add(&mvcc.Row{Main: s.begins}); err != nil {
-				return err
-			}
-			s.keepUsers(settings.Metadata)
-			return settings.Finish(r, s.begins, s.replaced)
-		})
+	write := func(w *datastore.Writer) error {
+		r := mvcc.NewRestorer(s.begins, w.Add)
+		settings, err := mirror.Restore(ctx, s.table, r)
 		if err != nil {
 			return err
 		}
-		return readDraft(ctx, open, written, func(*drivers.Entry) error { return nil })
-	})
+		if err := r.Add(&mvcc.Row{Main: s.begins}); err != nil {
+			return err
+		}
+		s.keepUsers(settings.Metadata)
+		return settings.Finish(r, s.begins, s.replaced)
+	}
+	// The file has checksums, which mirror.Restore checks. So the draft needs no comparison of its own with the file.
+	err = s.createStore(ctx, func(d *datastore.Draft) error { return d.Fill(ctx, write, nil) })
 	if errors.Is(err, kinetable.ErrChecksum) || errors.Is(err, kinetable.ErrDamaged) || errors.Is(err, mvcc.ErrBadEntry) {
 		return s.refusal("cannot be restored: " + err.Error())
 	}

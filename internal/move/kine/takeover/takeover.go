@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"path/filepath"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
 // Options says where kine's table is. Either File or Postgres.URL is set.
@@ -40,21 +40,13 @@ type Options struct {
 	refuseLookAlike bool // only Run does, so that the way back to kine stays open
 }
 
-// store is where Keelson keeps its data: a data directory or a Postgres schema.
-type store interface {
+// location is where Keelson keeps its data: a data directory or a Postgres schema.
+type location interface {
 	// name returns the path of the data directory, or the name of the Postgres schema.
 	name() string
 	exists(ctx context.Context) (bool, error)
 	// create calls fill to write the store under a temporary name. If fill succeeds, the store gets its final name.
-	create(ctx context.Context, fill func(opener) error) error
-}
-
-// opener opens a draft: a new store that still has a temporary name.
-type opener func(readOnly bool) (draft, error)
-
-type draft interface {
-	drivers.Log
-	io.Closer
+	create(ctx context.Context, fill func(*datastore.Draft) error) error
 }
 
 // tableAndStore holds kine's table and Keelson's store. They are read and changed only while the takeover lock is held.
@@ -62,7 +54,7 @@ type tableAndStore struct {
 	Options
 	table     *kinetable.DB
 	status    kinetable.Status
-	store     store
+	store     location
 	hasStore  bool
 	fileFacts // only for SQLite
 	newStore

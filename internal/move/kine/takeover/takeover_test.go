@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -187,27 +188,29 @@ func TestEveryReleaseKeepsItsStore(t *testing.T) {
 
 // faultyStore changes the entries before they are written to the draft, which is the new store under a temporary name.
 type faultyStore struct {
-	store
+	location
 	change func([]drivers.Entry) []drivers.Entry
 }
 
-func (f faultyStore) create(ctx context.Context, fill func(opener) error) error {
-	return f.store.create(ctx, func(open opener) error {
-		return fill(func(readOnly bool) (draft, error) {
-			d, err := open(readOnly)
-			return faultyDraft{d, f}, err
-		})
+func (f faultyStore) create(ctx context.Context, fill func(*datastore.Draft) error) error {
+	return f.location.create(ctx, func(draft *datastore.Draft) error {
+		open := draft.Open
+		draft.Open = func(ctx context.Context, readOnly bool) (datastore.DraftLog, error) {
+			log, err := open(ctx, readOnly)
+			return faultyDraft{log, f}, err
+		}
+		return fill(draft)
 	})
 }
 
 type faultyDraft struct {
-	draft
+	datastore.DraftLog
 	faultyStore
 }
 
 func (f faultyDraft) Append(ctx context.Context, end drivers.End, b *drivers.Batch) error {
 	b.Entries = f.change(b.Entries)
-	return f.draft.Append(ctx, end, b)
+	return f.DraftLog.Append(ctx, end, b)
 }
 
 func TestFailedTakeoverUnblocksTable(t *testing.T) {
@@ -234,7 +237,7 @@ func TestFailedTakeoverUnblocksTable(t *testing.T) {
 				if d.File != "" {
 					start = s.startOnFile
 				}
-				if err := start(ctx); !errors.Is(err, errDiffers) && !errors.Is(err, context.Canceled) {
+				if err := start(ctx); !errors.Is(err, datastore.ErrDiffers) && !errors.Is(err, context.Canceled) {
 					t.Errorf("%s: got the error %v", fault, err)
 				}
 				return nil
@@ -258,15 +261,19 @@ func TestVerificationComparesCopyWithTable(t *testing.T) {
 		d, ctx := kinetest.File(t), await.Context(t)
 		d.Fill(t, 3)
 		at(t, d, func(s *tableAndStore) error {
-			return s.store.create(ctx, func(open opener) error {
-				c := &copier{tableAndStore: s, settings: mirror.Settings{Metadata: new(mvcc.Metadata)}, state: kinetable.State{Current: 4}}
-				assert.OK(t, s.table.View(ctx, func(v *kinetable.View) error { return c.write(ctx, v, open) }))
+			c := &copier{tableAndStore: s, settings: mirror.Settings{Metadata: new(mvcc.Metadata)}}
+			write := func(w *datastore.Writer) error {
+				assert.OK(t, s.table.View(ctx, func(v *kinetable.View) error { return c.write(ctx, v, w) }))
+				return nil
+			}
+			compare := func(log *datastore.Reader) error {
 				d.Query(t, change)
-				if err := s.table.View(ctx, func(v *kinetable.View) error { return c.verifyCopy(ctx, v, open) }); (err == nil) != equal {
+				if err := s.table.View(ctx, func(v *kinetable.View) error { return c.compare(ctx, v, log) }); (err == nil) != equal {
 					t.Errorf("after %s the proof returns %v", change, err)
 				}
 				return nil
-			})
+			}
+			return s.createStore(ctx, func(draft *datastore.Draft) error { return draft.Fill(ctx, write, compare) })
 		})
 	}
 }

@@ -2,6 +2,7 @@ package kineconv
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"hash/maphash"
@@ -72,6 +73,16 @@ type Audit struct {
 // NewAudit returns an audit for a table with this compact revision.
 func NewAudit(compact int64) *Audit {
 	return &Audit{compact: compact, deletes: map[string]Event{}, kept: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
+}
+
+// AuditTable reads a table backward, and returns its audit. It calls progress with each row. Convert must not be called afterwards.
+func AuditTable(ctx context.Context, v *kinetable.View, progress func(*kinetable.Change)) (*Audit, error) {
+	audit := NewAudit(v.State().Compact)
+	return audit, v.Backward(ctx, func(c *kinetable.Change) error {
+		progress(c)
+		audit.Add(c)
+		return nil
+	})
 }
 
 // Add processes a row. The caller must add the rows from newest to oldest.

@@ -3,6 +3,7 @@ package kineconv
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -56,6 +57,21 @@ func (k *Converter) Notes(meta *etcdfile.Meta) []string {
 // NewConverter returns a converter for a table with this compact revision. The callback gets each converted row, and must not keep it.
 func NewConverter(compact int64, emit func(etcdfile.Row) error) *Converter {
 	return &Converter{emit: emit, compact: compact, last: 1, keys: map[string]kineKey{}, leases: map[int64]struct{}{}}
+}
+
+// Convert converts the rows of a table that survive compaction, and passes them to emit. It calls progress with each row of the table.
+// It returns the metadata of the copy, and the converter, which knows what the copy lacks. The caller must check Converter.Whole.
+func Convert(ctx context.Context, v *kinetable.View, emit func(etcdfile.Row) error, progress func(*kinetable.Change)) (*Converter, *etcdfile.Meta, error) {
+	k := NewConverter(v.State().Compact, emit)
+	err := v.Kept(ctx, func(c *kinetable.Change) error {
+		progress(c)
+		return k.Add(c)
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	meta, err := k.Finish(v.State().Current)
+	return k, meta, err
 }
 
 // firstWriteRevision is the revision of etcd's first write.

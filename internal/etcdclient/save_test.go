@@ -1,4 +1,4 @@
-package migrate
+package etcdclient
 
 import (
 	"context"
@@ -20,11 +20,11 @@ func (r refusing) Invoke(context.Context, string, any, any, ...grpc.CallOption) 
 
 // TestAcknowledgedRefused checks that a missing leader causes ErrNoQuorum, but a missing permission does not.
 func TestAcknowledgedRefused(t *testing.T) {
-	_, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCPermissionDenied})
+	_, err := acknowledgedRevision(t.Context(), refusing{err: rpctypes.ErrGRPCPermissionDenied})
 	if err == nil || errors.Is(err, ErrNoQuorum) || !strings.Contains(err.Error(), "permission denied: only users with the role root") {
 		t.Errorf("without the right to read: %v", err)
 	}
-	if _, err := Acknowledged(t.Context(), refusing{err: rpctypes.ErrGRPCNoLeader}); !errors.Is(err, ErrNoQuorum) {
+	if _, err := acknowledgedRevision(t.Context(), refusing{err: rpctypes.ErrGRPCNoLeader}); !errors.Is(err, ErrNoQuorum) {
 		t.Errorf("without a leader: %v", err)
 	}
 }
