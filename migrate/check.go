@@ -128,13 +128,13 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 			Missing: []string{}, Different: []string{}, Unknown: []string{}, Hidden: []string{}, Extra: []string{}},
 		keys: map[string]*sourceKey{},
 	}
-	err := changes(from, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	err := changes(ctx, from, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if row.Tombstone {
 			delete(s.keys, string(kv.Key))
 		} else {
 			s.keys[string(kv.Key)] = &sourceKey{revision: row.Main, create: kv.CreateRevision, value: shortHash(kv.Value)}
 		}
-		return ctx.Err()
+		return nil
 	})
 	if err != nil {
 		return s.Comparison, err
@@ -159,7 +159,7 @@ type comparer struct {
 // read looks up each key of the source in the store's history.
 func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	s.others = map[string]struct{}{}
-	return changes(to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	return changes(ctx, to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		c := s.keys[string(kv.Key)]
 		switch {
 		case c != nil:
@@ -172,7 +172,7 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 		case !row.Tombstone && kv.CreateRevision <= s.Revision:
 			s.others[string(kv.Key)] = struct{}{}
 		}
-		return ctx.Err()
+		return nil
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"cmp"
 )
 
 // Content summarizes a store's data. The plan of a migration is based on this summary.
@@ -132,9 +133,23 @@ func (m *migration) eachRow(ctx context.Context, step string, f *etcdfile.File, 
 	return nil
 }
 
-// changes calls fn with each change of a key in f. It stops at the first error.
-func changes(f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
-	return f.VisitRows(func(row etcdfile.Row, _ int64) error { return withChange(&row, fn) })
+// eachLive calls fn with the last change of each key that exists at the end of f, in the order of the revisions.
+func (m *migration) eachLive(ctx context.Context, f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
+	c, err := m.summarize(ctx, "reading the source", f)
+	if err != nil {
+		return err
+	}
+	return changes(ctx, f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+		if !c.isLive(row, kv) {
+			return nil
+		}
+		return fn(row, kv)
+	})
+}
+
+// changes calls fn with each change of a key in f. It stops at the first error, or when ctx ends.
+func changes(ctx context.Context, f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
+	return f.VisitRows(func(row etcdfile.Row, _ int64) error { return cmp.Or(withChange(&row, fn), ctx.Err()) })
 }
 
 // withChange decodes a row, and passes it to fn. It skips a marker, which changes no key.

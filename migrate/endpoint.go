@@ -295,7 +295,7 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 		}
 	}()
 	var source, back liveSum
-	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	err = changes(ctx, f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if c.isLive(row, kv) {
 			if _, ok := c.leases[kv.Lease]; !ok {
 				kv.Lease = 0

@@ -23,7 +23,7 @@ func TestCreateRowIsMissing(t *testing.T) {
 	assert.OK(t, err)
 	defer f.Close()
 	created := map[string]int64{}
-	assert.OK(t, changes(f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	assert.OK(t, changes(t.Context(), f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		created[string(kv.Key)] = kv.CreateRevision
 		return nil
 	}))
@@ -45,7 +45,7 @@ func TestSwollenHistoryIsLeftBehind(t *testing.T) {
 		f, err := etcdfile.Open(o.To.Where, etcdfile.Options{})
 		assert.OK(t, err)
 		var deletes []int64
-		assert.OK(t, changes(f, func(row *etcdfile.Row, _ *mvccpb.KeyValue) error {
+		assert.OK(t, changes(t.Context(), f, func(row *etcdfile.Row, _ *mvccpb.KeyValue) error {
 			if row.Tombstone {
 				deletes = append(deletes, row.Main)
 			}

@@ -159,14 +159,14 @@ func (m *migration) readAgain(ctx context.Context, c *Content) (int64, error) {
 	}
 	var written bool
 	live := map[string]bool{} // counted, because a compaction may have removed a delete
-	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	err = changes(ctx, f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if key := string(kv.Key); strings.HasPrefix(key, m.Prefix) {
 			written = written || row.Main > c.Revision
 			if live[key] = true; row.Tombstone {
 				delete(live, key)
 			}
 		}
-		return ctx.Err()
+		return nil
 	})
 	if !written && int64(len(live)) == c.Keys {
 		return c.Revision, err

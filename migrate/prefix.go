@@ -186,20 +186,10 @@ func (p *part) fromFile(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	c, err := p.summarize(ctx, "reading the source", f)
-	if err != nil {
+	if err := p.eachLive(ctx, f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) error { return p.add(kv) }); err != nil {
 		return err
 	}
-	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-		if !c.isLive(row, kv) {
-			return ctx.Err()
-		}
-		return cmp.Or(p.add(kv), ctx.Err())
-	})
-	if err != nil {
-		return err
-	}
-	p.revision = c.Revision
+	p.revision = f.Meta().Revision
 	for _, l := range f.Meta().Leases {
 		if _, used := p.leases[l.ID]; used {
 			p.leases[l.ID] = l

@@ -61,7 +61,7 @@ func (m *migration) openSource(ctx context.Context, p Place) (_ *etcdfile.File, 
 	if err != nil || audit == nil {
 		return f, err
 	}
-	if err := confirm(audit, f); err != nil {
+	if err := confirm(ctx, audit, f); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
@@ -119,10 +119,6 @@ func (m *migration) noteOtherMembers(f *etcdfile.File) {
 // raise closes the file of a source that may have gone back, and returns a copy that is raised and compacted.
 func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File, error) {
 	defer f.Close() // it is only read
-	c, err := m.summarize(ctx, "reading the source", f)
-	if err != nil {
-		return nil, err
-	}
 	meta, path := *f.Meta(), m.temp()
 	if m.Reached != nil {
 		meta.Revision = max(meta.Revision, m.Reached())
@@ -149,15 +145,9 @@ func (m *migration) raise(ctx context.Context, f *etcdfile.File) (*etcdfile.File
 	}
 	meta.Compact = meta.Revision
 	m.notes = append(m.notes, fmt.Sprintf("%s, so its revision %d is raised and compacted: clients list again", m.wentBack, f.Meta().Revision))
-	meta.Complete()
-	err = etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
-		err := changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
-			if !c.isLive(row, kv) {
-				return ctx.Err()
-			}
-			return w.Add(*row)
-		})
-		return &meta, cmp.Or(err, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: meta.Revision}}))
+	err := etcdfile.WriteFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+		err := m.eachLive(ctx, f, func(row *etcdfile.Row, _ *mvccpb.KeyValue) error { return w.Add(*row) })
+		return meta.Complete(), cmp.Or(err, w.Add(etcdfile.Row{Revision: etcdfile.Revision{Main: meta.Revision}}))
 	})
 	if err != nil {
 		return nil, err

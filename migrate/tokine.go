@@ -205,7 +205,7 @@ func (t *kineTarget) prove(ctx context.Context, f *etcdfile.File, c *Content) (P
 		return proof, err
 	}
 	proof.Target = back.digest()
-	return proof, shown.equals(f)
+	return proof, shown.equals(ctx, f)
 }
 
 // kineSum is a hash over rows.

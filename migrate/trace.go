@@ -12,15 +12,16 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
+	"context"
 )
 
 // fileEvents calls fn with each event in f. It skips the deletes before a revision.
-func fileEvents(f *etcdfile.File, deletesFrom int64, fn func(kineconv.Event)) error {
+func fileEvents(ctx context.Context, f *etcdfile.File, deletesFrom int64, fn func(kineconv.Event)) error {
 	seconds := map[int64]int64{}
 	for _, l := range f.Meta().Leases {
 		seconds[l.ID] = l.TTL
 	}
-	return changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	return changes(ctx, f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if len(kv.Key) > 0 && (!row.Tombstone || row.Main >= deletesFrom) {
 			fn(kineconv.Event{Revision: row.Main, Key: string(kv.Key), Value: kv.Value, Seconds: seconds[kv.Lease], Deleted: row.Tombstone})
 		}
@@ -67,9 +68,9 @@ func (t *trace) change(c *kinetable.Change) {
 }
 
 // equals returns ErrDiffers unless f has the same events as the table.
-func (t *trace) equals(f *etcdfile.File) error {
+func (t *trace) equals(ctx context.Context, f *etcdfile.File) error {
 	other := newTrace(t.renumbered)
-	if err := fileEvents(f, f.Meta().Compact+1, other.add); err != nil {
+	if err := fileEvents(ctx, f, f.Meta().Compact+1, other.add); err != nil {
 		return err
 	}
 	if t.n != other.n || !bytes.Equal(t.hash.Sum(nil), other.hash.Sum(nil)) {
@@ -79,9 +80,9 @@ func (t *trace) equals(f *etcdfile.File) error {
 }
 
 // confirm returns ErrDiffers unless the events of f match the checksum in w.
-func confirm(w *kineconv.Audit, f *etcdfile.File) error {
+func confirm(ctx context.Context, w *kineconv.Audit, f *etcdfile.File) error {
 	var copied kineconv.Sum
-	if err := fileEvents(f, f.Meta().Compact, copied.Add); err != nil {
+	if err := fileEvents(ctx, f, f.Meta().Compact, copied.Add); err != nil {
 		return err
 	}
 	if err := w.Confirm(&copied); err != nil {

@@ -49,7 +49,7 @@ func TestConversionProved(t *testing.T) {
 			t.Errorf("altered %s: prove = %+v, %v; want equal digests, and ErrDiffers if a row was altered", name, proof, err)
 		}
 		// The check for a conversion from kine must find the fault too.
-		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (name != "nothing") {
+		if err := confirm(t.Context(), seen, f); errors.Is(err, ErrDiffers) != (name != "nothing") {
 			t.Errorf("altered %s: confirm = %v, want ErrDiffers if a row was altered", name, err)
 		}
 	}
@@ -78,7 +78,7 @@ func TestAudit(t *testing.T) {
 		for i := range rows {
 			seen.Add((*kinetable.Change)(&rows[len(rows)-1-i]))
 		}
-		if err := confirm(seen, f); errors.Is(err, ErrDiffers) != (missed > 0) {
+		if err := confirm(t.Context(), seen, f); errors.Is(err, ErrDiffers) != (missed > 0) {
 			t.Errorf("without row %d: %v", rows[missed].ID, err)
 		}
 		if err := f.Close(); err != nil {

@@ -31,8 +31,6 @@ func Message(m source.Moment) *historypb.Moment {
 // FromServer answers a query from a running server, and returns how far that server's history reaches.
 // The connection must accept large messages.
 func FromServer(ctx context.Context, conn grpc.ClientConnInterface, q Query) (*historypb.Extent, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	r := &historypb.ChangesRequest{
 		Keys: q.Keys.Range(), Except: q.Keys.Excluded(), Namespace: []byte(q.Keys.Namespace), NamespacePrefix: []byte(q.Keys.Prefix),
 		Since: Message(q.Since), Until: Message(q.Until), KeysOnly: q.keysOnly(),
@@ -51,12 +49,8 @@ func FromServer(ctx context.Context, conn grpc.ClientConnInterface, q Query) (*h
 func (q *Query) runPlain(ctx context.Context, conn grpc.ClientConnInterface, r *historypb.ChangesRequest) (extent *historypb.Extent, _ error) {
 	r.NewestFirst = q.NewestFirst || q.wantsLast() // to get the last changes, read backward from the end
 	r.Limit = q.Limit
-	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, r)
-	if err != nil {
-		return nil, err
-	}
 	var last []Item
-	for change, err := range receive(stream, &extent) {
+	for change, err := range receive(ctx, conn, r, &extent) {
 		if err != nil {
 			return nil, err
 		}
@@ -79,14 +73,10 @@ func (q *Query) runWithPrevious(ctx context.Context, conn grpc.ClientConnInterfa
 		}
 	}
 	r.Since = nil
-	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, r)
-	if err != nil {
-		return nil, err
-	}
 	latest := map[string]*historypb.Change{}
 	var last []Item
 	var passed int64
-	for change, err := range receive(stream, &extent) {
+	for change, err := range receive(ctx, conn, r, &extent) {
 		if err != nil {
 			return nil, err
 		}
@@ -122,13 +112,7 @@ func (q *Query) runFolded(ctx context.Context, conn grpc.ClientConnInterface, r 
 	r.NewestFirst, r.Limit, r.Fold = newest, 0, foldAt
 	var extent *historypb.Extent
 	read := func(r *historypb.ChangesRequest, fn func(*historypb.Change) error) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		stream, err := historypb.NewHistoryClient(conn).Changes(ctx, r)
-		if err != nil {
-			return err
-		}
-		for change, err := range receive(stream, &extent) {
+		for change, err := range receive(ctx, conn, r, &extent) {
 			if err == nil {
 				err = fn(change)
 			}
@@ -141,7 +125,7 @@ func (q *Query) runFolded(ctx context.Context, conn grpc.ClientConnInterface, r 
 	err := read(r, f.add)
 	if errors.Is(err, errEnough) {
 		// The stream's last message would have told what was scrubbed meanwhile. Ask for that with a question that has no changes.
-		revision, first := extent.GetRevision(), &historypb.Moment{At: &historypb.Moment_Revision{Revision: 1}}
+		revision, first := extent.GetRevision(), Message(source.Moment{Revision: 1})
 		err = read(&historypb.ChangesRequest{Keys: r.Keys, Until: first}, func(*historypb.Change) error { return nil })
 		extent.Revision = revision
 	}
@@ -149,23 +133,24 @@ func (q *Query) runFolded(ctx context.Context, conn grpc.ClientConnInterface, r 
 	return extent, cmp.Or(err, itemErr)
 }
 
-// receive yields the stream's changes. It stores the latest extent in *extent.
-func receive(stream historypb.History_ChangesClient, extent **historypb.Extent) iter.Seq2[*historypb.Change, error] {
+// receive sends a request, and yields the changes of its stream. An error ends the sequence. It stores the latest extent in *extent.
+func receive(ctx context.Context, conn grpc.ClientConnInterface, r *historypb.ChangesRequest, extent **historypb.Extent) iter.Seq2[*historypb.Change, error] {
 	return func(yield func(*historypb.Change, error) bool) {
-		for {
-			resp, err := stream.Recv()
-			if err != nil {
-				if !errors.Is(err, io.EOF) {
-					yield(nil, err)
-				}
-				return
-			}
-			*extent = cmp.Or(resp.Extent, *extent)
-			for _, change := range resp.Changes {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		stream, err := historypb.NewHistoryClient(conn).Changes(ctx, r)
+		for err == nil {
+			var resp *historypb.ChangesResponse
+			resp, err = stream.Recv()
+			*extent = cmp.Or(resp.GetExtent(), *extent)
+			for _, change := range resp.GetChanges() {
 				if !yield(change, nil) {
 					return
 				}
 			}
+		}
+		if !errors.Is(err, io.EOF) {
+			yield(nil, err)
 		}
 	}
 }
@@ -176,23 +161,11 @@ func (q *Query) sinceRevision(ctx context.Context, conn grpc.ClientConnInterface
 		return q.Since.Revision, nil
 	}
 	// Ask for the first change after that time. Only its revision is needed.
-	stream, err := historypb.NewHistoryClient(conn).Changes(ctx, &historypb.ChangesRequest{
-		Keys: PrefixRange(q.Keys.Prefix), Since: Message(q.Since), Limit: 1, KeysOnly: true,
-	})
-	if err != nil {
-		return 0, err
+	r := &historypb.ChangesRequest{Keys: PrefixRange(q.Keys.Prefix), Since: Message(q.Since), Limit: 1, KeysOnly: true}
+	for change, err := range receive(ctx, conn, r, new(*historypb.Extent)) {
+		return change.GetModRevision() - 1, err
 	}
-	for {
-		resp, err := stream.Recv()
-		switch {
-		case errors.Is(err, io.EOF):
-			return math.MaxInt64, nil // no key has changed since that time
-		case err != nil:
-			return 0, err
-		case len(resp.Changes) > 0:
-			return resp.Changes[0].ModRevision - 1, nil
-		}
-	}
+	return math.MaxInt64, nil // no key has changed since that time
 }
 
 // Explain turns an error of the History service into a message for the user.
