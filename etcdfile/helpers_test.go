@@ -123,6 +123,9 @@ func all(f *File) (rows []Row, err error) {
 		row.KeyValue = bytes.Clone(row.KeyValue)
 		rows = append(rows, row)
 	}
+	if f.RowCount() != int64(len(rows)) {
+		return rows, fmt.Errorf("RowCount is %d for %d rows", f.RowCount(), len(rows))
+	}
 	return rows, nil
 }
 

@@ -14,10 +14,10 @@ import (
 
 // A pipe sends a database while it is written.
 //
-//	PI1  The first pages say where the file ends. So a rehearsal with blank rows lays the file out first.
-//	PI2  The stream ends with a hash only if the Writer has finished, and the file ends as rehearsed.
-//	PI3  A slow reader delays the Writer only by a limited time, because the Writer's source may block other work. The rest then goes
-//	     into a file. The reader gets it after Finish.
+//   - The first pages say where the file ends. So a rehearsal with blank rows lays the file out first.
+//   - The stream ends with a hash only if the Writer has finished, and the file ends as rehearsed.
+//   - A slow reader delays the Writer only by a limited time, because the Writer's source may block other work. The rest then goes
+//     into a file. The reader gets it after Finish.
 const (
 	pipeBatch   = 256 << 10
 	pipeBatches = 8
@@ -111,7 +111,7 @@ func (p *pipe) write(batch []byte) (_ []byte, err error) {
 	}
 }
 
-// offer reports whether the reader has taken a batch in time (PI3).
+// offer reports whether the reader has taken a batch in time. The Writer must not wait longer, because its source may block other work.
 func (p *pipe) offer(batch []byte) bool {
 	now := time.Now()
 	defer func() { p.waited += time.Since(now) }()

@@ -50,7 +50,7 @@ func startPipe(t *testing.T, planned, rows []Row) (*Stream, <-chan error) {
 	return s, done
 }
 
-// A pipe has the bytes of a file. Only a slow reader needs the disk, and the Writer does not wait for that reader (PI3).
+// A pipe has the bytes of a file. Only a slow reader needs the disk, and the Writer does not wait for that reader.
 func TestPipe(t *testing.T) {
 	for _, c := range []struct {
 		rows  []Row
@@ -75,7 +75,7 @@ func TestPipe(t *testing.T) {
 	}
 }
 
-// PI2
+// Without its hash, a stream that has failed cannot pass for a whole snapshot.
 func TestPipeHasNoHashAfterAFailure(t *testing.T) {
 	rows := pipedRows(t)
 	few := rows[:len(rows)-2*pipeBatches]

@@ -102,7 +102,8 @@ func (s *Stream) Check(visit func(Row) error) (*Meta, error) {
 
 func (s *Stream) readTail(b []byte) (int, error) {
 	if s.tail == nil {
-		if _, err := s.source.Read(make([]byte, 1)); err != io.EOF { // PI2 in pipe.go
+		// Wait for the end of the source. If its Writer fails at the last moment, a hash would make the stream pass for a whole snapshot.
+		if _, err := s.source.Read(make([]byte, 1)); err != io.EOF {
 			return 0, cmp.Or(err, damaged("it is longer than %d bytes", s.size))
 		}
 		s.tail = s.hash.Sum(nil)

@@ -12,8 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/etcdfile"
 	"cmp"
+
+	"github.com/keelson-io/keelson/etcdfile"
 )
 
 // Content summarizes a store's data. The plan of a migration is based on this summary.

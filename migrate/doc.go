@@ -11,8 +11,9 @@
 // # Targets
 //
 // A target appears only when it is complete. Files and directories are written under a temporary name. Tables are written in a
-// transaction or under a temporary name. Existing data are never overwritten. These rules do not apply if the target is a running
-// server. Such a server receives ordinary writes, at new revisions. It must be empty unless Options.Merge is set.
+// transaction or under a temporary name. A Keelson store is written by package restore, as a datastore.Draft.
+// Existing data are never overwritten. These rules do not apply if the target is a running server.
+// Such a server receives ordinary writes, at new revisions. It must be empty unless Options.Merge is set.
 //
 // # Proof
 //
@@ -22,7 +23,7 @@
 //
 // # kine
 //
-// kine (see migrate/kine) has a row for each change, and the row's id is its revision. kineconv.Converter and toKine describe the
+// kine (see package kinetable) has a row for each change, and the row's id is its revision. kineconv.Converter and toKine describe the
 // two conversions.
 //
 // The package does not log or print. A migration runs in one goroutine. A second goroutine renews the leases of a running target.

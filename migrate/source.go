@@ -177,7 +177,8 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
-	if p == m.From && log.Reserved() {
+	isSource := p == m.From // otherwise p is the target, which is only read back
+	if isSource && log.Reserved() {
 		if !m.IgnoreWAL {
 			return drivers.ErrReserved
 		}
@@ -187,17 +188,18 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	if err != nil {
 		return err
 	}
-	if p == m.From && datastore.MayBeStale(log, store.Index()) {
+	if isSource && datastore.MayBeStale(log, store.Index()) {
 		if err := m.refuseStale(p, len(store.Index().Members()) > 1, log); err != nil {
 			return err
 		}
 	}
-	if lost := loss.Check(store.Index().Alarms()); lost != nil && !m.allowDamage && p == m.From && m.To.Kind != Snapshot {
+	becomesStore := isSource && !m.allowDamage && m.To.Kind != Snapshot // a check copies nothing, and a snapshot keeps the alarm
+	if lost := loss.Check(store.Index().Alarms()); lost != nil && becomesStore {
 		return fmt.Errorf("%w, and a copy would use the lost revisions again: run keelson datastore accept first", lost)
 	}
 	if db, ok := log.(interface {
 		Home(context.Context) (int64, error)
-	}); ok && p == m.From {
+	}); ok && isSource {
 		home, err := db.Home(ctx)
 		if err != nil {
 			return err
@@ -206,7 +208,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 			m.wentBack = "the database was promoted or restored while no server ran"
 		}
 	}
-	if p == m.From {
+	if isSource {
 		m.logEnd = store.Index().End
 		if err := m.verifyLog(ctx, log); err != nil {
 			return err

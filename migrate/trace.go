@@ -8,11 +8,12 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"context"
+
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
-	"context"
 )
 
 // fileEvents calls fn with each event in f. It skips the deletes before a revision.

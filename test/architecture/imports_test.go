@@ -81,7 +81,7 @@ var allowed = map[string]string{
 	"internal/cluster/pki":                "internal/cluster/selfmanage internal/cluster/trust",
 	"internal/node/start":                 "drivers drivers/raft internal/protocol/peerspb internal/cluster/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/backup/source/snapshotfile": "etcdfile",
-	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft drivers/sqlite etcdfile internal/backup/archive internal/node/datastore server/config server/peer sqllog/mvcc internal/backup/destination",
+	"internal/backup/restore":             "backup internal/cluster/selfmanage internal/backup/source internal/backup/source/snapshotlog drivers drivers/raft etcdfile internal/backup/archive internal/node/datastore server/config server/peer sqllog/mvcc internal/backup/destination",
 	"internal/node/tracing":               "sqllog/mvcc",
 	"internal/node/token":                 "sqllog sqllog/mvcc",
 	"internal/status/bugreport":           "internal/protocol/bugreportpb",
@@ -149,7 +149,7 @@ var allowed = map[string]string{
 	"embed/s3":                  "internal/backup/destination/s3",
 	"embed/tracing":             "internal/node/process internal/node/tracing server/config",
 	"migrate": `internal/cluster/equals/loss internal/protocol/adminpb drivers drivers/raft etcdfile internal/node/datastore internal/etcdclient internal/move/kine/kinetable/kineconv internal/move/kine/kinetable
-		internal/backup/source internal/backup/source/snapshotfile server/config internal/backup/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
+		internal/backup/source server/config internal/backup/restore server/snapshot sqllog sqllog/verify internal/backup/destination`,
 
 	// The module with kine's path only forwards.
 	"embed/kine/replace": `embed/kine/app embed/kine/client embed/kine/drivers embed/kine/drivers/generic embed/kine/drivers/sqlite
@@ -200,7 +200,7 @@ var allowed = map[string]string{
 		internal/cli/installed internal/cli/local internal/node/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
 		internal/cluster/pki
 		internal/backup/proof internal/backup/restore internal/backup/rewind internal/backup/source
-		internal/etcdclient migrate server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
+		internal/etcdclient server/config server/history/historypb sqllog/mvcc internal/backup/destination`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/move/kine/kineserver internal/host internal/cli/nextstart
 		internal/node/process internal/node/datastore server/config internal/backup/restore`,
 	"internal/cli/setupcmd": `backup drivers etcdfile internal/cli/local internal/move/kine/takeover

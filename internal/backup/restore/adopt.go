@@ -69,9 +69,14 @@ func (a *adoption) path(elem ...string) string {
 	return filepath.Join(append([]string{a.opts.DataDir}, elem...)...)
 }
 
-// parts records which paths exist in the data directory. In field order: Keelson's database, etcd's database,
-// the directory "member", the directory AdoptedFrom, and the converted data in the work directory.
-type parts struct{ own, etcd, member, aside, made bool }
+// parts records which paths exist in the data directory. They show how far a killed conversion has got.
+type parts struct {
+	own    bool // Keelson's database: the conversion is complete, or was never needed
+	etcd   bool // etcd's database: step 2 has not happened
+	member bool // the directory "member", whoever has made it
+	aside  bool // the directory AdoptedFrom: step 2 has happened
+	made   bool // the converted data in the work directory
+}
 
 func (a *adoption) inspect() (p parts, err error) {
 	has := func(path string) bool {
@@ -105,12 +110,16 @@ func (a *adoption) run(ctx context.Context) error {
 		err = fmt.Errorf("%s exists from an earlier conversion: move it away", a.path(datadir.AdoptedFrom))
 	case p.etcd:
 		from, err = a.make(ctx)
-	case p.member || !p.made:
+	case p.member || !p.made: // a kill after step 2 leaves the converted data and no directory "member", so somebody has changed the files
 		err = fmt.Errorf("etcd's files are in %s, but the data converted from them is missing. To convert the files again, move that directory back to %s. To begin an empty store, move it away",
 			a.path(datadir.AdoptedFrom), a.path(datadir.Member))
 	}
 	if err != nil {
-		return errors.Join(err, removeIf(p.etcd, a.work))
+		if p.etcd { // the conversion can be repeated. After step 2 the work directory may have the only usable data
+			err = errors.Join(err, os.RemoveAll(a.work))
+		}
+		_ = removeHeld(a.work)
+		return err
 	}
 	if p.etcd {
 		defer from.Close()
@@ -125,18 +134,6 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := removeHeld(a.work); err != nil {
 		a.logger.Warn("temporary files of the conversion could not be removed; they are no longer needed", "error", err)
 	}
-	return nil
-}
-
-// removeIf removes dir. If the first argument is true, the contents of dir are removed too. If it is false, only an empty dir is removed.
-// Pass true only while etcd's files are still in their original place, so that the conversion can be repeated.
-func removeIf(all bool, dir string) error {
-	if all {
-		if err := os.RemoveAll(dir); err != nil {
-			return err
-		}
-	}
-	_ = removeHeld(dir)
 	return nil
 }
 
@@ -235,12 +232,14 @@ func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstr
 	// Detect data that "etcdutl snapshot restore" has just written. The write-ahead log of such data has exactly one entry per member.
 	// A database restored by etcd 3.4 lists no members. So count the members in the database and in the flags, and use the higher number.
 	restored := wal.Last == uint64(max(len(ids), len(initial)))
-	switch alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1; {
+	alone := slices.Equal(ids, []uint64{wal.Member}) && len(initial) == 1
+	matchesFlags := (slices.Equal(ids, initial) || len(ids) == 0) && wal.Member == self
+	switch {
 	case alone:
 		return nil // any member ID is accepted
 	case !restored && len(ids) > 1:
 		return ErrNotAlone
-	case restored && (slices.Equal(ids, initial) || len(ids) == 0) && wal.Member == self:
+	case restored && matchesFlags: // all members have the same snapshot, so none has newer data
 		return nil
 	}
 	return fmt.Errorf("they belong to member %x of %x, but --name, --initial-cluster and --initial-cluster-token say %x of %x: use the same values for the restore and for the start", wal.Member, ids, self, initial)

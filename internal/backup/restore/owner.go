@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// What root creates gets the owner of its directory (rule OW1). This file is about new directories whose parent belongs to root.
+// A file that root's command creates gets the owner of its directory, or else the server could not open it. This file is about new
+// directories whose parent belongs to root.
 
 // lockWALDir is lockDestDir for a --wal-dir. If root's command creates the directory, it gets the owner of the data directory.
 func lockWALDir(dir, dataDir string) (*destDir, error) {

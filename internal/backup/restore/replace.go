@@ -110,7 +110,7 @@ func (a *Aside) makeDir(dir string) (string, error) {
 		if err := syncdir.Mkdir(within); err != nil {
 			return "", err
 		}
-		if disk.RenameFile(within, beside) != nil {
+		if err := disk.RenameFile(within, beside); err != nil {
 			return within, nil
 		}
 		return beside, syncdir.Sync(filepath.Dir(beside))

@@ -122,6 +122,7 @@ func (s Target) Restore(ctx context.Context, request Request) (Result, error) {
 	for attempt := 1; ; attempt++ {
 		r.opened = false
 		err := s.write(ctx, r)
+		// A running server may have merged or replaced an object since the moment was opened. Opening it again finds the new objects.
 		bad, _ := errors.AsType[*archive.BadObjectError](err)
 		replaceable := bad != nil && r.opened && (bad.Retry || errors.Is(bad, fs.ErrNotExist))
 		switch {
@@ -210,7 +211,8 @@ func (r *restoration) chooseRevision() error {
 // begunByOthers reports whether a history is that of the members that have restored before this one.
 func (r *restoration) begunByOthers(h source.History) bool {
 	same := func(p lineage.Point) bool { return p.Restored == r.Revision } // they may have taken the floor before their first backup
-	return r.SeveralMembers && h.Began >= r.Revision && (h.Began < r.Revision+headroom.Revisions || slices.ContainsFunc(h.Points, same))
+	beganRightThere := h.Began < r.Revision+headroom.Revisions
+	return r.SeveralMembers && h.Began >= r.Revision && (beganRightThere || slices.ContainsFunc(h.Points, same))
 }
 
 // givenUp returns the ends of the histories that this restore has seen, and passes over. l is the lineage of the new store.

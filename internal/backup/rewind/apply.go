@@ -95,7 +95,8 @@ const keyCopies, stepOverhead = 3, 64
 const roundKeys, roundBytes = 1024, 8 << 20
 
 // round returns the transactions that are sent together, beginning with p.steps[from]. That is either one transaction, or one for each
-// of many Kubernetes objects (RW6). The objects have the same rank, because the server may commit them in any order.
+// of many Kubernetes objects: kube-apiserver expects each object in a revision of its own. The objects have the same rank, because the
+// server may commit them in any order.
 func (p *Plan) round(from int) [][]*Step {
 	steps := p.steps[from:]
 	objects, maxKeys, maxBytes := p.isObject(steps[0]), p.MaxOps, txnBytes

@@ -5,21 +5,15 @@
 //
 // # Invariants
 //
-// RW1. NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
-//
-// RW2. Without Options.Force, Apply writes no key that has changed since the plan was made. The exception is a Kubernetes
-// object that is gone, or has changed since Apply began. Controllers do that in answer to the rewind's own writes, and must not stop it.
-//
-// RW3. A key whose lease has ended is not brought back.
-//
-// RW4. A plan counts the keys that Kubernetes would delete again. Without Options.Force, Apply refuses a plan that brings back nothing else.
-//
-// RW5. There is no plan for a selection that matches no key, because it is probably misspelled.
-//
-// RW6. Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
-//
-// RW7. An object replaces one with another UID by a delete and a create, never by an update. Kubernetes' garbage collector notices the
-// end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on. At most one key is missing between the two.
+//   - NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
+//   - Without Options.Force, Apply writes no key that has changed since the plan was made. The exception is a Kubernetes
+//     object that is gone, or has changed since Apply began. Controllers do that in answer to the rewind's own writes, and must not stop it.
+//   - A key whose lease has ended is not brought back.
+//   - A plan counts the keys that Kubernetes would delete again. Without Options.Force, Apply refuses a plan that brings back nothing else.
+//   - There is no plan for a selection that matches no key, because it is probably misspelled.
+//   - Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
+//   - An object replaces one with another UID by a delete and a create, never by an update. Kubernetes' garbage collector notices the
+//     end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on. At most one key is missing between the two.
 //
 // A Plan is for one goroutine.
 package rewind

@@ -15,7 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
-// This file writes Kubernetes objects beside the controllers, which answer each write at once (RW2, RW7).
+// This file writes Kubernetes objects beside the controllers, which answer each write at once.
+// Their answers must not stop the rewind as conflicts.
 
 // These limit one replacement: the race with a controller that makes its own object again each time, and the wait after an interrupt.
 const maxTries, replaceTimeout = 10, 30 * time.Second
@@ -65,8 +66,9 @@ func (p *Plan) commit(ctx context.Context, kv pb.KVClient, s *Step, txn *pb.TxnR
 	return kv.Txn(ctx, &pb.TxnRequest{Success: txn.Success})
 }
 
-// replace deletes a key, and then writes it. Only one key is missing at a time, and an interrupt waits for it. The delete shares a
-// transaction with the write, so a server that has no room for the write refuses both.
+// replace deletes a key, and then writes it. After an update, Kubernetes would not notice that the other object is gone, and its pods
+// would run on. Only one key is missing at a time, and an interrupt waits for it. The delete shares a transaction with the write,
+// so a server that has no room for the write refuses both.
 func (p *Plan) replace(ctx context.Context, kv pb.KVClient, key []byte, put []*pb.RequestOp) (*pb.TxnResponse, error) {
 	p.replacing.Lock()
 	defer p.replacing.Unlock()

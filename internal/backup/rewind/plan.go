@@ -104,7 +104,7 @@ func NewPlan(ctx context.Context, conn grpc.ClientConnInterface, o Options) (*Pl
 	return p, nil
 }
 
-// fill finds the steps, and refuses a plan that would mislead (RW4, RW5).
+// fill finds the steps. It refuses a selection without keys, which is probably misspelled, and a plan that Kubernetes would undo at once.
 func (p *Plan) fill(ctx context.Context) error {
 	if err := p.findSteps(ctx); err != nil {
 		return err

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
-// This file finds the keys that Kubernetes would delete again (RW4): objects with a deletionTimestamp, and the contents of a
+// This file finds the keys that Kubernetes would delete again: objects with a deletionTimestamp, and the contents of a
 // namespace that has one after the rewind.
 
 // inspect notes what the earlier value says about the object and its deletion.

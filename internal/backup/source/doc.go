@@ -15,11 +15,9 @@
 //
 // # Invariants
 //
-// SO1. Reading a source creates and changes nothing in its place.
-//
-// SO2. No option is ignored. Find refuses one that the source cannot honour.
-//
-// SO3. Where two stores or two histories could be meant, the package returns an error instead of a guess.
+//   - Reading a source creates and changes nothing in its place.
+//   - No option is ignored. Find refuses one that the source cannot honour.
+//   - Where two stores or two histories could be meant, the package returns an error instead of a guess.
 //
 // A Source and a State are for one goroutine. The log of a State is safe for concurrent use.
 package source

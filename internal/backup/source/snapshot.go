@@ -86,13 +86,16 @@ func ChooseSnapshot(ctx context.Context, place backup.Target, all []backup.Backu
 		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
 	}
 	for i, found := range last.Standings(l, all) {
-		switch b := all[i]; {
+		b := all[i]
+		related := l.Related(b.Point)
+		restoreBetween := b.Point.Restored != last.Point.Restored
+		switch {
 		case b == last:
 		case l == nil && last.Point.Known:
 			return last, nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
-		case b.Cluster != last.Cluster && (!l.Related(b.Point) || b.Point.Restored == last.Point.Restored): // a restore may change the ID
+		case b.Cluster != last.Cluster && !(related && restoreBetween): // only a restore explains another cluster ID
 			return last, nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
-		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
+		case related && restoreBetween && b.Time.After(last.Time): // the original has run on after the restore, which may have been a drill
 			return last, nil, &BesideCopyError{Copy: last, Later: b}
 		case found.Lacked():
 			return last, nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
@@ -112,7 +115,10 @@ func lastOf(all []backup.Backup) backup.Backup {
 		return last
 	}
 	slices.SortStableFunc(rooted, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) })
-	if newest := rooted[len(rooted)-1]; last.Point.Root != 0 || last.Point.Known && newest.Revision > last.Revision {
+	newest := rooted[len(rooted)-1]
+	lastIsOrdered := last.Point.Root != 0
+	lastIsBeforeFirstWrite := last.Point.Known && newest.Revision > last.Revision
+	if lastIsOrdered || lastIsBeforeFirstWrite {
 		return newest
 	}
 	return last

@@ -121,18 +121,24 @@ func (s *Source) Open(ctx context.Context, at Moment) (*State, error) {
 	}
 	needAuth := s.Careful && (s.HadAuth || at != last && s.hasAuthAt(ctx, last))
 	state, err := s.OpenSince(ctx, at, 0)
-	askNeighbours := s.Careful && s.folder.Name != "" // they may need a download, so they are asked last
+	if err != nil || !s.Careful {
+		return state, err
+	}
+
 	var risks []string
-	if err == nil && (needAuth || askNeighbours) && !state.hasAuth(ctx) && state.unreadable == nil && (needAuth || s.authBeside(ctx)) {
+	hasNeighbours := s.folder.Name != "" // they may need a download, so they are asked last
+	lacksAuth := (needAuth || hasNeighbours) && !state.hasAuth(ctx) && state.unreadable == nil
+	if lacksAuth && (needAuth || s.authBeside(ctx)) {
 		risks = append(risks, "the store has authentication on, but the restored data has authentication off, so every client could read and write all keys")
 	}
-	if f := s.File; err == nil && s.Careful && f != nil && !f.Hashed() && len(f.Meta().Members) > 1 { // no file shows whether a member has lagged
-		risks = append(risks, fmt.Sprintf("the source is one of %d members, and may lack writes that a snapshot of the running cluster has", len(f.Meta().Members)))
+	isMembersDatabase := s.File != nil && !s.File.Hashed()
+	if isMembersDatabase && len(s.File.Meta().Members) > 1 { // no file shows whether a member has lagged
+		risks = append(risks, fmt.Sprintf("the source is one of %d members, and may lack writes that a snapshot of the running cluster has", len(s.File.Meta().Members)))
 	}
 	if risks != nil {
 		return nil, errors.Join(fmt.Errorf("%s. %w", strings.Join(risks, ". Also, "), ErrUnconfirmed), state.Close())
 	}
-	return state, err
+	return state, nil
 }
 
 // hasAuthAt reports false if the moment cannot be read, because that is a usual reason to restore an earlier one.

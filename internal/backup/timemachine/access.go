@@ -42,7 +42,8 @@ type Access struct {
 	Plain []string
 }
 
-// access decides how clients are admitted, or refuses the URLs (rule TM5). The argument says whether the past had authentication on.
+// access decides how clients are admitted. It refuses a URL at which other machines could read the backup without a login or
+// a client certificate. The argument says whether the past had authentication on.
 func (o *Options) access(authEnabled bool) (a Access, err error) {
 	for _, u := range o.URLs {
 		a.Login = a.Login || authEnabled && reachOf(u) != owner

@@ -20,7 +20,7 @@ import (
 // DefaultQuota is how many bytes clients may write, unless Options.Quota says otherwise.
 const DefaultQuota = 256 << 20
 
-// Options has all that can be chosen. Every other option of a server is fixed, so none can lead to a running store (rule TM3).
+// Options has all that can be chosen. Every other option of a server is fixed, so none can lead to a running store.
 type Options struct {
 	// URLs are the addresses to listen on. Required.
 	URLs config.URLs

@@ -228,41 +228,41 @@ func (in *installation) start(ctx context.Context, needsOthers bool) (text strin
 	return "The service was started, and does not serve yet. Watch it with: keelson status --local", false, nil
 }
 
-// sighting is the state of a server that was started.
-type sighting struct {
+// observation is the state of a server that was started.
+type observation struct {
 	serves bool
 	// reason says what the server waits for. It is empty while the server only takes long to start.
 	reason   string
 	founding bool // it waits for the other members to join
 }
 
-func (in *installation) observe(ctx context.Context, state installed.State) sighting {
+func (in *installation) observe(ctx context.Context, state installed.State) observation {
 	ready := state.Active == "active" // a server with peers is also ready once it waits for them
 	s, _, _ := in.search()            // the next round tries again
 	switch {
 	case s == nil:
-		return sighting{serves: ready && in.p.Proc == ""}
+		return observation{serves: ready && in.p.Proc == ""}
 	case s.Waits() && (ready || s.WaitsFor != ""):
-		return sighting{reason: s.Reason}
+		return observation{reason: s.Reason}
 	case s.Waits():
-		return sighting{}
+		return observation{}
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	conn, status, err := flaggroup.ConnectTo(ctx, in.p, s)
 	if err != nil { // the command may only lack a login. Without peers, systemd knows
-		return sighting{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not respond yet")}
+		return observation{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not respond yet")}
 	}
 	defer conn.Close()
 	if in.opts.Peers == "" || status.Leader == 0 {
-		return sighting{serves: status.Leader != 0, reason: "it has no leader yet"}
+		return observation{serves: status.Leader != 0, reason: "it has no leader yet"}
 	}
 	size, err := sizepb.NewMembershipClient(conn).Size(ctx, new(sizepb.SizeRequest))
 	switch code := grpcstatus.Code(err); {
 	case code == codes.Unavailable, code == codes.DeadlineExceeded:
-		return sighting{reason: "it has no quorum yet"}
+		return observation{reason: "it has no quorum yet"}
 	case size.GetFounding():
-		return sighting{founding: true, reason: fmt.Sprintf("the cluster has %d of its %d members, and serves once all have joined", size.Voters, size.Wanted)}
+		return observation{founding: true, reason: fmt.Sprintf("the cluster has %d of its %d members, and serves once all have joined", size.Voters, size.Wanted)}
 	}
-	return sighting{serves: true}
+	return observation{serves: true}
 }

@@ -28,11 +28,11 @@ import (
 
 // "restore --local" replaces the store of the installed server. These rules hold:
 //
-//  1. Nothing changes before the source is checked, the plan is shown, and the user has agreed.
-//  2. Nothing is deleted. A server that serves gives a snapshot before it stops, and the old store is set aside.
-//  3. The old store stays in place until the new one is verified. After a failure the service runs only if it has its old data.
-//  4. A named moment is the one that was shown. The newest moment includes what the server adds to its backup when it stops.
-//  5. The new revision lies above those of the old store, of the saved snapshots, and of the server's backup, as far as they can be read.
+//   - Nothing changes before the source is checked, the plan is shown, and the user has agreed.
+//   - Nothing is deleted. A server that serves gives a snapshot before it stops, and the old store is set aside.
+//   - The old store stays in place until the new one is verified. After a failure the service runs only if it has its old data.
+//   - A named moment is the one that was shown. The newest moment includes what the server adds to its backup when it stops.
+//   - The new revision lies above those of the old store, of the saved snapshots, and of the server's backup, as far as they can be read.
 
 // memberFlags describe the new store. For the installed server its settings do that.
 var memberFlags = []string{
@@ -59,7 +59,10 @@ func (c *restoreCommand) chooseInstallation(ctx context.Context, p *command.Prog
 		case err != nil && (c.dryRun || isCopy(f)): // the server's own user may not read the settings
 			p.Note(fmt.Sprintf("Continuing without the installed settings: %v.", err))
 			return nil, nil
-		case err == nil && (in.foreign || isCopy(f) && in.running != nil || c.dryRun && !isCopy(f) && member != ""):
+		case err != nil:
+		case in.foreign, // only another server runs here, so --local means that one
+			isCopy(f) && in.running != nil,         // the running server tells its backup itself
+			c.dryRun && !isCopy(f) && member != "": // the flags describe another server than the installed one
 			return nil, nil
 		}
 	}
@@ -358,7 +361,8 @@ func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result r
 	return result, err
 }
 
-// reopen lists a continuous backup again, because a stop adds the last writes to it. It implements rule 4.
+// reopen lists a continuous backup again, because a stop adds the last writes to it. The newest moment gains those writes.
+// A named moment stays the one that the user was shown.
 func (r *replacement) reopen(ctx context.Context) error {
 	if r.shown.Timeline == "" {
 		return nil

@@ -338,7 +338,7 @@ func TestRestoreDir(t *testing.T) {
 	b.client("put /b 1")
 	b.run("restore --yes --to 2 --dir "+dir, 1, "Saved what the server has", "Stop it, and run the command again")
 
-	// Without a nameplate, the database's lock shows the server.
+	// Without a server info file, the database's lock shows the server.
 	proc := b.proc
 	b.proc = t.TempDir()
 	b.run("restore --yes --to 2 --dir "+dir, 1, "stop the server that uses")

@@ -116,7 +116,8 @@ func besideOwnFile(f Facts) Decision {
 	return Decision{Action: CatchUp}
 }
 
-// besideKeeper decides for a store whose file is not as the store has left it (SF2).
+// besideKeeper decides for a store whose file is not as the store has left it. This store has kept the file current, so an operator who
+// replaces the file means to replace the data. The store is then set aside, and never deleted.
 func besideKeeper(f Facts) Decision {
 	switch f.File {
 	case Missing:

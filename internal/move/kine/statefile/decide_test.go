@@ -92,14 +92,14 @@ func TestRules(t *testing.T) {
 		givesWay := !d.Action.Serves() && d.Action != Refuse
 		isBehind := f.Stamp.ID != f.Record.Stamp.ID || f.Stamp.Serial < f.Record.Stamp.Serial
 		for rule, broken := range map[string]bool{
-			"SF1: a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind && f.File != Empty,
-			"SF2: a store gives way in another place":   givesWay && f.Record.Phase == Keeping && f.Moved && isBehind,
-			"SF2: the wrong store gives way":            givesWay && f.Record.Phase != Keeping && f.Record.Phase != Made,
-			"SF2: a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind,
-			"SF3: the file's writes are overwritten":    overwrites && (f.File == Kines || f.File == Edited || f.File == Kept && f.FileAhead),
-			"SF5: a store gives way to no data":         givesWay && slices.Contains([]Kind{Retired, Dropped, Damaged, Empty}, f.File),
-			"SF6: a restore is ignored":                 d.Action.Serves() && f.Record.Phase == Keeping && f.Overwritten && (f.File == Damaged || f.File == Kept && f.StoreAhead),
-			"the operator gets no reason":               !overwrites && d.Why == "",
+			"a copy is taken for the current file": overwrites && f.Record.Phase == Keeping && isBehind && f.File != Empty,
+			"a store gives way in another place":   givesWay && f.Record.Phase == Keeping && f.Moved && isBehind,
+			"the wrong store gives way":            givesWay && f.Record.Phase != Keeping && f.Record.Phase != Made,
+			"a store gives way to its own file":    givesWay && f.Record.Phase == Keeping && f.File == Kept && !isBehind,
+			"the file's writes are overwritten":    overwrites && (f.File == Kines || f.File == Edited || f.File == Kept && f.FileAhead),
+			"a store gives way to no data":         givesWay && slices.Contains([]Kind{Retired, Dropped, Damaged, Empty}, f.File),
+			"a restore is ignored":                 d.Action.Serves() && f.Record.Phase == Keeping && f.Overwritten && (f.File == Damaged || f.File == Kept && f.StoreAhead),
+			"the operator gets no reason":          !overwrites && d.Why == "",
 		} {
 			if broken {
 				t.Fatalf("%s: %+v gives %s", rule, f, actions[d.Action])

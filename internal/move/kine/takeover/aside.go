@@ -43,8 +43,11 @@ func (s *tableAndStore) highestRevision() (highest int64) {
 // file away and later back, as vCluster does after a failed restore. The store with those writes has been set aside in between.
 func (s *tableAndStore) completeFile(ctx context.Context) error {
 	for suffix, r := range s.records() {
-		left := r.Phase == statefile.Keeping && s.facts.Stamp.Reaches(r.Stamp) && s.marks.Top == 0 && r.File.Inode == statFile(s.File).Inode
-		if !left || !strings.HasPrefix(suffix, replacedMark) { // the operator has given up a store that Release has set aside
+		keptByIt := r.Phase == statefile.Keeping && s.facts.Stamp.Reaches(r.Stamp)
+		wasKilled := s.marks.Top == 0 // a clean stop would have opened the file for kine
+		isNoCopy := r.File.Inode == statFile(s.File).Inode
+		givenUp := !strings.HasPrefix(suffix, replacedMark) // the operator has given up a store that Release has set aside
+		if !keptByIt || !wasKilled || !isNoCopy || givenUp {
 			continue
 		}
 		s.Logger.Info("the file is the one that a killed server has left, so it gets that server's last writes", "store", s.dataDir()+suffix)

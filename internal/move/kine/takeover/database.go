@@ -115,7 +115,9 @@ func (s *tableAndStore) findSchema(ctx context.Context) (location, error) {
 		}
 		own = hashed
 	}
-	if !hasUsual || own.name() == usual.name() || s.status.Exists || s.status.PublicBlocked || s.IfThere {
+	// The store "keelson" may be this cluster's, if no table of kine accounts for it. A new, empty store would then hide the data.
+	hidesNothing := !hasUsual || s.status.Exists || s.status.PublicBlocked
+	if hidesNothing || own.name() == usual.name() || s.IfThere {
 		return own, nil
 	}
 	if has, err := own.exists(ctx); has || err != nil {

@@ -17,34 +17,25 @@
 //
 // # Invariants
 //
-// T1. The table is blocked at the revision of the copy. So every write by kine either is in the copy or has failed.
+//   - The table is blocked at the revision of the copy. So every write by kine either is in the copy or has failed.
+//   - A store that has its final name is complete: see datastore.Draft.
+//   - Keelson never silently rebuilds a store from kine's old rows. If the phase is Owned and the store is missing, the store was lost.
+//   - No store is ever deleted, and a failed takeover leaves the table to kine. In SQLite, so does a crash before step 5.
+//   - A copy of kine's old rows that is put back restores nothing, and a table that is dropped in Postgres resets nothing. Keelson says so,
+//     until an operator calls Accept or Release.
+//   - While Keelson serves, the table is sealed, or it is blocked and a condition says so. Every start seals, so this covers tables that
+//     an earlier release took over.
+//   - Damage in kine's SQLite file does not keep an existing store from being served. The file is set aside, and written again.
+//   - Release in Postgres is one transaction. The table gets every acknowledged write, unless the operator accepts the loss. If the store
+//     may have taken writes, the table is raised and compacted. So kine uses no revision again, and refuses every watch from before.
 //
-// T2. A store that has its final name is complete.
+// These hold for the SQLite file while a [Keeper] keeps it current:
 //
-// T3. Keelson never silently rebuilds a store from kine's old rows. If the phase is Owned and the store is missing, the store was lost.
-//
-// T4. No store is ever deleted, and a failed takeover leaves the table to kine. In SQLite, so does a crash before step 5.
-//
-// T5. A copy of kine's old rows that is put back restores nothing, and a table that is dropped in Postgres resets nothing. Keelson says so,
-// until an operator calls Accept or Release.
-//
-// T6. While Keelson serves, the table is sealed, or it is blocked and a condition says so. Every start seals, so this covers tables that
-// an earlier release took over.
-//
-// T7. Damage in kine's SQLite file does not keep an existing store from being served. The file is set aside, and written again.
-//
-// T8. A kept file has one whole state of the store, and that state is on the store's disk. So the file is never ahead of the store.
-//
-// T9. A kept file is open for kine only if it has every acknowledged write, or after Release.
-//
-// T10. No client waits for the Keeper, and the Keeper waits for no reader of the file. It holds one old index, and one batch of values.
-//
-// T11. The Keeper changes only a file beside which a start would serve the store. It leaves any other file for the next start.
-//
-// T12. Release in Postgres is one transaction. The table gets every acknowledged write, unless the operator accepts the loss. If the store
-// may have taken writes, the table is raised and compacted. So kine uses no revision again, and refuses every watch from before.
-//
-// T13. After Keeper.Erase has succeeded, a kept file and its WAL have only the values of live keys.
+//   - A kept file has one whole state of the store, and that state is on the store's disk. So the file is never ahead of the store.
+//   - A kept file is open for kine only if it has every acknowledged write, or after Release.
+//   - No client waits for the Keeper, and the Keeper waits for no reader of the file. It holds one old index, and one batch of values.
+//   - The Keeper changes only a file beside which a start would serve the store. It leaves any other file for the next start.
+//   - After Keeper.Erase has succeeded, a kept file and its WAL have only the values of live keys.
 //
 // # States at startup
 //

@@ -59,7 +59,10 @@ func (s *tableAndStore) look(ctx context.Context) (err error) {
 		return err
 	}
 	err = s.readMarks(ctx)
-	for kinetable.IsFull(err) && s.giveUpSpace() {
+	for kinetable.IsFull(err) { // SQLite needs space even to open the file
+		if freed := s.giveUpSpace(); !freed {
+			break
+		}
 		err = s.readMarks(ctx)
 	}
 	switch {
@@ -128,16 +131,21 @@ func classify(status kinetable.Status, marks kinetable.Marks) (statefile.Kind, s
 func (s *tableAndStore) decide(ctx context.Context) (statefile.Decision, error) {
 	f := &s.facts
 	f.Overwritten = s.isOverwritten()
+	leftByOldRelease := f.HasNote && f.Stamp.ID == 0 && (f.File == statefile.Retired || f.File == statefile.Dropped)
+	looksOwn := f.File == statefile.Kept && f.Continues()
 	var err error
 	switch {
-	case f.HasNote && f.Stamp.ID == 0 && (f.File == statefile.Retired || f.File == statefile.Dropped):
+	case leftByOldRelease: // such a file has no stamp, so only the note of release 0.5 shows a copy that was put back
 		var old bool
 		old, err = s.isOldCopy(ctx)
 		f.OldCopy = f.OldCopy || old
-	case f.File == statefile.Kept && f.Continues() && (f.Overwritten || s.mayBeTouched()):
+	case looksOwn && (f.Overwritten || s.mayBeTouched()): // an edit or a torn copy keeps the stamp, but breaks the checksum
 		err = mirror.Verify(ctx, s.File)
 	}
-	mayWin := f.File == statefile.Kines || f.File == statefile.Blocked || f.File == statefile.Kept && f.Overwritten
+
+	// A file that may replace the store must have all of the store's writes, so the two histories are compared.
+	writtenByKine := f.File == statefile.Kines || f.File == statefile.Blocked
+	mayWin := writtenByKine || f.File == statefile.Kept && f.Overwritten
 	if err == nil && mayWin && f.Continues() {
 		var l *lineage.Lineage
 		l, err = s.storeLineage(ctx)

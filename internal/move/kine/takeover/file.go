@@ -115,7 +115,7 @@ func (s *tableAndStore) writeNewFile(ctx context.Context, path string, prepare f
 		return err
 	}
 	// Only root can change the owner, and some file systems have no modes.
-	if owner.Replace(path, filepath.Base(s.File)) != nil {
+	if err := owner.Replace(path, filepath.Base(s.File)); err != nil {
 		_ = owner.Match(path, filepath.Base(s.dataDir()))
 	}
 	table, err := kinetable.OpenFile(ctx, path)

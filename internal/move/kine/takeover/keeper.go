@@ -33,8 +33,9 @@ const (
 	firstVerify, verifyInterval = 10 * time.Minute, 24 * time.Hour
 )
 
-// Keeper keeps kine's SQLite file current while a server runs on the store beside it (T8 to T11). The caller must call Begin before it
-// serves clients, then Run, and Close when the store has stopped. Only Check, Observe and Erase are safe for concurrent use.
+// Keeper keeps kine's SQLite file current while a server runs on the store beside it. The package comment lists what holds meanwhile.
+// The caller must call Begin before it serves clients, then Run, and Close when the store has stopped.
+// Only Check, Observe and Erase are safe for concurrent use.
 type Keeper struct {
 	file  tableAndStore
 	store *sqllog.Store
@@ -100,7 +101,10 @@ func (k *Keeper) Begin(ctx context.Context) (err error) {
 	if k.damage.Load() != nil {
 		err = k.round(ctx, first)
 	}
-	for kinetable.IsFull(err) && k.isOpen() && s.giveUpSpace() {
+	for kinetable.IsFull(err) && k.isOpen() { // the server must not serve beside an open file, and the seal needs space
+		if freed := s.giveUpSpace(); !freed {
+			break
+		}
 		err = k.round(ctx, first)
 	}
 	switch {
@@ -287,20 +291,24 @@ func (k *Keeper) noteOwnWrites(stamp statefile.Stamp) {
 	}
 }
 
-// passRevisions keeps the store from giving out a revision that the file shows to be used (rule B6 of internal/lineage).
+// passRevisions keeps the store from giving out a revision that the file shows to be used. A client that has seen the earlier
+// change at that revision would never be sent the new one.
 func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 	s := &k.file
 	ctx = sqllog.WithCaller(ctx, mvcc.ServerItself)
 	ix := k.store.Index()
 	s.compare(ix.Lineage(), ix.Rev) // the file may be a new one by now
+	// A file without rows cannot replace the store, but its header shows that the store is an older copy.
+	headerIsAhead := s.facts.File == statefile.Dropped && s.marks.ID != 0 && s.facts.FileAhead
+	raisedSince := ix.Raised() > s.marks.Revision
 	switch {
-	case s.facts.File == statefile.Dropped && s.marks.ID != 0 && s.facts.FileAhead && s.marks.Revision >= ix.Raised():
+	case headerIsAhead && !raisedSince:
 		s.Logger.Warn("the store lacks writes that kine's file has had, so the revision is raised, and all clients list again", "file_revision", s.marks.Revision)
 		known := max(ix.Rev, s.marks.Revision)
 		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Shown, known, s.Machine.Now()) - known, Above: s.marks.Revision}, 0)
-	case s.record.MustRaise:
+	case s.record.MustRaise: // the file may have been replaced, so nothing shows which revisions kine has used
 		_, err = k.store.Do(ctx, &mvcc.Bump{By: headroom.First(headroom.Suspected, ix.Rev, s.Machine.Now()) - ix.Rev}, 0)
-	case s.marks.Seen > ix.Rev && s.marks.Seen < headroom.MaxKnown:
+	case s.marks.Seen > ix.Rev && s.marks.Seen < headroom.MaxKnown: // kine has run on the file, but has changed no key
 		_, err = k.store.Do(ctx, &mvcc.Skip{To: s.marks.Seen}, 0)
 	}
 	if err != nil {

@@ -19,7 +19,7 @@ const shrinkRetry = time.Hour
 // errNotErased comes from a round that has brought the file up to date.
 var errNotErased = errors.New("the file may still have deleted values")
 
-// Erase brings the file up to date, and leaves no other value in it or in its WAL (T13). Run does the work.
+// Erase brings the file up to date, and leaves no other value in it or in its WAL. Run does the work.
 func (k *Keeper) Erase(ctx context.Context) error {
 	result := make(chan error, 1)
 	select {

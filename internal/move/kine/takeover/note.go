@@ -94,7 +94,8 @@ func (s *tableAndStore) isOldCopy(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	now, err := readNoted(s.File)
-	return err == nil && (now.Inode != n.File.Inode || now.Changes < n.File.Changes || now.Schema < n.File.Schema), err
+	countersWentBack := now.Changes < n.File.Changes || now.Schema < n.File.Schema
+	return err == nil && (now.Inode != n.File.Inode || countersWentBack), err
 }
 
 func (s *tableAndStore) removeNote() error {

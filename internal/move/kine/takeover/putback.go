@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
-// This file tells an operator that a copy of kine's table in Postgres has restored nothing, and that dropping the table has reset nothing (T5).
+// This file tells an operator that a copy of kine's table in Postgres has restored nothing, and that dropping the table has reset nothing.
 
 const (
 	// lockTime is how long a seal waits for the takeover lock.
@@ -117,9 +117,10 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 		return false
 	}
 	var retrying sync.WaitGroup
-	if !seal() {
+	if sealed := seal(); !sealed {
 		retrying.Go(func() {
-			for wait.Sleep(ctx, sealRetry) && !seal() {
+			for !sealed && wait.Sleep(ctx, sealRetry) {
+				sealed = seal()
 			}
 		})
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog"
 )
 
-// releaseTable is Release in Postgres (T12).
+// releaseTable is Release in Postgres. It takes one transaction, so a crash leaves the data with either Keelson or kine.
 func (s *tableAndStore) releaseTable(ctx context.Context) (r Released, err error) {
 	r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
 	refused := s.checkTable(ctx) != nil

@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// This file keeps a takeover, and the copy in kine's file, from taking the space that the store needs (rule FS2 of package mounts).
+// This file keeps a takeover, and the copy in kine's file, from taking the space that the store needs.
+// A store refuses new data once the free space falls into its reserve.
 
 const (
 	// workingBytes is what a store needs beside its database and its reserve: two segments of the Raft log.

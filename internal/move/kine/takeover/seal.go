@@ -6,7 +6,8 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 )
 
-// This file keeps kine from serving its old rows (T6).
+// This file keeps kine from serving its old rows. A block stops only writes, so a kine that is started by mistake would still show
+// stale data. Every start seals, which also covers the tables that an earlier release has taken over.
 
 // seal seals the table in Postgres, if Keelson owns it. It reads the status again, because the caller may have changed the table.
 func (s *tableAndStore) seal(ctx context.Context) (err error) {

@@ -122,14 +122,15 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	if d.Action == statefile.Restore {
 		return s.restoreFile(ctx, d)
 	}
+	// Clients may have seen revisions of an earlier store in this place. A new store that does not continue it must begin above them.
 	switch highest := s.highestRevision(); {
-	case s.facts.Continues():
-	case s.record.Phase == statefile.Keeping:
+	case s.facts.Continues(): // kine has gone on from the store's last revision
+	case s.record.Phase == statefile.Keeping: // the file was replaced or removed
 		s.above = max(highest, 1)
 	case highest > max(s.status.Revision, 1): // a store was set aside here, by Release or by an interrupted start
 		s.above = highest
 	}
-	// A file with rows stays as it is during the copy, so that kine can start on it after a crash (T4).
+	// A file with rows stays as it is during the copy, so that kine can start on it after a crash.
 	switch {
 	case s.facts.File == statefile.Missing:
 		err = s.putNewFile(ctx, "-removed", func(table *kinetable.DB) error { return table.Block(ctx) })
@@ -149,7 +150,7 @@ func (s *tableAndStore) makeFromFile(ctx context.Context, d statefile.Decision) 
 	return nil
 }
 
-// ownCopied blocks the table for good, unless kine has started since the copy began (T1).
+// ownCopied blocks the table for good, unless kine has started since the copy began. The store would lack what that kine has written.
 func (s *tableAndStore) ownCopied(ctx context.Context) error {
 	if s.copied > 0 {
 		if err := s.table.Unused(ctx); err != nil {
@@ -201,7 +202,11 @@ func (s *tableAndStore) beforePublishing(ctx context.Context, draft string) erro
 // keepUsers gives a new store the users of the one that it replaces, if it has none or would lose authentication. Otherwise a reset
 // or an older file would open the store to every client, and a start cannot ask.
 func (s *tableAndStore) keepUsers(m *mvcc.Metadata) {
-	if old := s.users; old != nil && !m.AuthEnabled && (old.AuthEnabled || len(m.Users)+len(m.Roles) == 0) {
+	old := s.users
+	if old == nil || m.AuthEnabled {
+		return
+	}
+	if hasNone := len(m.Users)+len(m.Roles) == 0; hasNone || old.AuthEnabled {
 		m.Users, m.Roles = old.Users, old.Roles
 		m.AuthEnabled = old.AuthEnabled
 		m.AuthRev = max(m.AuthRev, old.AuthRev)
@@ -291,10 +296,12 @@ func (s *tableAndStore) putNewFile(ctx context.Context, suffix string, prepare f
 	}
 	if s.facts.File != statefile.Missing {
 		// With a link there is no moment without a file, which would be a reset. Some file systems have no links.
-		if disk.LinkFile(s.File, aside) != nil {
-			if err := s.moveWithoutLink(aside); err != nil {
-				return err
-			}
+		err := disk.LinkFile(s.File, aside)
+		if err != nil {
+			err = s.moveWithoutLink(aside)
+		}
+		if err != nil {
+			return err
 		}
 		s.Logger.Warn("kine's file is set aside. It has values, so delete it when you no longer need them", "file", aside)
 	}

@@ -136,7 +136,8 @@ func (s *tableAndStore) inDataDir(ctx context.Context) bool {
 // restore calls Options.Restore if the store is missing and kine has no data.
 func (s *tableAndStore) restore(ctx context.Context) (err error) {
 	takenOver := s.status.Phase == kinetable.Owned && s.status.Revision <= s.status.BlockedAt
-	if s.Restore == nil || s.hasStore || s.status.Revision > 0 && !takenOver {
+	kineHasData := s.status.Revision > 0 && !takenOver // a backup must not hide rows that no store has copied
+	if s.Restore == nil || s.hasStore || kineHasData {
 		return nil
 	}
 	if err := s.Restore(ctx, s.store.name()); err != nil {

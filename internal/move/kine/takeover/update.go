@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 )
 
-// This file changes kine's file and the store's record, in the order that rule SF1 of package statefile needs.
+// This file changes kine's file and the store's record. The file always comes first. If a crash left the record ahead of the file,
+// the next start would take the file for an old copy that an operator has put back, and restore it.
 
 // update calls fn in a transaction that gives the file its next stamp, and then records that stamp.
 func (s *tableAndStore) update(ctx context.Context, fn func(*kinetable.Update) error) error {
@@ -60,7 +61,8 @@ func (s *tableAndStore) claim() error {
 // take them for a restore.
 func (s *tableAndStore) settle(ctx context.Context) error {
 	before := s.record
-	if s.facts.Stamp != before.Stamp || before.Emptied && statFile(s.File) == before.File {
+	isSettled := before.Emptied && statFile(s.File) == before.File
+	if isSettled || s.facts.Stamp != before.Stamp {
 		return nil
 	}
 	settled, err := s.table.Settle(ctx)
@@ -96,7 +98,8 @@ func (s *tableAndStore) writeAgain(ctx context.Context, d statefile.Decision) er
 // unless the rows were dropped for good. A crash leaves either file, with the meaning that it has.
 func (s *tableAndStore) replaceFile(ctx context.Context) error {
 	why := kinetable.OffByVariable
-	if s.record.Off == kinetable.OffByCommand || s.record.Stamp.Serial == 0 && s.facts.File == statefile.Dropped {
+	droppedBeforeStamps := s.record.Stamp.Serial == 0 && s.facts.File == statefile.Dropped // only the file knows of that drop
+	if s.record.Off == kinetable.OffByCommand || droppedBeforeStamps {
 		why = kinetable.OffByCommand
 	}
 	suffix := replacedMark

@@ -17,8 +17,11 @@ import (
 
 // setForeignWALAside must be called before this process opens the file.
 func (s *tableAndStore) setForeignWALAside(ctx context.Context) error {
+	noWAL := sizeOf(s.File+"-wal") == 0
+	neverSettled := s.record.Settled == 0 // nothing says how new the main file alone must be
+	untouched := statFile(s.File) == s.record.File
 	switch {
-	case sizeOf(s.File+"-wal") == 0, s.record.Settled == 0, statFile(s.File) == s.record.File, !s.hasForeignWAL(ctx):
+	case noWAL, neverSettled, untouched, !s.hasForeignWAL(ctx):
 		return nil
 	case s.DryRun:
 		return fmt.Errorf("the file was replaced, and %s-wal does not belong to it. Without --dry-run, that WAL would be set aside", s.File)
@@ -41,8 +44,10 @@ func (s *tableAndStore) hasForeignWAL(ctx context.Context) bool {
 		return statefile.Stamp{ID: h.ID, Serial: h.Serial}.Reaches(statefile.Stamp{ID: r.Stamp.ID, Serial: serial})
 	}
 	withWAL, alone := kinetable.PeekHeaders(ctx, s.File)
-	isCopy := alone != nil && !reaches(alone, r.Settled)
-	return isCopy && (withWAL == nil || reaches(withWAL, r.Stamp.Serial))
+	isCopy := alone != nil && !reaches(alone, r.Settled) // the main file lacks updates that a checkpoint has moved into it
+	// The store's WAL would make the old copy unreadable, or give it the store's last stamp and so hide that it was put back.
+	walIsStores := withWAL == nil || reaches(withWAL, r.Stamp.Serial)
+	return isCopy && walIsStores
 }
 
 // noteSettled records the result of a checkpoint, in memory.
