@@ -100,7 +100,7 @@ func (m *migration) serverRevision(ctx context.Context, c *Content) (int64, erro
 		return 0, err
 	}
 	defer conn.Close()
-	ctx, cancel := etcdclient.WithCeiling(ctx, acknowledgedTimeout)
+	ctx, cancel := etcdclient.WithCeiling(ctx, etcdclient.RevisionTimeout)
 	defer cancel()
 	r := &pb.RangeRequest{Key: []byte("/"), CountOnly: true, Serializable: m.LostQuorum}
 	if m.Prefix != "" {
@@ -120,11 +120,7 @@ func (m *migration) serverRevision(ctx context.Context, c *Content) (int64, erro
 }
 
 func (m *migration) kineRevision(ctx context.Context) (revision int64, err error) {
-	source, err := m.From.source()
-	if err != nil {
-		return 0, err
-	}
-	db, err := kinetable.Open(ctx, m.From.Dialect, source)
+	db, err := m.From.openKine(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -163,14 +159,14 @@ func (m *migration) readAgain(ctx context.Context, c *Content) (int64, error) {
 	}
 	var written bool
 	live := map[string]bool{} // counted, because a compaction may have removed a delete
-	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+	err = changes(ctx, f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if key := string(kv.Key); strings.HasPrefix(key, m.Prefix) {
 			written = written || row.Main > c.Revision
 			if live[key] = true; row.Tombstone {
 				delete(live, key)
 			}
 		}
-		return ctx.Err()
+		return nil
 	})
 	if !written && int64(len(live)) == c.Keys {
 		return c.Revision, err
