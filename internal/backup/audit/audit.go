@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -72,8 +73,8 @@ type Options struct {
 type kind interface {
 	// next waits for a reason to look in the background, and returns that look. It returns nil when ctx ends.
 	next(ctx context.Context) look
-	// examine is the look with full effort.
-	examine(ctx context.Context) (condition.Evidence, error)
+	// examine makes one attempt at a look with full effort. See retrying.
+	examine(ctx context.Context, attempt int) (condition.Evidence, error)
 	// rehearse tests whether this server could continue the backups of another. It returns errApart if they are not in its destination,
 	// and errKeyless if it could not encrypt them.
 	rehearse(ctx context.Context, known inventory) error
@@ -83,6 +84,23 @@ type kind interface {
 
 // look returns the evidence apart from Auditor.standing. It runs with the turn.
 type look func(context.Context) (condition.Evidence, error)
+
+// retrying returns a look that calls once until it returns an error other than errRestive. Each attempt lists the destination again.
+func retrying(once func(ctx context.Context, attempt int) (condition.Evidence, error)) look {
+	return func(ctx context.Context) (e condition.Evidence, err error) {
+		for attempt := range attempts {
+			if e, err = once(ctx, attempt); !errors.Is(err, errRestive) {
+				break
+			}
+		}
+		return e, err
+	}
+}
+
+// again ends an attempt that has asked for a repair, which returned err. After a success, the next attempt must confirm the repair.
+func again(err error) (condition.Evidence, error) {
+	return condition.Evidence{}, cmp.Or[error](err, errRestive)
+}
 
 // pending is an error that says what the evidence waits for.
 type pending string
@@ -184,7 +202,7 @@ func (a *Auditor) Prove(ctx context.Context, effort condition.Effort) (e conditi
 	case !a.InCharge():
 		return a.standBy(ctx, effort)
 	case effort == condition.Full:
-		e = a.run(ctx, a.kind.examine)
+		e = a.run(ctx, retrying(a.kind.examine))
 	default:
 		e = a.recall()
 	}

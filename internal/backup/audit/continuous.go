@@ -102,24 +102,7 @@ func (c *continuous) glance(ctx context.Context, v *ship.Survey) (e condition.Ev
 	return kept(0, c.oldest(v.Own)), nil
 }
 
-func (c *continuous) examine(ctx context.Context) (e condition.Evidence, err error) {
-	for attempt := range attempts {
-		if e, err = c.examineOnce(ctx, attempt); !errors.Is(err, errRestive) {
-			break
-		}
-	}
-	return e, err
-}
-
-// again turns the success of a repair into the wish for another listing.
-func again(err error) (condition.Evidence, error) {
-	if err == nil {
-		err = errRestive
-	}
-	return condition.Evidence{}, err
-}
-
-func (c *continuous) examineOnce(ctx context.Context, attempt int) (e condition.Evidence, err error) {
+func (c *continuous) examine(ctx context.Context, attempt int) (e condition.Evidence, err error) {
 	if _, err := c.Store.Linearizable(ctx); err != nil {
 		return e, errNoRead
 	}

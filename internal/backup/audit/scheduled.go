@@ -87,7 +87,9 @@ func (s *scheduled) next(ctx context.Context) look {
 				continue
 			}
 		}
-		return func(ctx context.Context) (condition.Evidence, error) { return s.look(ctx, condition.Light) }
+		return retrying(func(ctx context.Context, attempt int) (condition.Evidence, error) {
+			return s.lookOnce(ctx, condition.Light, attempt)
+		})
 	}
 }
 
@@ -100,17 +102,8 @@ func (s *scheduled) retryDue() (due bool) {
 	return due
 }
 
-func (s *scheduled) examine(ctx context.Context) (condition.Evidence, error) {
-	return s.look(ctx, condition.Full)
-}
-
-func (s *scheduled) look(ctx context.Context, effort condition.Effort) (e condition.Evidence, err error) {
-	for attempt := range attempts {
-		if e, err = s.lookOnce(ctx, effort, attempt); !errors.Is(err, errRestive) {
-			break
-		}
-	}
-	return e, err
+func (s *scheduled) examine(ctx context.Context, attempt int) (condition.Evidence, error) {
+	return s.lookOnce(ctx, condition.Full, attempt)
 }
 
 func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
