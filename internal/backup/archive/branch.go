@@ -18,9 +18,7 @@ import (
 // The loose end of a fork is a branch: a Timeline of its own, which shares the objects before the fork with its trunk.
 
 // IsForked reports whether two histories were written into the timeline. No server continues such a timeline.
-func (t *Timeline) IsForked() bool {
-	return slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == Forked })
-}
+func (t *Timeline) IsForked() bool { return len(t.NotesWith(Forked)) > 0 }
 
 // LooseEnds returns the log objects beside the newest span from which no object leads on.
 func (t *Timeline) LooseEnds() (tips []*Object) {
@@ -96,7 +94,7 @@ func (s *Store) findForks(ctx context.Context, r *reader) error {
 			chained, err = r.entryAt(ctx, head.Logs[head.After(tip.To.Position-1)], tip.To.Position)
 		}
 		switch {
-		case errors.As(err, new(*BadObjectError)), errors.Is(err, ErrNoIdentity), errors.Is(err, ErrWrongKey):
+		case IsBad(err), errors.Is(err, ErrNoIdentity), errors.Is(err, ErrWrongKey):
 			// The object was merged away, or a restore could not use it.
 		case err != nil:
 			return err

@@ -33,9 +33,10 @@ func subjectOf(fault error) string {
 
 func tagOf(subject string) uint32 { return uint32(xxhash.Sum64String(subject)) }
 
-// mark returns a note about a subject. Its name follows from the subject, so a second mark replaces the first.
-func (s *Store) mark(t *Timeline, reason Reason, subject string) *Object {
-	return &Object{Store: s.ID, Timeline: cmp.Or(t.Trunk, t).ID, Kind: KindNote, Reason: reason, Tag: tagOf(subject)}
+// putFaultNote stores a note about a fault. The note's name follows from the subject, so a second note replaces the first.
+func (s *Store) putFaultNote(ctx context.Context, t *Timeline, reason Reason, subject string) error {
+	note := &Object{Store: s.ID, Timeline: cmp.Or(t.Trunk, t).ID, Kind: KindNote, Reason: reason, Tag: tagOf(subject)}
+	return s.place.PutObject(ctx, note.Name(), Encode(note, nil))
 }
 
 func (t *Timeline) hasMark(reason Reason, subject string) bool {
@@ -79,8 +80,7 @@ func (s *Store) Excuse(ctx context.Context, t *Timeline, damaged func(*Object) b
 		if subject == "" || t.hasMark(Excused, subject) {
 			continue
 		}
-		note := s.mark(t, Excused, subject)
-		if err := s.place.PutObject(ctx, note.Name(), Encode(note, nil)); err != nil {
+		if err := s.putFaultNote(ctx, t, Excused, subject); err != nil {
 			return err
 		}
 	}
@@ -112,8 +112,7 @@ func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
 	for _, f := range all {
 		for _, fault := range f.Faults {
 			if subject := subjectOf(fault); subject != "" {
-				note := s.mark(f.Timeline, Damaged, subject)
-				if err := s.place.PutObject(ctx, note.Name(), Encode(note, nil)); err != nil {
+				if err := s.putFaultNote(ctx, f.Timeline, Damaged, subject); err != nil {
 					return err
 				}
 			}
@@ -144,9 +143,7 @@ func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
 }
 
 // FoundDifferent reports whether the last comparison of the timeline with its server has found a difference.
-func (t *Timeline) FoundDifferent() bool {
-	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == Differs })
-}
+func (t *Timeline) FoundDifferent() bool { return len(t.NotesWith(Differs)) > 0 }
 
 // MarkDifferent records that the keys of a timeline differ from those of its server.
 func (s *Store) MarkDifferent(ctx context.Context, t *Timeline) error {
@@ -158,10 +155,7 @@ func (s *Store) MarkDifferent(ctx context.Context, t *Timeline) error {
 
 // UnmarkDifferent undoes MarkDifferent.
 func (s *Store) UnmarkDifferent(ctx context.Context, t *Timeline) error {
-	for _, note := range t.Notes {
-		if note.Reason != Differs {
-			continue
-		}
+	for _, note := range t.NotesWith(Differs) {
 		if err := s.place.RemoveObject(ctx, note.Name()); err != nil {
 			return err
 		}

@@ -67,6 +67,9 @@ func (e *BadObjectError) Error() string {
 
 func (e *BadObjectError) Unwrap() error { return e.Err }
 
+// IsBad reports whether err is a *BadObjectError. Any other error of a read says nothing about the object.
+func IsBad(err error) bool { return errors.As(err, new(*BadObjectError)) }
+
 func bad(o *Object, format string, args ...any) error {
 	return &BadObjectError{Name: o.Name(), Err: fmt.Errorf(format, args...)}
 }

@@ -73,7 +73,7 @@ func (c *Catalog) readDescents(ctx context.Context, known descents) (used descen
 	for _, s := range c.Stores {
 		for _, t := range s.Timelines {
 			o := t.DescentNote()
-			if o == nil || slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == Cloned }) {
+			if o == nil || len(t.NotesWith(Cloned)) > 0 {
 				continue
 			}
 			noted, ok := known[o.Name()]
@@ -97,7 +97,7 @@ func readDescent(ctx context.Context, place Objects, o *Object) (Noted, error) {
 		return Noted{}, nil
 	}
 	pieces, err := ReadPieces(ctx, place, o)
-	if errors.As(err, new(*BadObjectError)) && !errors.Is(err, fs.ErrNotExist) {
+	if IsBad(err) && !errors.Is(err, fs.ErrNotExist) {
 		return Noted{}, nil // keelson backup verify reports it
 	}
 	if len(pieces) != 1 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 const (
@@ -20,6 +21,9 @@ const (
 type StoreID uint64
 
 func (id StoreID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
+
+// StoreIDOf returns the ID of the store with this index. It is 0 until the store's first continuous backup begins.
+func StoreIDOf(ix *mvcc.Index) StoreID { return StoreID(ix.Identity().Store) }
 
 // TimelineID names a timeline of a store.
 type TimelineID struct {

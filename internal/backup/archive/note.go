@@ -88,6 +88,16 @@ func (t *Timeline) End() drivers.End {
 	return drivers.End{}
 }
 
+// NotesWith returns the timeline's notes with this reason, sorted by number.
+func (t *Timeline) NotesWith(reason Reason) (notes []*Object) {
+	for _, o := range t.Notes {
+		if o.Reason == reason {
+			notes = append(notes, o)
+		}
+	}
+	return notes
+}
+
 // Noted reports whether a note with this reason has the timeline's end. So a note stops counting when the timeline goes on.
 func (t *Timeline) Noted(reason Reason) bool {
 	return slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == reason && o.To == t.End() })

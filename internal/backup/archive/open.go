@@ -115,7 +115,7 @@ func (v *View) load(ctx context.Context, base *Base, t *target, asked int64) err
 	for i, o := range objects {
 		g.Go(contain.Task(ctx, func() error {
 			pieces[i], errs[i] = v.reader.pieces(gctx, o)
-			if _, isBad := errors.AsType[*BadObjectError](errs[i]); isBad {
+			if IsBad(errs[i]) {
 				return nil // only the first bad object counts
 			}
 			return errs[i]

@@ -349,7 +349,7 @@ func (v *verifier) cut() { v.open, v.state = false, nil }
 
 // note records a bad object. It returns false for any other error.
 func (v *verifier) note(err error) bool {
-	_, ok := errors.AsType[*BadObjectError](err)
+	ok := IsBad(err)
 	if ok {
 		v.Faults = append(v.Faults, err)
 	}

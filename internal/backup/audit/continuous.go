@@ -36,7 +36,7 @@ const (
 	errNoBase  = pending("the continuous backup needs a new base, which is not complete yet")
 )
 
-func (c *continuous) id() archive.StoreID { return archive.StoreID(c.Store.Index().Identity().Store) }
+func (c *continuous) id() archive.StoreID { return archive.StoreIDOf(c.Store.Index()) }
 
 func (c *continuous) lag() (time.Duration, bool) { return c.shipper.Lag() }
 

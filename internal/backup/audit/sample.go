@@ -116,7 +116,7 @@ func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed er
 			if f.needed {
 				failed = cmp.Or[error](failed, errRestive)
 			}
-		case errors.As(err, new(*archive.BadObjectError)), errors.Is(err, backup.ErrAltered), errors.Is(err, etcdfile.ErrHash):
+		case archive.IsBad(err), errors.Is(err, backup.ErrAltered), errors.Is(err, etcdfile.ErrHash):
 			a.inventory.addDamaged(f.id)
 		case f.needed || a.of == mvcc.ContinuousBackup: // a lifecycle rule may have archived an old snapshot
 			failed = err
@@ -173,7 +173,7 @@ func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wh
 			return err
 		}
 		defer stored.Close()
-		return etcdfile.VerifyHash(contextReader{ctx.Err, stored})
+		return etcdfile.VerifyHash(stored)
 	}
 	switch start, err := place.ReadObject(ctx, b.Name(), 0, min(startBytes, b.Size)); {
 	case err != nil:
@@ -193,23 +193,10 @@ func checkSum(ctx context.Context, place backup.Target, b backup.Backup, want []
 	}
 	defer stored.Close()
 	sum := sha256.New()
-	if _, err := io.Copy(sum, contextReader{ctx.Err, stored}); err != nil || bytes.Equal(sum.Sum(nil), want) {
+	if _, err := io.Copy(sum, stored); err != nil || bytes.Equal(sum.Sum(nil), want) {
 		return err
 	}
 	return backup.ErrAltered
-}
-
-// contextReader ends the reading of a file with a context.
-type contextReader struct {
-	ended func() error
-	r     io.Reader
-}
-
-func (c contextReader) Read(b []byte) (int, error) {
-	if err := c.ended(); err != nil {
-		return 0, err
-	}
-	return c.r.Read(b)
 }
 
 // filler stands for bytes of which only the number matters.

@@ -29,6 +29,11 @@ type outcome struct {
 	err error
 }
 
+// hasNew reports whether one of the damaged values has not been searched for yet.
+func (o outcome) hasNew(values []damage.Entry) bool {
+	return slices.ContainsFunc(values, func(e damage.Entry) bool { return !o.missed[e.Position] })
+}
+
 func isValue(e damage.Entry) bool { return e.Revision > 0 && e.Harm != damage.Unreadable }
 
 // values returns the damaged values of keys.
@@ -76,7 +81,7 @@ func (h *Healer) keepSearching(ctx context.Context) {
 	var due time.Time
 	for failures := 0; await(ctx, h.toSearch, retry); {
 		values, last := h.values(), h.outcome()
-		fresh := slices.ContainsFunc(values, func(e damage.Entry) bool { return !last.missed[e.Position] })
+		fresh := last.hasNew(values)
 		if len(values) > 0 && !fresh && time.Now().Before(due) {
 			continue
 		}
@@ -157,8 +162,8 @@ func (h *Healer) searchBackup(ctx context.Context, s *search) error {
 
 // backupStore returns "" if the store never had a continuous backup.
 func (h *Healer) backupStore() string {
-	if id := h.Store.Index().Identity().Store; id != 0 {
-		return archive.StoreID(id).String()
+	if id := archive.StoreIDOf(h.Store.Index()); id != 0 {
+		return id.String()
 	}
 	return ""
 }

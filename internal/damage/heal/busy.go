@@ -1,10 +1,7 @@
 package heal
 
 import (
-	"slices"
-
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/damage"
 )
 
 // Busy reports whether the Healer has yet to read its note, or to make its first search for some damage. It does no I/O.
@@ -14,5 +11,5 @@ func (h *Healer) Busy() bool {
 		return true
 	}
 	last := h.outcome()
-	return h.suspected.Load() || slices.ContainsFunc(h.values(), func(e damage.Entry) bool { return !last.missed[e.Position] })
+	return h.suspected.Load() || last.hasNew(h.values())
 }

@@ -24,7 +24,7 @@ func (p *plan) append(entries []drivers.Entry) {
 	if len(entries) == 0 {
 		return
 	}
-	b := sqlite.Marked{Batch: &drivers.Batch{Time: p.machine.Now(), Entries: entries}}
+	b := sqlite.Marked{Batch: &drivers.Batch{Time: p.Machine.Now(), Entries: entries}}
 	_, _ = rand.Read(b.Batch.ID[:]) // never fails
 	p.stamp(&b.Batch.ID, entries)
 	if p.newRaftLog != nil {

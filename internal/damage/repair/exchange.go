@@ -30,7 +30,7 @@ type note struct {
 
 // newFolder returns an unused name for note.Folder.
 func (p *plan) newFolder() string {
-	date := "damaged-" + p.machine.Now().UTC().Format("20060102T150405Z")
+	date := "damaged-" + p.Machine.Now().UTC().Format("20060102T150405Z")
 	name := date
 	for n := 2; slices.ContainsFunc(p.folders(note{Folder: name, RaftLog: true}), exists); n++ {
 		name = fmt.Sprintf("%s-%d", date, n)

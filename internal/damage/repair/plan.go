@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
@@ -19,10 +18,9 @@ import (
 // plan is the repaired log, before it is written.
 type plan struct {
 	files
-	db      *salvage.Database
-	raft    *salvage.RaftLog
-	report  Report
-	machine machine.Machine
+	db     *salvage.Database
+	raft   *salvage.RaftLog
+	report Report
 
 	rows []salvage.Row // ascending
 	// end is the highest position that is known to have been used. last is the end of the repaired log.

@@ -207,7 +207,7 @@ func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 	if p.source.meta != nil {
 		rev = max(rev, p.source.meta.Revision)
 	}
-	rev = headroom.First(headroom.Restored, rev, p.machine.Now()) // RP4
+	rev = headroom.First(headroom.Restored, rev, p.Machine.Now()) // RP4
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
 		if from := c[key]; from != nil {

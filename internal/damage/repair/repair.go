@@ -136,7 +136,7 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	if err != nil {
 		return Report{}, err
 	}
-	p := &plan{files: f, db: db, raft: raftLog, machine: o.Machine}
+	p := &plan{files: f, db: db, raft: raftLog}
 	o.Progress("planning the repair")
 	if err = p.make(ctx, fault); err == nil && o.Apply {
 		err = p.apply(ctx)

@@ -19,14 +19,6 @@ type stretch struct {
 	bytes    int
 }
 
-// signalHolding does not block.
-func (s *Shipper) signalHolding() {
-	select {
-	case s.holding <- struct{}{}:
-	default:
-	}
-}
-
 // dueEarly reports whether the backup lacks at least earlyBytes. A place that fails keeps its pause.
 func (u *uploader) dueEarly(ctx context.Context) bool {
 	c := u.current().cursor

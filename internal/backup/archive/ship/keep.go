@@ -139,7 +139,7 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 		return nil // the uploader reports that
 	}
 	ix := k.source.Store.Index()
-	store := catalog.Store(archive.StoreID(ix.Identity().Store))
+	store := catalog.Store(archive.StoreIDOf(ix))
 	own, reason, err := k.continued(ctx, store, ix)
 	if store == nil || err != nil {
 		return err

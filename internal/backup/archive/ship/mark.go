@@ -22,7 +22,7 @@ func (s *Shipper) keepMarking(ctx context.Context) {
 	var markedAt time.Time
 	defer s.source.Marked(nil)
 	for wait.Sleep(ctx, pause) {
-		id := archive.StoreID(s.source.Store.Index().Identity().Store)
+		id := s.storeID()
 		if id == 0 || !s.source.InCharge() {
 			marked = nil // another server may write a mark meanwhile
 			s.source.Marked(nil)

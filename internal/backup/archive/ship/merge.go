@@ -84,7 +84,7 @@ func (k *keeper) join(ctx context.Context, run []*archive.Object, level int64) (
 // read reads and checks an object. If it is bad, a new base becomes due.
 func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece, error) {
 	pieces, err := archive.ReadPieces(ctx, k.opts.Place, o)
-	if _, bad := errors.AsType[*archive.BadObjectError](err); bad {
+	if archive.IsBad(err) {
 		k.bad[o.Name()] = true
 		k.lister.Changed(o)
 	}
@@ -134,15 +134,13 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	for _, o := range outdatedDescents(t) {
 		r.remove(ctx, o)
 	}
-	for _, o := range t.Notes {
-		if o.Reason == archive.Probe {
-			r.remove(ctx, o)
-		}
+	for _, o := range t.NotesWith(archive.Probe) {
+		r.remove(ctx, o)
 	}
 	if k.yields(t) {
 		return r.err
 	}
-	settings := slices.DeleteFunc(slices.Clone(t.Notes), func(o *archive.Object) bool { return o.Reason != archive.Writer })
+	settings := t.NotesWith(archive.Writer)
 	for _, o := range settings[:max(len(settings)-1, 0)] {
 		r.remove(ctx, o)
 	}

@@ -31,7 +31,7 @@ func (st *stats) count(o *archive.Object) {
 
 // unsafe returns the age of the oldest change that the backup may lack.
 func (s *Shipper) unsafe(st *state) time.Duration {
-	if c := st.cursor; c != nil && c.data == fingerprintOf(s.source.Store.Index()) {
+	if st.caughtUp(s.source.Store.Index()) {
 		return 0
 	}
 	return time.Since(st.safeAt)
@@ -42,16 +42,15 @@ func (s *Shipper) unsafe(st *state) time.Duration {
 func (s *Shipper) Progress() (safeAt time.Time, failing bool) {
 	st, now := s.current(), s.wall()
 	failing = st.failure != nil
-	c := st.cursor
 	switch {
-	case c != nil && c.data == fingerprintOf(s.source.Store.Index()):
+	case st.caughtUp(s.source.Store.Index()):
 		return now, failing
 	case !st.provenAt.IsZero():
 		safeAt = now.Add(-time.Since(st.provenAt))
 	case !failing: // the first step will tell; the last object of an idle store may be of any age
 		return time.Time{}, false
 	}
-	if st.newest.After(safeAt) && !st.newest.After(now) && (c == nil || safeAt.IsZero()) {
+	if st.newest.After(safeAt) && !st.newest.After(now) && (st.cursor == nil || safeAt.IsZero()) {
 		safeAt = st.newest
 	}
 	return safeAt, failing

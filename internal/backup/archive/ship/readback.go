@@ -52,7 +52,7 @@ func (s *Shipper) intact(ctx context.Context, b *archive.Base) (bool, error) {
 		return good.(bool), nil
 	}
 	_, err := archive.ReadPieces(ctx, s.opts.Place, last)
-	if _, bad := errors.AsType[*archive.BadObjectError](err); err != nil && (!bad || errors.Is(err, fs.ErrNotExist)) {
+	if err != nil && (!archive.IsBad(err) || errors.Is(err, fs.ErrNotExist)) {
 		return false, fmt.Errorf("read a base back: %w", err)
 	}
 	s.checked.Store(last.Name(), err == nil)

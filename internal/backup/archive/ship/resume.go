@@ -68,7 +68,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 			return nil, fmt.Errorf("give the store an identity: %w", err)
 		}
 	}
-	id := archive.StoreID(ix.Identity().Store)
+	id := archive.StoreIDOf(ix)
 	store := catalog.Store(id)
 	if others := len(catalog.Stores); !u.warned && (others > 1 || others == 1 && store == nil) {
 		u.warned = true

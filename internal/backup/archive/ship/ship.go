@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -156,6 +157,11 @@ type state struct {
 	noteLost bool
 }
 
+// caughtUp reports whether this server has uploaded every change that clients have made in the index.
+func (st *state) caughtUp(ix *mvcc.Index) bool {
+	return st.cursor != nil && st.cursor.data == fingerprintOf(ix)
+}
+
 // pin keeps the entries that are live at a position. The zero pin keeps nothing.
 type pin struct {
 	position int64
@@ -211,6 +217,9 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 
 // Attach gives the Shipper its store.
 func (s *Shipper) Attach(source Source) { s.source = source }
+
+// storeID returns the ID of the running store, or 0 if it has none yet.
+func (s *Shipper) storeID() archive.StoreID { return archive.StoreIDOf(s.source.Store.Index()) }
 
 // lately is longer than a server takes from its resignation to its last upload.
 const lately = 30 * time.Second
@@ -280,7 +289,7 @@ func (s *Shipper) Limit() (position int64, firm bool) {
 	ix := s.source.Store.Index()
 	st := s.current()
 	if st.cursor != nil && ix.Compact > st.cursor.rev {
-		s.signalHolding()
+		wait.Nudge(s.holding)
 	}
 	position, firm = st.kept.Position, st.cursor != nil && time.Since(st.safeAt) < min(s.opts.Interval+firmFor, maxFirm)
 	if st.unchained {
@@ -304,7 +313,7 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 		return nil, err
 	}
 	var oldest, newest time.Time
-	if own := c.Store(archive.StoreID(s.source.Store.Index().Identity().Store)); own != nil {
+	if own := c.Store(s.storeID()); own != nil {
 		for _, t := range own.Timelines {
 			if len(t.Spans) > 0 && (oldest.IsZero() || t.Spans[0].First.Time.Before(oldest)) {
 				oldest = t.Spans[0].First.Time

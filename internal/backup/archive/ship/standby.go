@@ -37,7 +37,7 @@ type backupState struct {
 // standBy notes how far another server has brought the backup. The listing began at the given time.
 func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began time.Time) error {
 	ix := k.source.Store.Index()
-	store := catalog.Store(archive.StoreID(ix.Identity().Store))
+	store := catalog.Store(archive.StoreIDOf(ix))
 	t, reason, err := k.continued(ctx, store, ix)
 	apart := k.uploadsMissing(store, ix, began)
 	k.reportApart(apart)
@@ -68,7 +68,7 @@ func outOfReach(err error) bool {
 
 // uploadsMissing reports whether the backup has stood still for too long, while it lacked changes. The store may be nil.
 func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed time.Time) bool {
-	now, limit := backupState{store: archive.StoreID(ix.Identity().Store)}, 2*k.opts.Interval+lateUpload
+	now, limit := backupState{store: archive.StoreIDOf(ix)}, 2*k.opts.Interval+lateUpload
 	lacks := ix.Rev > 1
 	switch {
 	case store != nil:

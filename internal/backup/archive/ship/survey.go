@@ -97,12 +97,12 @@ func (s *Shipper) Review(ctx context.Context, v *Survey) error {
 	}
 	noted := v.Own.Lineage
 	defer func() { v.Own.Lineage = noted }() // a restore knows only the notes
-	return s.reportBuried(ctx, v.Catalog.Store(archive.StoreID(ix.Identity().Store)), v.Own, ix)
+	return s.reportBuried(ctx, v.Catalog.Store(archive.StoreIDOf(ix)), v.Own, ix)
 }
 
 // Probe tests whether the folder of a timeline can be written.
 func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error {
-	return Probe(ctx, s.opts.Place, archive.StoreID(s.source.Store.Index().Identity().Store), timeline)
+	return Probe(ctx, s.opts.Place, s.storeID(), timeline)
 }
 
 // Probe is Shipper.Probe for a server without a store.
@@ -186,7 +186,7 @@ func (k *keeper) rebaseSince(ctx context.Context, asked time.Time) error {
 // Lag returns the age of the oldest acknowledged write that the uploads may lack. It returns false if nothing has measured that.
 func (s *Shipper) Lag() (time.Duration, bool) {
 	st, m := s.current(), s.now()
-	if c := st.cursor; c != nil && c.data == fingerprintOf(m.index) {
+	if st.caughtUp(m.index) {
 		return m.hidden, true
 	}
 	return time.Since(st.provenAt) + st.hidden + time.Millisecond, !st.provenAt.IsZero() // views round down to milliseconds

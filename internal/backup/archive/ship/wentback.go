@@ -21,7 +21,7 @@ func (s *Shipper) List(ctx context.Context) (*archive.Catalog, error) {
 // Timelines returns the store's timelines in two parts. The first has the store's own timeline, and all newer ones. The older ones were
 // there when a server last claimed the store's own. Timelines reads only the log.
 func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (newer, older []*archive.Timeline) {
-	store := catalog.Store(cmp.Or(archive.StoreID(ix.Identity().Store), relativeIn(catalog, ix.Lineage())))
+	store := catalog.Store(cmp.Or(archive.StoreIDOf(ix), relativeIn(catalog, ix.Lineage())))
 	if store == nil {
 		return nil, nil
 	}
