@@ -30,11 +30,11 @@ func (b Backup) Copy() standing.Copy {
 
 // Standings returns how each backup stands to the store.
 func (s State) Standings(all []Backup) []standing.Standing {
-	return s.standingsSeen(all, func(Backup) standing.Sighting { return 0 })
+	return s.standingsWith(all, func(Backup) standing.Observation { return 0 })
 }
 
-// standingsSeen is like Standings, for a caller that knows more than the marks.
-func (s State) standingsSeen(all []Backup, seen func(Backup) standing.Sighting) []standing.Standing {
+// standingsWith is like Standings, for a caller that knows more than the marks.
+func (s State) standingsWith(all []Backup, seen func(Backup) standing.Observation) []standing.Standing {
 	copies := make([]standing.Copy, len(all))
 	for i, b := range all {
 		copies[i] = b.Copy()
@@ -104,12 +104,12 @@ func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedEr
 	return e
 }
 
-// recall finds the backups that the store has, although its list has dropped their generations. The list of a later backup that the
+// recallForgotten finds the backups that the store has, although its list has dropped their generations. The list of a later backup that the
 // store has may still know them.
-func (s State) recall(ctx context.Context, t Target, own []Backup) map[string]standing.Sighting {
+func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[string]standing.Observation {
 	own = slices.DeleteFunc(slices.Clone(own), func(b Backup) bool { return !s.Lineage.Related(b.Point) })
 	slices.SortFunc(own, func(a, b Backup) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
-	recalled := map[string]standing.Sighting{}
+	recalled := map[string]standing.Observation{}
 	var next Backup // the oldest so far that the store has
 	var older *lineage.Lineage
 	for _, b := range own {

@@ -177,15 +177,15 @@ func (d *Dir) listNames(context.Context) (listing, error) {
 		}
 		found[e.Name()] = info.Size()
 	}
-	if err := d.settle(d.path); err != nil {
+	if err := d.syncListed(d.path); err != nil {
 		return nil, err
 	}
 	return found, nil
 }
 
-// settle syncs a folder that a writer has listed. An upload that has ended after its rename leaves a file that a power cut could take
+// syncListed syncs a folder that a writer has listed. An upload that has ended after its rename leaves a file that a power cut could take
 // back. Only an I/O error counts: a file system that is full or refuses writes must still be listed, for a restore or a removal.
-func (d *Dir) settle(folder string) error {
+func (d *Dir) syncListed(folder string) error {
 	if !d.puts {
 		return nil
 	}

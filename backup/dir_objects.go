@@ -248,7 +248,7 @@ func (w walk) folder(ctx context.Context, folder string) error {
 		}
 	}
 	if hasObjects {
-		return w.settle(w.file(folder))
+		return w.syncListed(w.file(folder))
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func TestRunnerFindsEncryptedBackup(t *testing.T) {
 			old, err := m.Make(t.Context(), snapshotOf(strings.Repeat("x", 40*4096+32), 1))
 			assert.OK(t, err)
 			f.files[old.Name()] = c.change(f.files[old.Name()])
-			b := run(t, f, func(o *Options) { o.Recipients, o.Vouch = recipients, func(io.Reader) error { return ErrAltered } })
+			b := run(t, f, func(o *Options) { o.Recipients, o.Verify = recipients, func(io.Reader) error { return ErrAltered } })
 			synctest.Wait()
 			if b.asked.Load() != c.made || !b.Stats().Last.Encrypted {
 				t.Errorf("%s: %d backups were made, want %d, and an encrypted one as the last: %+v", name, b.asked.Load(), c.made, b.Stats())

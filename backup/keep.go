@@ -35,8 +35,8 @@ func (v verdict) aheadError() error {
 	return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 }
 
-// judge applies the policy after a new backup with the given lineage was made. It returns a *BuriedError if nothing may be removed.
-func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
+// applyPolicy applies the policy after a new backup with the given lineage was made. It returns a *BuriedError if nothing may be removed.
+func (m *Maker) applyPolicy(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
 	own := ofCluster(m.Cluster, listed)
 	slices.SortFunc(own, func(a, b Backup) int { return byRevision(b, a) })
 	store := State{m.Cluster, made.Revision, l}
@@ -45,9 +45,9 @@ func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, list
 			return v, &BuriedError{Backup: own[i]}
 		}
 	}
-	recalled := store.recall(ctx, m.Target, own)
+	recalled := store.recallForgotten(ctx, m.Target, own)
 	line, accepted := []Backup{made}, []Backup(nil)
-	for i, found := range store.standingsSeen(own, func(b Backup) standing.Sighting { return recalled[b.Name()] }) {
+	for i, found := range store.standingsWith(own, func(b Backup) standing.Observation { return recalled[b.Name()] }) {
 		switch old := own[i]; {
 		case found == standing.Accepted:
 			accepted = append(accepted, old)

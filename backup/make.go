@@ -146,7 +146,7 @@ func (m *Maker) Preview(ctx context.Context, listed []Backup, s *Snapshot) *Made
 	if m.Keep == (Keep{}) {
 		return made
 	}
-	v, err := m.judge(ctx, made.Backup, s.Lineage, listed)
+	v, err := m.applyPolicy(ctx, made.Backup, s.Lineage, listed)
 	made.Removed = v.surplus
 	made.Former = v.former
 	made.Left = cmp.Or(err, v.aheadError())
@@ -162,7 +162,7 @@ func (m *Maker) retain(ctx context.Context, made *Made, l *lineage.Lineage) erro
 	if err != nil {
 		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
 	}
-	v, err := m.judge(ctx, made.Backup, l, all)
+	v, err := m.applyPolicy(ctx, made.Backup, l, all)
 	if err != nil {
 		return err
 	}

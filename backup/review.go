@@ -84,7 +84,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	if r.o.Lineage != nil {
 		s.Lineage = r.o.Lineage()
 	}
-	failed := s.review(ctx, r.o.Target, all, s.standingsSeen(all, r.seen))
+	failed := s.review(ctx, r.o.Target, all, s.standingsWith(all, r.observe))
 	for _, b := range withMark(all, Buried) {
 		r.buried[b.Name()] = true
 	}
@@ -96,9 +96,9 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	return s.FindBuried(ctx, r.o.Target, all), nil
 }
 
-// seen returns what the Runner knows of a backup besides its mark: that it could not store the mark, or that the backup is older than the
+// observe returns what the Runner knows of a backup besides its mark: that it could not store the mark, or that the backup is older than the
 // Runner and was ahead of the store at the start.
-func (r *Runner) seen(b Backup) standing.Sighting {
+func (r *Runner) observe(b Backup) standing.Observation {
 	aheadAtStart := r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
 	if aheadAtStart || r.buried[b.Name()] {
 		return standing.Missing

@@ -50,9 +50,9 @@ type Options struct {
 	OthersEncrypted func(context.Context) (bool, error)
 	// Report, if set, gets the findings after each listing. A server that does not lead has none.
 	Report func(Findings)
-	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
-	// Vouch is not called for an encrypted backup. The Runner checks its header and its length.
-	Vouch func(io.Reader) error
+	// Verify verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
+	// Verify is not called for an encrypted backup. The Runner checks its header and its length.
+	Verify func(io.Reader) error
 	// Now returns the wall clock time. The default is time.Now.
 	Now func() time.Time
 	// Stall is a timeout: an operation is aborted if it makes no progress for this long. 0 means DefaultStall.
@@ -64,20 +64,20 @@ type Runner struct {
 	o        Options
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // detects that the running operation hangs
-	errands  chan errand
+	requests chan stepRequest
 	listed   chan struct{} // capacity 1
 	settled  atomic.Bool
 
 	// Only Run's goroutine uses the fields of this group.
-	known   bool      // true if the backups were listed since this server became the leader
-	have    []Backup  // this cluster's backups, newest first
-	fails   int       // number of consecutive failures
-	unmade  bool      // the last backup that this leader began has failed
-	began   time.Time // when Run was called
-	madeOne bool      // a backup was made since then
+	known      bool      // true if the backups were listed since this server became the leader
+	have       []Backup  // this cluster's backups, newest first
+	fails      int       // number of consecutive failures
+	makeFailed bool      // the last backup that this leader began has failed
+	began      time.Time // when Run was called
+	madeOne    bool      // a backup was made since then
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified    map[string]bool
-	ahead       map[string]bool // see noteAhead
+	ahead       map[string]bool // see noteFutureDated
 	findings    Findings
 	unmarked    bool      // see Findings.Unmarked
 	reviewed    time.Time // when findings was set
@@ -122,7 +122,7 @@ func NewRunner(o Options) *Runner {
 	o.Stall = cmp.Or(o.Stall, DefaultStall)
 	return &Runner{
 		o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{},
-		errands: make(chan errand), listed: make(chan struct{}, 1),
+		requests: make(chan stepRequest), listed: make(chan struct{}, 1),
 	}
 }
 
@@ -132,10 +132,10 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.began = time.Now()
 	r.noteStart(ctx)
 	r.probe(ctx)
-	var e errand
+	var e stepRequest
 	for ctx.Err() == nil {
 		r.reviewedNow = false
-		pause := r.step(ctx, e.urge)
+		pause := r.step(ctx, e.trigger)
 		r.settled.Store(r.known && r.findings == Findings{} && r.Failure() == nil)
 		if r.reviewedNow {
 			wait.Nudge(r.listed)
@@ -145,8 +145,8 @@ func (r *Runner) Run(ctx context.Context) error {
 		}
 		select {
 		case <-time.After(pause):
-			e = errand{}
-		case e = <-r.errands:
+			e = stepRequest{}
+		case e = <-r.requests:
 		case <-ctx.Done():
 		}
 	}
@@ -178,10 +178,10 @@ func (r *Runner) probe(ctx context.Context) {
 func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 
 // step makes a backup if one is due. It returns the pause until the next step.
-func (r *Runner) step(ctx context.Context, u urge) time.Duration {
+func (r *Runner) step(ctx context.Context, u trigger) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
-		r.unmade = false
+		r.makeFailed = false
 		r.report(Findings{})
 		return poll
 	}
@@ -195,15 +195,15 @@ func (r *Runner) step(ctx context.Context, u urge) time.Duration {
 		return r.failed(ctx, err, "the existing backups could not be listed")
 	}
 	r.reviewedNow = true
-	urgent := u == makeNow || u == listNow && r.unmade
+	urgent := u == makeNow || u == listNow && r.makeFailed
 	if pause := r.untilDue(); pause > 0 && !urgent {
 		// A good listing makes up for a failed one. It does not show that the target can be written.
 		r.fails = 0
-		r.update(func(s *Stats) { s.Failed = s.Failed && r.unmade })
+		r.update(func(s *Stats) { s.Failed = s.Failed && r.makeFailed })
 		return pause
 	}
 	err := r.make(ctx)
-	if r.unmade = err != nil; r.unmade {
+	if r.makeFailed = err != nil; r.makeFailed {
 		return r.failed(ctx, err, "the backup failed")
 	}
 	r.fails = 0
@@ -251,7 +251,7 @@ func (r *Runner) last(now time.Time) (Backup, bool) {
 func (r *Runner) verifyLatest(ctx context.Context) error {
 	for {
 		b, ok := r.last(r.now())
-		if !ok || r.verified[b.Name()] || r.o.Vouch == nil {
+		if !ok || r.verified[b.Name()] || r.o.Verify == nil {
 			return nil
 		}
 		err := r.callAsLeader(ctx, func(ctx context.Context) error {
@@ -264,7 +264,7 @@ func (r *Runner) verifyLatest(ctx context.Context) error {
 			if b.Encrypted {
 				return CheckEncrypted(progressReader{stored, r.watchdog.beat})
 			}
-			return r.o.Vouch(progressReader{stored, r.watchdog.beat})
+			return r.o.Verify(progressReader{stored, r.watchdog.beat})
 		})
 		switch {
 		case errors.Is(err, ErrAltered):
@@ -319,7 +319,7 @@ func (r *Runner) refresh(ctx context.Context) error {
 	}
 	r.report(found)
 	r.have = ofCluster(r.o.Cluster, all)
-	r.noteAhead()
+	r.noteFutureDated()
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
 	if err := r.verifyLatest(ctx); err != nil {
 		return err
@@ -330,7 +330,7 @@ func (r *Runner) refresh(ctx context.Context) error {
 	r.known = true
 	if b, ok := r.last(r.now()); ok {
 		r.update(func(s *Stats) {
-			r.dateLast(b)
+			r.noteLastTime(b)
 			s.saw(b)
 		})
 	}
@@ -389,7 +389,7 @@ func (r *Runner) make(ctx context.Context) error {
 	took := time.Since(start)
 	r.update(func(s *Stats) {
 		if s.Running = false; err == nil {
-			r.dateLast(made.Backup)
+			r.noteLastTime(made.Backup)
 			r.made = *made
 			s.succeed(made.Backup, r.now(), took)
 		}

@@ -140,8 +140,8 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 		want int64
 	}{
 		"trusted":          {nil, 0},
-		"whole":            {func(o *Options) { o.Vouch = func(io.Reader) error { return nil } }, 0},
-		"not whole":        {func(o *Options) { o.Vouch = func(io.Reader) error { return ErrAltered } }, 1},
+		"whole":            {func(o *Options) { o.Verify = func(io.Reader) error { return nil } }, 0},
+		"not whole":        {func(o *Options) { o.Verify = func(io.Reader) error { return ErrAltered } }, 1},
 		"of another store": {func(o *Options) { o.Revision = func() int64 { return 0 } }, 1},
 		"of this store":    {func(o *Options) { o.Revision = func() int64 { return 1000 } }, 0},
 	} {
@@ -167,7 +167,7 @@ func TestVerificationIsRetried(t *testing.T) {
 				return errors.New("away")
 			}
 			return nil
-		}}).with(7, "1999-12-31T23:00:00Z"), func(o *Options) { o.Vouch = func(io.Reader) error { return nil } })
+		}}).with(7, "1999-12-31T23:00:00Z"), func(o *Options) { o.Verify = func(io.Reader) error { return nil } })
 		synctest.Wait()
 		if s := b.Stats(); b.asked.Load() != 0 || !s.Last.Time.IsZero() {
 			t.Errorf("got %d snapshots and stats %+v, want no snapshot and no last backup", b.asked.Load(), s)
@@ -234,7 +234,7 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 			return ctx.Err()
 		}
 		trust := func(o *Options) {
-			o.Vouch = func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+			o.Verify = func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 		}
 		next.Store(true)
 		a, b := run(t, target, trust), run(t, target, trust)

@@ -8,32 +8,32 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// urge says how much a step does ahead of the schedule.
-type urge int
+// trigger says how much a step does ahead of the schedule.
+type trigger int
 
 const (
-	onSchedule urge = iota
+	onSchedule trigger = iota
 	listNow
 	makeNow
 )
 
-// errand asks Run for a step.
-type errand struct {
-	urge urge
-	done chan struct{}
+// stepRequest asks Run for a step.
+type stepRequest struct {
+	trigger trigger
+	done    chan struct{}
 }
 
 // Refresh makes the leader list the target now, and make a backup if one is due or has failed. It returns the Failure afterwards.
 // The work goes on if ctx ends first.
-func (r *Runner) Refresh(ctx context.Context) error { return r.send(ctx, listNow) }
+func (r *Runner) Refresh(ctx context.Context) error { return r.requestStep(ctx, listNow) }
 
 // MakeNow is like Refresh, but always makes a backup.
-func (r *Runner) MakeNow(ctx context.Context) error { return r.send(ctx, makeNow) }
+func (r *Runner) MakeNow(ctx context.Context) error { return r.requestStep(ctx, makeNow) }
 
-func (r *Runner) send(ctx context.Context, u urge) error {
-	e := errand{u, make(chan struct{})}
+func (r *Runner) requestStep(ctx context.Context, u trigger) error {
+	e := stepRequest{u, make(chan struct{})}
 	select {
-	case r.errands <- e:
+	case r.requests <- e:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -75,16 +75,16 @@ func (r *Runner) LastMade() (name string, sum [sha256.Size]byte) {
 	return r.made.Name(), r.made.sum
 }
 
-// dateLast is called with r.mu locked, before b becomes Stats.Last.
-func (r *Runner) dateLast(b Backup) {
+// noteLastTime is called with r.mu locked, before b becomes Stats.Last.
+func (r *Runner) noteLastTime(b Backup) {
 	if b.Name() != r.stats.Last.Name() {
 		r.lastAt = time.Now().Add(-max(r.now().Sub(b.Time), 0))
 	}
 }
 
-// noteAhead remembers the backups that were dated in the future when they were first seen. Their age stays unknown.
+// noteFutureDated remembers the backups that were dated in the future when they were first seen. Their age stays unknown.
 // ageUnknown deals with a clock that is not set.
-func (r *Runner) noteAhead() {
+func (r *Runner) noteFutureDated() {
 	now, ahead := r.now(), map[string]bool{}
 	for _, b := range r.have {
 		if name := b.Name(); r.ahead[name] || b.Time.After(now) && !r.verified[name] && !walltime.Unset(now.UnixMilli()) {

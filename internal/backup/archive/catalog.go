@@ -43,7 +43,7 @@ func list(ctx context.Context, place Objects, prefix string) (*Catalog, error) {
 
 // listWith makes a catalog from a listing, and from the notes that have lineages. It returns those for the next call.
 // If a server keeps replacing a note, the timeline's lineage stays unknown.
-func listWith(ctx context.Context, place Objects, known descents, listNames func() (*names, error)) (*Catalog, descents, error) {
+func listWith(ctx context.Context, place Objects, known lineageNotes, listNames func() (*names, error)) (*Catalog, lineageNotes, error) {
 	for attempt := 1; ; attempt++ {
 		n, err := listNames()
 		if err != nil {
@@ -53,7 +53,7 @@ func listWith(ctx context.Context, place Objects, known descents, listNames func
 		if err != nil {
 			return nil, nil, err
 		}
-		switch known, err = c.readDescents(ctx, known); {
+		switch known, err = c.readLineages(ctx, known); {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return nil, nil, err
 		case err == nil || attempt == listings:

@@ -24,7 +24,7 @@ func subjectOf(fault error) string {
 		return b.subject
 	}
 	if bad, ok := errors.AsType[*BadObjectError](fault); ok {
-		if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != Excused && o.Reason != Differs { // only the name of a mark counts
+		if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != DamageAccepted && o.Reason != Differs { // only the name of a mark counts
 			return bad.Name
 		}
 	}
@@ -39,19 +39,23 @@ func (s *Store) putFaultNote(ctx context.Context, t *Timeline, reason Reason, su
 	return s.place.PutObject(ctx, note.Name(), Encode(note, nil))
 }
 
-func (t *Timeline) hasMark(reason Reason, subject string) bool {
+func (t *Timeline) hasFaultNote(reason Reason, subject string) bool {
 	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == reason && n.Tag == tagOf(subject) })
 }
 
 // Marked reports whether a verification has found an object of the timeline damaged, or the object is excused.
-func (t *Timeline) Marked(o *Object) bool { return t.hasMark(Damaged, o.Name()) || t.Excuses(o) }
+func (t *Timeline) Marked(o *Object) bool {
+	return t.hasFaultNote(Damaged, o.Name()) || t.damageAccepted(o)
+}
 
-// Excuses reports whether an operator has accepted the damage of an object of the timeline.
-func (t *Timeline) Excuses(o *Object) bool { return t.hasMark(Excused, o.Name()) }
+// damageAccepted reports whether an operator has accepted the damage of an object of the timeline.
+func (t *Timeline) damageAccepted(o *Object) bool { return t.hasFaultNote(DamageAccepted, o.Name()) }
 
 // MarkedFaults describes what a verification has found in the timeline, unless that is gone or excused.
 func (t *Timeline) MarkedFaults() (faults []string) {
-	open := func(subject string) bool { return t.hasMark(Damaged, subject) && !t.hasMark(Excused, subject) }
+	open := func(subject string) bool {
+		return t.hasFaultNote(Damaged, subject) && !t.hasFaultNote(DamageAccepted, subject)
+	}
 	for _, fault := range t.breaks() {
 		if open(subjectOf(fault)) {
 			faults = append(faults, "the timeline "+t.ID.String()+" is not whole: "+fault.Error())
@@ -65,8 +69,8 @@ func (t *Timeline) MarkedFaults() (faults []string) {
 	return faults
 }
 
-// Excuse records that an operator has accepted the breaks that a timeline has now, and its damaged objects.
-func (s *Store) Excuse(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
+// AcceptDamage records that an operator has accepted the breaks that a timeline has now, and its damaged objects.
+func (s *Store) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
 	var subjects []string
 	for _, fault := range t.breaks() {
 		subjects = append(subjects, subjectOf(fault))
@@ -77,18 +81,18 @@ func (s *Store) Excuse(ctx context.Context, t *Timeline, damaged func(*Object) b
 		}
 	}
 	for _, subject := range subjects {
-		if subject == "" || t.hasMark(Excused, subject) {
+		if subject == "" || t.hasFaultNote(DamageAccepted, subject) {
 			continue
 		}
-		if err := s.putFaultNote(ctx, t, Excused, subject); err != nil {
+		if err := s.putFaultNote(ctx, t, DamageAccepted, subject); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// setAside moves the excused faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment.
-func (s *Store) setAside(f *Findings) {
+// moveAccepted moves the excused faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment.
+func (s *Store) moveAccepted(f *Findings) {
 	t := f.Timeline
 	var needed []*Object
 	if t.ID == s.Timelines[0].ID {
@@ -99,11 +103,11 @@ func (s *Store) setAside(f *Findings) {
 	}
 	f.Faults = slices.DeleteFunc(f.Faults, func(fault error) bool {
 		subject := subjectOf(fault)
-		excused := subject != "" && t.hasMark(Excused, subject) && !slices.ContainsFunc(needed, func(o *Object) bool { return o.Name() == subject })
-		if excused {
+		accepted := subject != "" && t.hasFaultNote(DamageAccepted, subject) && !slices.ContainsFunc(needed, func(o *Object) bool { return o.Name() == subject })
+		if accepted {
 			f.Accepted = append(f.Accepted, fault)
 		}
-		return excused
+		return accepted
 	})
 }
 
@@ -131,7 +135,7 @@ func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
 	}
 	for _, f := range all {
 		for _, note := range f.Timeline.Notes {
-			if note.Reason != Damaged && note.Reason != Excused || wanted[note.Tag] {
+			if note.Reason != Damaged && note.Reason != DamageAccepted || wanted[note.Tag] {
 				continue
 			}
 			if err := s.place.RemoveObject(ctx, note.Name()); err != nil {

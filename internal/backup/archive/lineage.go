@@ -19,15 +19,15 @@ import (
 // leads to that end. The batch ID in the name of a timeline's last object says which generation the timeline is in. So the notes of
 // a clone are never taken for its own, and a batch of an earlier release fits no note.
 
-// Noted is the content of such a note: a store's lineage at a revision. The zero value says nothing.
-type Noted struct {
+// LineageAt is the content of such a note: a store's lineage at a revision. The zero value says nothing.
+type LineageAt struct {
 	Lineage  *lineage.Lineage
 	Revision int64
 }
 
 // Encode returns the note for an end of the log, and its bytes.
-func (n Noted) Encode(store StoreID, timeline TimelineID, end drivers.End) (*Object, []byte) {
-	o := &Object{Store: store, Timeline: timeline, Kind: KindNote, Reason: Descent, Range: Range{To: end}, Tag: rand.Uint32()}
+func (n LineageAt) Encode(store StoreID, timeline TimelineID, end drivers.End) (*Object, []byte) {
+	o := &Object{Store: store, Timeline: timeline, Kind: KindNote, Reason: LineageNoted, Range: Range{To: end}, Tag: rand.Uint32()}
 	data := n.Lineage.Encode()
 	p := &Piece{metas: data}
 	p.To.Position, p.ToRev = 1, n.Revision // earlier releases check that a piece has entries
@@ -37,7 +37,7 @@ func (n Noted) Encode(store StoreID, timeline TimelineID, end drivers.End) (*Obj
 
 // At returns what the note says of a later end of the log: that a client has made the last revision, if that is a new one. If that is
 // wrong, the end needs a note of its own.
-func (n Noted) At(revision int64) *lineage.Lineage {
+func (n LineageAt) At(revision int64) *lineage.Lineage {
 	switch {
 	case revision == n.Revision:
 		return n.Lineage
@@ -47,12 +47,12 @@ func (n Noted) At(revision int64) *lineage.Lineage {
 	return n.Lineage.At(lineage.Tally{Revision: revision, Settings: n.Lineage.Tally.Settings})
 }
 
-// DescentNote returns the note that stands for the end of the timeline, or nil.
-func (t *Timeline) DescentNote() (best *Object) {
+// LineageNote returns the note that stands for the end of the timeline, or nil.
+func (t *Timeline) LineageNote() (best *Object) {
 	end := t.End()
 	for _, o := range t.Notes {
 		switch {
-		case o.Reason != Descent || end.Position == 0:
+		case o.Reason != LineageNoted || end.Position == 0:
 		case o.To == end:
 			return o
 		case o.To.Position >= end.Position || lineage.GenerationOf(o.To.Batch) != lineage.GenerationOf(end.Batch):
@@ -63,23 +63,23 @@ func (t *Timeline) DescentNote() (best *Object) {
 	return best
 }
 
-// descents has the content of notes, by name. A damaged note says nothing.
-type descents map[string]Noted
+// lineageNotes has the content of notes, by name. A damaged note says nothing.
+type lineageNotes map[string]LineageAt
 
-// readDescents sets the lineage of each timeline. It takes what it can from known, and returns the notes that it has used.
+// readLineages sets the lineage of each timeline. It takes what it can from known, and returns the notes that it has used.
 // The error is fs.ErrNotExist if a note has been replaced since the listing. All other timelines have their lineage then.
-func (c *Catalog) readDescents(ctx context.Context, known descents) (used descents, gone error) {
-	used = descents{}
+func (c *Catalog) readLineages(ctx context.Context, known lineageNotes) (used lineageNotes, gone error) {
+	used = lineageNotes{}
 	for _, s := range c.Stores {
 		for _, t := range s.Timelines {
-			o := t.DescentNote()
+			o := t.LineageNote()
 			if o == nil || len(t.NotesWith(Cloned)) > 0 {
 				continue
 			}
 			noted, ok := known[o.Name()]
 			if !ok {
 				var err error
-				if noted, err = readDescent(ctx, c.place, o); errors.Is(err, fs.ErrNotExist) {
+				if noted, err = readLineageNote(ctx, c.place, o); errors.Is(err, fs.ErrNotExist) {
 					gone = err
 					continue
 				} else if err != nil {
@@ -92,18 +92,18 @@ func (c *Catalog) readDescents(ctx context.Context, known descents) (used descen
 	return used, gone
 }
 
-func readDescent(ctx context.Context, place Objects, o *Object) (Noted, error) {
+func readLineageNote(ctx context.Context, place Objects, o *Object) (LineageAt, error) {
 	if o.Size > 2*lineage.MaxBytes {
-		return Noted{}, nil
+		return LineageAt{}, nil
 	}
 	pieces, err := ReadPieces(ctx, place, o)
 	if IsBad(err) && !errors.Is(err, fs.ErrNotExist) {
-		return Noted{}, nil // keelson backup verify reports it
+		return LineageAt{}, nil // keelson backup verify reports it
 	}
 	if len(pieces) != 1 {
-		return Noted{}, err
+		return LineageAt{}, err
 	}
-	return Noted{lineage.Decode(pieces[0].metas), pieces[0].ToRev}, nil
+	return LineageAt{lineage.Decode(pieces[0].metas), pieces[0].ToRev}, nil
 }
 
 // revision returns the revision at the End of a timeline that has one.

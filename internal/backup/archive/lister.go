@@ -38,8 +38,8 @@ type scanner interface {
 
 // Lister lists one place again and again. The zero value is ready, and safe for concurrent use.
 type Lister struct {
-	last     atomic.Pointer[memory]
-	descents atomic.Pointer[descents]
+	last         atomic.Pointer[memory]
+	lineageNotes atomic.Pointer[lineageNotes]
 }
 
 // memory is what a listing leaves to the next one. It never changes.
@@ -62,7 +62,7 @@ type folderID struct {
 
 // List is like the function List. Timeline.Omitted lacks the names that it has skipped.
 func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
-	c, used, err := listWith(ctx, place, *cmp.Or(l.descents.Load(), new(descents)), func() (*names, error) {
+	c, used, err := listWith(ctx, place, *cmp.Or(l.lineageNotes.Load(), new(lineageNotes)), func() (*names, error) {
 		last := l.last.Load()
 		n, err := listNames(ctx, place, root, last)
 		if err == nil {
@@ -71,13 +71,13 @@ func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
 		return n, err
 	})
 	if err == nil {
-		l.descents.Store(&used)
+		l.lineageNotes.Store(&used)
 	}
 	return c, err
 }
 
 // ForgetNotes makes the next listing read the notes again.
-func (l *Lister) ForgetNotes() { l.descents.Store(nil) }
+func (l *Lister) ForgetNotes() { l.lineageNotes.Store(nil) }
 
 // Changed must be called for each object that the caller has tried to write, or has found missing.
 func (l *Lister) Changed(o *Object) {

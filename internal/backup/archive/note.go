@@ -21,7 +21,7 @@ const (
 	// Contained: the server of another timeline has this end in its own log.
 	Contained Reason = "contained"
 	// Descent: the note's content is the store's lineage at this end of the log. Its number is 0. See lineage.go.
-	Descent Reason = "lineage"
+	LineageNoted Reason = "lineage"
 	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
 	Cloned Reason = "cloned"
 	// Retired: an operator has given up the whole store at this end of the log. See Store.Retired.
@@ -31,7 +31,7 @@ const (
 	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name. See damaged.go.
 	Damaged Reason = "damaged"
 	// Excused: an operator has accepted that an object is damaged, or that the chain has a break. The tag is as for Damaged.
-	Excused Reason = "excused"
+	DamageAccepted Reason = "excused"
 	// Differs: keelson backup verify has found that the timeline's newest keys differ from the server's.
 	Differs Reason = "differs"
 	// Probe: the server has tested whether it can write. It removes the note at once.

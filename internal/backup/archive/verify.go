@@ -74,7 +74,7 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error
 			return nil, err
 		}
 		if v.Timeline != nil {
-			s.setAside(&v.Findings)
+			s.moveAccepted(&v.Findings)
 			verdicts = append(verdicts, &v.Findings)
 		}
 	}

@@ -50,8 +50,8 @@ type Settings struct {
 	Remedies Remedies
 }
 
-// Store is the part of sqllog.Store that an Auditor uses.
-type Store interface {
+// Engine is the part of sqllog.Store that an Auditor uses.
+type Engine interface {
 	Index() *mvcc.Index
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
 	Do(ctx context.Context, request any, size int) (any, error)
@@ -60,7 +60,7 @@ type Store interface {
 // Options describes a running store. All fields are required.
 type Options struct {
 	Settings
-	Store Store
+	Store Engine
 	// InCharge and Tenure are those of ship.Source.
 	InCharge func() bool
 	Tenure   func() uint64
@@ -72,24 +72,24 @@ type Options struct {
 // kind is what differs between the two kinds of backup.
 type kind interface {
 	// next waits for a reason to look in the background, and returns that look. It returns nil when ctx ends.
-	next(ctx context.Context) look
-	// examine makes one attempt at a look with full effort. See retrying.
-	examine(ctx context.Context, attempt int) (condition.Evidence, error)
-	// rehearse tests whether this server could continue the backups of another. It returns errApart if they are not in its destination,
-	// and errKeyless if it could not encrypt them.
-	rehearse(ctx context.Context, known inventory) error
+	next(ctx context.Context) check
+	// checkFully makes one attempt at a look with full effort. See retrying.
+	checkFully(ctx context.Context, attempt int) (condition.Evidence, error)
+	// testTakeover tests whether this server could continue the backups of another. It returns errNotShared if they are not in its destination,
+	// and errNoKey if it could not encrypt them.
+	testTakeover(ctx context.Context, known inventory) error
 	// lag returns the present condition.Reach.Lag, if it is known.
 	lag() (time.Duration, bool)
 }
 
-// look returns the evidence apart from Auditor.standing. It runs with the turn.
-type look func(context.Context) (condition.Evidence, error)
+// check returns the evidence apart from Auditor.lasting. It runs with the turn.
+type check func(context.Context) (condition.Evidence, error)
 
-// retrying returns a look that calls once until it returns an error other than errRestive. Each attempt lists the destination again.
-func retrying(once func(ctx context.Context, attempt int) (condition.Evidence, error)) look {
+// retrying returns a look that calls once until it returns an error other than errChanged. Each attempt lists the destination again.
+func retrying(once func(ctx context.Context, attempt int) (condition.Evidence, error)) check {
 	return func(ctx context.Context) (e condition.Evidence, err error) {
 		for attempt := range attempts {
-			if e, err = once(ctx, attempt); !errors.Is(err, errRestive) {
+			if e, err = once(ctx, attempt); !errors.Is(err, errChanged) {
 				break
 			}
 		}
@@ -97,9 +97,9 @@ func retrying(once func(ctx context.Context, attempt int) (condition.Evidence, e
 	}
 }
 
-// again ends an attempt that has asked for a repair, which returned err. After a success, the next attempt must confirm the repair.
-func again(err error) (condition.Evidence, error) {
-	return condition.Evidence{}, cmp.Or[error](err, errRestive)
+// listAgain ends an attempt that has asked for a repair, which returned err. After a success, the next attempt must confirm the repair.
+func listAgain(err error) (condition.Evidence, error) {
+	return condition.Evidence{}, cmp.Or[error](err, errChanged)
 }
 
 // pending is an error that says what the evidence waits for.
@@ -108,14 +108,14 @@ type pending string
 func (p pending) Error() string { return string(p) }
 
 const (
-	errDeposed = pending("the server in charge of the backup has just changed")
-	errRestive = pending("the backup changed during each attempt to check it")
-	errNoRead  = pending("the store cannot be compared with its backup now")
+	errNotInCharge = pending("the server in charge of the backup has just changed")
+	errChanged     = pending("the backup changed during each attempt to check it")
+	errNoRead      = pending("the store cannot be compared with its backup now")
 )
 
 var (
-	errApart   = errors.New("the destination lacks the leader's backup")
-	errKeyless = errors.New("the server has no key to encrypt with")
+	errNotShared = errors.New("the destination lacks the leader's backup")
+	errNoKey     = errors.New("the server has no key to encrypt with")
 )
 
 // errOutdated means that a look has nothing to add to the last one.
@@ -145,7 +145,7 @@ type Auditor struct {
 
 	// The turn guards these fields.
 	tenure    uint64    // at the start of the look
-	looked    time.Time // when the last look ended
+	checked   time.Time // when the last look ended
 	nextRetry time.Time
 	inventory inventory
 	logged    string // the text in the log that inventory comes from
@@ -156,10 +156,10 @@ type Auditor struct {
 
 	mu   sync.Mutex
 	last condition.Evidence
-	// standing has the conditions that hold until a listing disproves them.
-	standing []condition.Condition
-	awaited  pending
-	stopped  bool
+	// lasting has the conditions that hold until a listing disproves them.
+	lasting []condition.Condition
+	awaited pending
+	stopped bool
 }
 
 func newAuditor(o Options, of mvcc.BackupKind, place string) *Auditor {
@@ -202,17 +202,17 @@ func (a *Auditor) Prove(ctx context.Context, effort condition.Effort) (e conditi
 	case !a.InCharge():
 		return a.standBy(ctx, effort)
 	case effort == condition.Full:
-		e = a.run(ctx, retrying(a.kind.examine))
+		e = a.run(ctx, retrying(a.kind.checkFully))
 	default:
-		e = a.recall()
+		e = a.lastEvidence()
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return condition.Weigh(condition.KeptUnless(a.standing...), e)
+	return condition.Weigh(condition.KeptUnless(a.lasting...), e)
 }
 
-// recall returns the result of the last look, with the present lag.
-func (a *Auditor) recall() (e condition.Evidence) {
+// lastEvidence returns the result of the last look, with the present lag.
+func (a *Auditor) lastEvidence() (e condition.Evidence) {
 	wait.Nudge(a.asked)
 	a.locked(func() { e = a.last })
 	switch lag, known := a.kind.lag(); {
@@ -225,7 +225,7 @@ func (a *Auditor) recall() (e condition.Evidence) {
 }
 
 // run takes a look, and returns when ctx ends at the latest.
-func (a *Auditor) run(ctx context.Context, l look) condition.Evidence {
+func (a *Auditor) run(ctx context.Context, l check) condition.Evidence {
 	select {
 	case a.turn <- struct{}{}:
 	case <-ctx.Done():
@@ -242,7 +242,7 @@ func (a *Auditor) run(ctx context.Context, l look) condition.Evidence {
 			result <- e
 			return
 		}
-		a.looked = time.Now()
+		a.checked = time.Now()
 		if ctx.Err() == nil {
 			e = condition.Weigh(a.checkSettings(), a.explain(e, err))
 			a.locked(func() { a.last = e })
@@ -299,25 +299,25 @@ func (a *Auditor) catchUp(ctx context.Context, failure error, work func(context.
 	return err
 }
 
-// reached passes on the result of a request to the destination. After an outage there, a retry is worth its cost again.
-func (a *Auditor) reached(err error) error {
+// noteOutage passes on the result of a request to the destination. After an outage there, a retry is worth its cost again.
+func (a *Auditor) noteOutage(err error) error {
 	if err != nil {
 		a.nextRetry = time.Time{}
 	}
 	return err
 }
 
-func (a *Auditor) stand(found []condition.Condition) {
+func (a *Auditor) setConditions(found []condition.Condition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.standing = slices.Clip(found); !a.stopped {
+	if a.lasting = slices.Clip(found); !a.stopped {
 		a.part.Report(found...)
 	}
 }
 
 // standBy returns the evidence of a server that is not in charge. It has none, unless it could not take over.
 func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condition.Evidence) {
-	a.stand(nil)
+	a.setConditions(nil)
 	switch {
 	case effort == condition.Full:
 		e = a.run(ctx, a.compareWithLeader)
@@ -333,7 +333,7 @@ func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condi
 
 func (a *Auditor) checkAccess(context.Context) (condition.Evidence, error) {
 	if err := a.mayWrite(); err != nil {
-		return a.unfit(err), nil
+		return a.cannotTakeOver(err), nil
 	}
 	return condition.Evidence{}, nil
 }
@@ -346,7 +346,7 @@ func (s Settings) mayWrite() error {
 	return nil
 }
 
-func (a *Auditor) unfit(err error) condition.Evidence {
+func (a *Auditor) cannotTakeOver(err error) condition.Evidence {
 	return failing("the "+a.noun+" would stop if this server took over: "+Cause(err), Repair(a.place, err))
 }
 
@@ -354,25 +354,25 @@ func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, er
 	for _, pause := range []time.Duration{0, leaderTime} {
 		wait.Sleep(ctx, pause)
 		known := decodeInventory(a.Store.Index().Inventory(a.of))
-		switch err := a.kind.rehearse(ctx, known); {
-		case errors.Is(err, errKeyless):
+		switch err := a.kind.testTakeover(ctx, known); {
+		case errors.Is(err, errNoKey):
 			name := condition.BackupUnencrypted
 			if a.of == mvcc.ScheduledBackup {
 				name = condition.SnapshotsUnencrypted
 			}
 			text := "the " + a.noun + " is encrypted, and would stop if this server took over, because it has no key to encrypt for"
 			return broken(name, text, ship.EncryptionPlan()), nil
-		case err != nil && !errors.Is(err, errApart):
-			return a.unfit(err), nil
+		case err != nil && !errors.Is(err, errNotShared):
+			return a.cannotTakeOver(err), nil
 		case err == nil, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
 			return condition.Evidence{}, nil
 		}
 	}
-	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, a.Apart()), nil
+	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, a.NotSharedPlan()), nil
 }
 
-// Apart implements ship.Source.Apart. The inventory tells whether the leader's destination has the same name.
-func (a *Auditor) Apart() remedy.Plan {
+// NotSharedPlan implements ship.Source.Apart. The inventory tells whether the leader's destination has the same name.
+func (a *Auditor) NotSharedPlan() remedy.Plan {
 	switch known := decodeInventory(a.Store.Index().Inventory(a.of)); {
 	case known.Place == 0:
 		return remedy.If("the leader makes no continuous backup", a.Remedies.Change("backup-continuous", "5s")...)

@@ -40,8 +40,8 @@ func (c *continuous) id() archive.StoreID { return archive.StoreIDOf(c.Store.Ind
 
 func (c *continuous) lag() (time.Duration, bool) { return c.shipper.Lag() }
 
-func (c *continuous) rehearse(ctx context.Context, known inventory) error {
-	v, err := c.shipper.Survey(ctx)
+func (c *continuous) testTakeover(ctx context.Context, known inventory) error {
+	v, err := c.shipper.ListNow(ctx)
 	if err != nil {
 		return err
 	}
@@ -50,26 +50,26 @@ func (c *continuous) rehearse(ctx context.Context, known inventory) error {
 	}
 	store := v.Catalog.Store(c.id())
 	if store == nil {
-		return errApart
+		return errNotShared
 	}
 	i := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
 		return t.Trunk == nil && (len(known.Stretches) == 0 || t.ID.String() == known.Stretches[0].Timeline)
 	})
 	switch {
 	case i < 0:
-		return errApart
+		return errNotShared
 	case c.Keyless && store.Timelines[i].Encrypted():
-		return errKeyless
+		return errNoKey
 	}
 	return c.shipper.Probe(ctx, store.Timelines[i].ID)
 }
 
-func (c *continuous) next(ctx context.Context) look {
+func (c *continuous) next(ctx context.Context) check {
 	select {
 	case <-ctx.Done():
 		return nil
-	case v := <-c.shipper.Surveys():
-		return func(ctx context.Context) (condition.Evidence, error) { return c.glance(ctx, v) }
+	case v := <-c.shipper.Listings():
+		return func(ctx context.Context) (condition.Evidence, error) { return c.checkListing(ctx, v) }
 	}
 }
 
@@ -77,19 +77,19 @@ func (c *continuous) next(ctx context.Context) look {
 // that upload, and its next load should not have to write.
 func (a *Auditor) Finish(ctx context.Context) {
 	if c, ok := a.kind.(*continuous); ok && a.InCharge() && c.shipper.Failure() == nil && a.Store.Index().Inventory(a.of) == "" {
-		a.run(ctx, func(ctx context.Context) (condition.Evidence, error) { return c.glance(ctx, nil) })
+		a.run(ctx, func(ctx context.Context) (condition.Evidence, error) { return c.checkListing(ctx, nil) })
 	}
 }
 
-// glance judges a listing of the keeper by its names and sizes. For nil it lists the destination.
-func (c *continuous) glance(ctx context.Context, v *ship.Survey) (e condition.Evidence, err error) {
+// checkListing judges a listing of the keeper by its names and sizes. For nil it lists the destination.
+func (c *continuous) checkListing(ctx context.Context, v *ship.Listing) (e condition.Evidence, err error) {
 	if v == nil {
-		v, err = c.shipper.Survey(ctx)
-	} else if !v.Began.After(c.looked) { // AU2
+		v, err = c.shipper.ListNow(ctx)
+	} else if !v.Began.After(c.checked) { // AU2
 		err = errOutdated
 	}
 	if err == nil {
-		err = c.takeStock(ctx, v, condition.Light)
+		err = c.compareInventory(ctx, v, condition.Light)
 	}
 	switch {
 	case err != nil:
@@ -102,29 +102,29 @@ func (c *continuous) glance(ctx context.Context, v *ship.Survey) (e condition.Ev
 	return kept(0, c.oldest(v.Own)), nil
 }
 
-func (c *continuous) examine(ctx context.Context, attempt int) (e condition.Evidence, err error) {
+func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.Evidence, err error) {
 	if _, err := c.Store.Linearizable(ctx); err != nil {
 		return e, errNoRead
 	}
 	lag, measured := c.shipper.Lag() // before the listing, which must confirm these uploads
-	v, err := c.shipper.Survey(ctx)
-	if c.reached(err) != nil {
+	v, err := c.shipper.ListNow(ctx)
+	if c.noteOutage(err) != nil {
 		return e, err
 	}
-	if err := c.takeStock(ctx, v, condition.Full); err != nil {
+	if err := c.compareInventory(ctx, v, condition.Full); err != nil {
 		return e, err
 	}
 	if v.Own != nil {
-		if err := c.reached(c.shipper.Probe(ctx, v.Own.ID)); err != nil {
+		if err := c.noteOutage(c.shipper.Probe(ctx, v.Own.ID)); err != nil {
 			return e, err
 		}
 	}
 	if failure := c.shipper.Failure(); v.Own == nil || !measured || failure != nil {
-		return again(c.catchUp(ctx, failure, c.shipper.Flush))
+		return listAgain(c.catchUp(ctx, failure, c.shipper.Flush))
 	}
 	needed := v.Own.Head().Needed()
 	if keys := needed[0].Keys; slices.ContainsFunc(needed, c.damaged) || keys != 0 && keys != archive.KeysOf(c.opts.Recipients) {
-		return again(c.await(ctx, errNoBase, c.shipper.Rebase))
+		return listAgain(c.await(ctx, errNoBase, c.shipper.Rebase))
 	}
 	if err := c.shipper.Review(ctx, v); err != nil {
 		return e, err
@@ -134,9 +134,9 @@ func (c *continuous) examine(ctx context.Context, attempt int) (e condition.Evid
 	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
 	switch overtaken := source.NewestWhole(store) != v.Own; {
 	case newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
-		return again(c.catchUp(ctx, nil, c.shipper.Flush))
+		return listAgain(c.catchUp(ctx, nil, c.shipper.Flush))
 	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
-		return again(c.catchUp(ctx, nil, c.shipper.Resume))
+		return listAgain(c.catchUp(ctx, nil, c.shipper.Resume))
 	case overtaken:
 		return refuser{c.place, c.Remedies}.refusal(archive.ErrContested, store.ID), nil
 	case err != nil:
@@ -171,10 +171,10 @@ func (c *continuous) oldest(own *archive.Timeline) time.Time {
 	return oldest
 }
 
-// takeStock compares a listing with the inventory, and sets the standing conditions. It may replace v by a later listing.
-func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condition.Effort) (err error) {
+// compareInventory compares a listing with the inventory, and sets the lasting conditions. It may replace v by a later listing.
+func (c *continuous) compareInventory(ctx context.Context, v *ship.Listing, effort condition.Effort) (err error) {
 	relist := func() error {
-		later, err := c.shipper.Survey(ctx)
+		later, err := c.shipper.ListNow(ctx)
 		if err == nil {
 			*v = *later
 		}
@@ -200,7 +200,7 @@ func (c *continuous) takeStock(ctx context.Context, v *ship.Survey, effort condi
 		}
 		err = c.sample(ctx, files, b)
 	}
-	c.stand(slices.Concat(c.findLoss(ctx, timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
+	c.setConditions(slices.Concat(c.findLoss(ctx, timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
 	c.save(ctx)
 	return err
 }
@@ -222,7 +222,7 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 }
 
 // findLoss returns backup_lost, or brings the inventory up to date (AU4).
-func (c *continuous) findLoss(ctx context.Context, timelines []*archive.Timeline, v *ship.Survey) []condition.Condition {
+func (c *continuous) findLoss(ctx context.Context, timelines []*archive.Timeline, v *ship.Listing) []condition.Condition {
 	had := &c.inventory
 	var present []stretch // the newest first
 	accepted := false
@@ -251,7 +251,7 @@ func (c *continuous) findLoss(ctx context.Context, timelines []*archive.Timeline
 		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
 	}
 	accepted = accepted && !slices.ContainsFunc(timelines, func(t *archive.Timeline) bool {
-		return v.Catalog.Store(c.id()).Excuse(ctx, t, c.damaged) != nil // the next look tries again
+		return v.Catalog.Store(c.id()).AcceptDamage(ctx, t, c.damaged) != nil // the next look tries again
 	})
 	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
 	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {

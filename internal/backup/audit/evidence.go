@@ -80,8 +80,8 @@ func (r refuser) refusal(err error, store archive.StoreID) condition.Evidence {
 	return failing("a restore would fail: "+Cause(err), Repair(r.place, err))
 }
 
-// unsteady has the parts of an error that may be secret, or differ between two attempts.
-var unsteady = []struct {
+// volatileParts has the parts of an error that may be secret, or differ between two attempts.
+var volatileParts = []struct {
 	*regexp.Regexp
 	with string
 }{
@@ -98,7 +98,7 @@ func Cause(err error) string {
 		return ""
 	}
 	text := strings.ToValidUTF8(err.Error(), "\ufffd")
-	for _, u := range unsteady {
+	for _, u := range volatileParts {
 		text = u.ReplaceAllString(text, u.with)
 	}
 	return strings.TrimRight(fmt.Sprintf("%.600s", text), ". ")

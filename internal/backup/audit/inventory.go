@@ -93,8 +93,8 @@ func bothEnds[T any](all []T) []T {
 	return slices.Delete(all, maxItems/2, len(all)-maxItems/2)
 }
 
-// Ranked implements ship.Source.Ranked.
-func (a *Auditor) Ranked() (rank int64) {
+// HighestClaim implements ship.Source.Ranked.
+func (a *Auditor) HighestClaim() (rank int64) {
 	if v := decodeInventory(a.Store.Index().Inventory(a.of)); v.Place == xxhash.Sum64String(a.place) {
 		for _, s := range v.Stretches {
 			rank = max(rank, s.Rank)
@@ -114,16 +114,16 @@ func (a *Auditor) load(ctx context.Context, relist func() error) (*mvcc.Index, e
 		case err != nil:
 			return nil, errNoRead
 		case !a.InCharge() || a.Tenure() != a.tenure: // AU2
-			return nil, errDeposed
+			return nil, errNotInCharge
 		case ix.Inventory(a.of) == a.logged:
 			return ix, nil
 		}
 		a.adopt(ix)
-		if err := a.reached(relist()); err != nil {
+		if err := a.noteOutage(relist()); err != nil {
 			return nil, err
 		}
 	}
-	return nil, errRestive
+	return nil, errChanged
 }
 
 // adopt takes the inventory from the log.

@@ -93,7 +93,7 @@ func (a *Auditor) compareSizes(files []file) {
 }
 
 // sample reads some of the files that compareSizes has seen. Needed ones come first, and then those that have waited longest.
-// It returns an error if a needed file cannot be read. That is errRestive if the file is gone, as after a merge.
+// It returns an error if a needed file cannot be read. That is errChanged if the file is gone, as after a merge.
 func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed error) {
 	a.samples++
 	files = slices.DeleteFunc(files, func(f file) bool { return f.marked }) // AU7
@@ -114,7 +114,7 @@ func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed er
 			a.inventory.Damaged = slices.DeleteFunc(a.inventory.Damaged, func(id fileID) bool { return id == f.id })
 		case errors.Is(err, fs.ErrNotExist):
 			if f.needed {
-				failed = cmp.Or[error](failed, errRestive)
+				failed = cmp.Or[error](failed, errChanged)
 			}
 		case archive.IsBad(err), errors.Is(err, backup.ErrAltered), errors.Is(err, etcdfile.ErrHash):
 			a.inventory.addDamaged(f.id)

@@ -59,7 +59,7 @@ func (s *scheduled) lag() (time.Duration, bool) {
 	return age + time.Millisecond, !last.Time.IsZero()
 }
 
-func (s *scheduled) rehearse(ctx context.Context, known inventory) error {
+func (s *scheduled) testTakeover(ctx context.Context, known inventory) error {
 	all, err := source.Snapshots(ctx, s.Place)
 	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
 	arrives := slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
@@ -69,14 +69,14 @@ func (s *scheduled) rehearse(ctx context.Context, known inventory) error {
 	case err != nil:
 		return err
 	case !arrives:
-		return errApart
+		return errNotShared
 	case s.Keyless && all[len(all)-1].Encrypted && backup.LastEncrypted(all, s.Cluster):
-		return errKeyless
+		return errNoKey
 	}
 	return s.probe(ctx)
 }
 
-func (s *scheduled) next(ctx context.Context) look {
+func (s *scheduled) next(ctx context.Context) check {
 	for {
 		select {
 		case <-ctx.Done():
@@ -88,7 +88,7 @@ func (s *scheduled) next(ctx context.Context) look {
 			}
 		}
 		return retrying(func(ctx context.Context, attempt int) (condition.Evidence, error) {
-			return s.lookOnce(ctx, condition.Light, attempt)
+			return s.checkOnce(ctx, condition.Light, attempt)
 		})
 	}
 }
@@ -102,11 +102,11 @@ func (s *scheduled) retryDue() (due bool) {
 	return due
 }
 
-func (s *scheduled) examine(ctx context.Context, attempt int) (condition.Evidence, error) {
-	return s.lookOnce(ctx, condition.Full, attempt)
+func (s *scheduled) checkFully(ctx context.Context, attempt int) (condition.Evidence, error) {
+	return s.checkOnce(ctx, condition.Full, attempt)
 }
 
-func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
+func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
 	lag, _ := s.lag()
 	last, _ := s.Runner.Last() // before the listing, which must confirm it
 	var all []backup.Backup
@@ -114,7 +114,7 @@ func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attem
 		all, err = source.Snapshots(ctx, s.Place)
 		return err
 	}
-	if err := s.reached(list()); err != nil {
+	if err := s.noteOutage(list()); err != nil {
 		return e, err
 	}
 	ix, err := s.load(ctx, list)
@@ -126,27 +126,27 @@ func (s *scheduled) lookOnce(ctx context.Context, effort condition.Effort, attem
 	if s.Continuous == nil {
 		l.chosen, _, l.refused = source.ChooseSnapshot(ctx, s.Place, all)
 	}
-	if err := s.takeStock(ctx, l, effort); err != nil {
+	if err := s.compareInventory(ctx, l, effort); err != nil {
 		return e, err
 	}
 	listed := slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Name() == last.Name() })
 	if effort == condition.Full && attempt == 0 {
-		if err := s.reached(s.probe(ctx)); err != nil {
+		if err := s.noteOutage(s.probe(ctx)); err != nil {
 			return e, err
 		}
 		if !listed || !s.Runner.Settled() {
-			return again(s.write(ctx, s.Runner.Refresh))
+			return listAgain(s.runAndFlush(ctx, s.Runner.Refresh))
 		}
 	}
 	if now, _ := s.Runner.Last(); !listed && now != last || errors.Is(l.refused, fs.ErrNotExist) {
-		return again(nil)
+		return listAgain(nil)
 	}
 	if !listed {
 		return e, errNoSnapshot
 	}
 	undated := walltime.Unset(s.Now().UnixMilli()) && s.Runner.Stats().Successes == 0 // the snapshot may be from any earlier boot
 	if effort == condition.Full && undated && last.Revision < ix.Rev {
-		return again(s.write(ctx, s.Runner.MakeNow))
+		return listAgain(s.runAndFlush(ctx, s.Runner.MakeNow))
 	}
 	return s.judge(ctx, l, lag)
 }
@@ -186,7 +186,7 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 		}
 	}
 	if unusable || s.inventory.damaged(l.chosen.Name()) {
-		return s.replace(ctx, l)
+		return s.replaceUnusable(ctx, l)
 	}
 	s.replaced = false
 	if s.Continuous != nil {
@@ -205,14 +205,14 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 	return kept(lag, l.all[oldest].Time), nil
 }
 
-// replace makes a snapshot, because a restore cannot use the one that it would choose. If that has not helped, it returns the condition.
-func (s *scheduled) replace(ctx context.Context, l listing) (condition.Evidence, error) {
+// replaceUnusable makes a snapshot, because a restore cannot use the one that it would choose. If that has not helped, it returns the condition.
+func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.Evidence, error) {
 	if s.Runner.Stats().Running {
 		return condition.Evidence{}, errNoSnapshot
 	}
 	if !s.replaced {
 		s.replaced = true
-		return again(s.write(ctx, s.Runner.MakeNow))
+		return listAgain(s.runAndFlush(ctx, s.Runner.MakeNow))
 	}
 	text := "a restore would choose " + l.chosen.Name() + ", which is damaged or not of this store"
 	if l.refused != nil {
@@ -233,8 +233,8 @@ func (l listing) obstacle() backup.Backup {
 	return l.chosen
 }
 
-// write waits for the Runner. A restore refuses a continuous backup that is older than a snapshot, so that one follows.
-func (s *scheduled) write(ctx context.Context, work func(context.Context) error) error {
+// runAndFlush waits for the Runner. A restore refuses a continuous backup that is older than a snapshot, so that one follows.
+func (s *scheduled) runAndFlush(ctx context.Context, work func(context.Context) error) error {
 	err := s.catchUp(ctx, s.Runner.Failure(), work)
 	if err == nil && s.Continuous != nil && s.Continuous.Failure() == nil {
 		_ = s.Continuous.Flush(ctx) // it has an Auditor of its own
@@ -254,8 +254,8 @@ func probeSnapshots(ctx context.Context, place backup.Target, cluster uint64) er
 	return nil
 }
 
-// takeStock compares a listing with the inventory, and sets the standing conditions.
-func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.Effort) (err error) {
+// compareInventory compares a listing with the inventory, and sets the lasting conditions.
+func (s *scheduled) compareInventory(ctx context.Context, l listing, effort condition.Effort) (err error) {
 	sumNeeded := s.inventory.Loss != 0 && slices.Contains(s.inventory.Damaged, s.inventory.Summed) // that file may be put back
 	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
 		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
@@ -276,8 +276,8 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 		f := file{id: idOf(b.Name()), size: b.Size, needed: b.Name() == l.chosen.Name(), check: func(ctx context.Context, wholeBytes int64) error {
 			return s.check(ctx, b, l, wholeBytes)
 		}}
-		excused := s.marks[source.ExcuseMark(b)]
-		if f.marked = excused || s.marks[source.DamageMark(b)]; f.marked && !excused {
+		accepted := s.marks[source.AcceptedDamageMark(b)]
+		if f.marked = accepted || s.marks[source.DamageMark(b)]; f.marked && !accepted {
 			s.marked = append(s.marked, b.Name()+" is damaged")
 		}
 		files = append(files, f)
@@ -290,7 +290,7 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 		}
 		err = s.sample(ctx, files, b)
 	}
-	s.stand(s.findLoss(ctx, l))
+	s.setConditions(s.findLoss(ctx, l))
 	s.save(ctx)
 	return err
 }
@@ -366,7 +366,7 @@ func (s *scheduled) accepted(ctx context.Context) bool {
 // excuse records that the damage of the listed snapshots is accepted (AU7). After false, the next look tries again.
 func (s *scheduled) excuse(ctx context.Context, l listing) bool {
 	for _, b := range l.all {
-		if mark := source.ExcuseMark(b); s.inventory.damaged(b.Name()) && !s.marks[mark] {
+		if mark := source.AcceptedDamageMark(b); s.inventory.damaged(b.Name()) && !s.marks[mark] {
 			if s.Place.PutObject(ctx, mark, []byte("\n")) != nil {
 				return false
 			}

@@ -31,12 +31,12 @@ func (s Spare) Prove(ctx context.Context, effort condition.Effort) condition.Evi
 	}
 	bounded, cancel := context.WithTimeout(ctx, spareTime)
 	defer cancel()
-	switch err := s.rehearse(bounded, effort); {
+	switch err := s.testTakeover(bounded, effort); {
 	case ctx.Err() != nil:
 		return notKnown(pending(s.Place.String() + " has not responded in time"))
-	case errors.Is(err, errApart):
+	case errors.Is(err, errNotShared):
 		return condition.Evidence{State: condition.NotSetUp}
-	case errors.Is(err, errKeyless):
+	case errors.Is(err, errNoKey):
 		return broken(condition.BackupUnencrypted, "the backup is encrypted, and would stop if this server took over, because it has no --backup-recipient", ship.EncryptionPlan())
 	case err != nil:
 		return failing("the backup would stop if this server took over: "+Cause(err), Repair(s.Place.String(), err))
@@ -44,14 +44,14 @@ func (s Spare) Prove(ctx context.Context, effort condition.Effort) condition.Evi
 	return condition.KeptUnless()
 }
 
-func (s Spare) rehearse(ctx context.Context, effort condition.Effort) error {
+func (s Spare) testTakeover(ctx context.Context, effort condition.Effort) error {
 	if err := s.mayWrite(); err != nil {
 		return err
 	}
 	if !s.Continuous {
 		switch all, err := source.Snapshots(ctx, s.Place); {
 		case errors.Is(err, fs.ErrNotExist), err == nil && len(all) == 0:
-			return errApart
+			return errNotShared
 		case err != nil, effort == condition.Light:
 			return err
 		default:
@@ -63,14 +63,14 @@ func (s Spare) rehearse(ctx context.Context, effort condition.Effort) error {
 	case err != nil:
 		return err
 	case len(catalog.Stores) == 0:
-		return errApart
+		return errNotShared
 	case len(catalog.Stores) > 1: // the spare does not know which is its cluster's
 		return nil
 	}
 	store := catalog.Stores[0]
 	switch {
 	case s.Keyless && store.Timelines[0].Encrypted():
-		return errKeyless
+		return errNoKey
 	case effort == condition.Light:
 		return nil
 	}

@@ -29,7 +29,7 @@ type Unloaded struct {
 // Reach.Lag is the age of the newest moment. Only the caller can know that the store has not changed since.
 // If a directory hangs, Evidence may return after ctx has ended.
 func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
-	e, err := u.look(ctx)
+	e, err := u.check(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return notKnown(pending(u.Place.String() + " has not responded in time"))
@@ -41,7 +41,7 @@ func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
 	return e
 }
 
-func (u Unloaded) look(ctx context.Context) (e condition.Evidence, _ error) {
+func (u Unloaded) check(ctx context.Context) (e condition.Evidence, _ error) {
 	nothing := failing(u.Place.String()+" has no intact backup of the store",
 		remedy.If("the files are in a copy, or on a disk that is not mounted", remedy.PutBack("the lost files of "+u.Place.String())).
 			OrIf("they are gone for good", remedy.Tell("a client to connect to the store").Noting("The store makes a new backup when it is loaded")).

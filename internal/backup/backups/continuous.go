@@ -46,8 +46,8 @@ func (c *continuous) open(s *store.Store) error {
 	c.store = s
 	c.auditor = audit.Continuous(auditOptions(s, c.opts.Audit), c.Shipper)
 	o := s.Options()
-	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, Ranked: c.auditor.Ranked}
-	source.Apart = c.auditor.Apart
+	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, HighestClaim: c.auditor.HighestClaim}
+	source.NotSharedPlan = c.auditor.NotSharedPlan
 	if !o.Hosted { // a host writes one mark for all its stores
 		source.Members, source.Marked = c.members, audit.MarkReporter(o.Conditions, c.opts.Continuous.Place.String())
 	}

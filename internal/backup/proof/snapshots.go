@@ -45,7 +45,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			continue
 		case err != nil:
 			return err
-		case fault != nil && marks[source.ExcuseMark(b)] && i < len(all)-1: // a restore would choose the last one
+		case fault != nil && marks[source.AcceptedDamageMark(b)] && i < len(all)-1: // a restore would choose the last one
 			c.accepted(fmt.Errorf("the snapshot %s was cut off or altered: %w", b.Name(), fault))
 			continue
 		case fault != nil:
@@ -53,7 +53,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			c.recorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
 			continue
 		}
-		for _, mark := range []string{source.DamageMark(b), source.ExcuseMark(b)} {
+		for _, mark := range []string{source.DamageMark(b), source.AcceptedDamageMark(b)} {
 			if proved && marks[mark] {
 				c.recorded(c.Place.RemoveObject(ctx, mark))
 			}

@@ -18,8 +18,8 @@ func DamageMark(b backup.Backup) string {
 	return fmt.Sprintf("%s%016x", damageFolder, xxhash.Sum64String(b.Name()))
 }
 
-// ExcuseMark returns the name of the file which says that an operator has accepted the damage of a snapshot.
-func ExcuseMark(b backup.Backup) string { return DamageMark(b) + "-excused" }
+// AcceptedDamageMark returns the name of the file which says that an operator has accepted the damage of a snapshot.
+func AcceptedDamageMark(b backup.Backup) string { return DamageMark(b) + "-excused" }
 
 // DamageMarks returns the names of the marks in a place.
 func DamageMarks(ctx context.Context, place backup.Target) (map[string]bool, error) {

@@ -75,17 +75,17 @@ type Copy struct {
 	Point    lineage.Point
 	// Accepted is set if an operator has given the copy up.
 	Accepted bool
-	Seen     Sighting
+	Seen     Observation
 	// Timeline is nil for a snapshot.
 	Timeline *Timeline
 }
 
-// Sighting is what a server has found out about a copy by other means than the store's lineage.
-type Sighting int
+// Observation is what a server has found out about a copy by other means than the store's lineage.
+type Observation int
 
 const (
 	// InStore: the store has all writes of the copy. That overrules the lineage, which lags behind the log.
-	InStore Sighting = iota + 1
+	InStore Observation = iota + 1
 	// Missing: the store lacked writes of the copy at some time. The lineage overrules that, because the writes may have returned.
 	Missing
 )

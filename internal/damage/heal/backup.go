@@ -86,7 +86,7 @@ func (h *Healer) keepSearching(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		if last = h.mend(ctx, values); ctx.Err() != nil {
+		if last = h.healValues(ctx, values); ctx.Err() != nil {
 			return
 		}
 		h.publish(last)
@@ -111,8 +111,8 @@ func (h *Healer) publish(o outcome) {
 	h.report()
 }
 
-// mend tries the cache, and then the backup.
-func (h *Healer) mend(ctx context.Context, values []damage.Entry) outcome {
+// healValues tries the cache, and then the backup.
+func (h *Healer) healValues(ctx context.Context, values []damage.Entry) outcome {
 	s := search{wanted: map[damage.Value]int64{}, offer: h.Store.Mend}
 	for _, e := range values {
 		if value, ok := h.Store.Cached(e.Position); ok {

@@ -84,8 +84,8 @@ func (p *plan) mayHaveBeenOn(suspect int64) bool {
 
 var errNoRoot = errors.New("authentication may have been on, and the user root is lost. A repair would open the store or lock everybody out. Give a snapshot with --from, or restore one")
 
-// secure returns the users to write again, and whether to turn authentication on.
-func (p *plan) secure() (*mvcc.Metadata, error) {
+// repairAuth returns the users to write again, and whether to turn authentication on.
+func (p *plan) repairAuth() (*mvcc.Metadata, error) {
 	suspect, m := p.lastSuspect(), new(mvcc.Metadata)
 	on := p.mayHaveBeenOn(suspect)
 	for name, u := range p.ix.Users() {
@@ -111,7 +111,7 @@ func (p *plan) secure() (*mvcc.Metadata, error) {
 		}
 	}
 	if root := p.ix.User(mvcc.RootName); on && (root == nil || !root.Has(mvcc.RootName)) {
-		user, err := p.rootAgain(root)
+		user, err := p.restoreRoot(root)
 		if err != nil {
 			return nil, err
 		}
@@ -126,8 +126,8 @@ func (p *plan) secure() (*mvcc.Metadata, error) {
 	return m, nil
 }
 
-// rootAgain returns a user root with the role root. The argument is the surviving user, or nil.
-func (p *plan) rootAgain(root *mvcc.User) (*authpb.User, error) {
+// restoreRoot returns a user root with the role root. The argument is the surviving user, or nil.
+func (p *plan) restoreRoot(root *mvcc.User) (*authpb.User, error) {
 	if root != nil {
 		p.say(Changed, "the user root gets the role root, which authentication requires")
 		return &authpb.User{Name: root.Name, Password: root.Password, Options: root.Options, Roles: []string{mvcc.RootName}}, nil

@@ -54,8 +54,8 @@ func entryOf(r *salvage.Row) *drivers.Entry {
 	return &drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta}
 }
 
-// takeStock makes the inventory.
-func (p *plan) takeStock() error {
+// makeInventory makes the inventory.
+func (p *plan) makeInventory() error {
 	p.inventory = inventory{newest: map[string]mvcc.Version{}, puts: map[revision]int64{}}
 	loader, waiting := mvcc.NewLoader(), map[string]*badValue{}
 	g := gapFinder{plan: p, missing: p.db.Missing, previous: mvcc.Version{Main: 1}}

@@ -48,16 +48,16 @@ func (p *plan) make(ctx context.Context, fault error) error {
 	if len(p.rows) == 0 && !(p.raft.Certain && p.end == 0) {
 		return fmt.Errorf("no row can be read from %s or from the Raft log. %s", p.database, restoreInstead)
 	}
-	if err := p.takeStock(); err != nil {
+	if err := p.makeInventory(); err != nil {
 		return err
 	}
 	if cluster := p.ix.Cluster(); cluster != 0 && p.raft.Cluster != 0 && p.raft.Cluster != cluster {
 		return p.errForeign()
 	}
-	if err := p.consult(ctx); err != nil {
+	if err := p.takeFromSource(ctx); err != nil {
 		return err
 	}
-	entries, err := p.remedy()
+	entries, err := p.settleLosses()
 	if err = cmp.Or(p.checkMember(), err); err != nil {
 		return err
 	}

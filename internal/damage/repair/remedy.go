@@ -20,8 +20,8 @@ import (
 // changes maps a key to its new state. nil deletes the key.
 type changes map[string]*mvccpb.KeyValue
 
-// remedy drops the rows with bad values, reports all losses, and returns the entries to append.
-func (p *plan) remedy() (entries []drivers.Entry, _ error) {
+// settleLosses drops the rows with bad values, reports all losses, and returns the entries to append.
+func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 	p.reportMended()
 	p.reportGaps()
 	c := p.changesFromSource()
@@ -40,7 +40,7 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 		return entries, err
 	}
 	p.expireOrphans(c)
-	auth, err := p.secure()
+	auth, err := p.repairAuth()
 	if err != nil {
 		return nil, err
 	}

@@ -55,11 +55,11 @@ type sourced struct {
 	inGaps map[int64][]mvcc.Row
 }
 
-// consult takes from the source what it can replace exactly.
+// takeFromSource takes from the source what it can replace exactly.
 //
 // A snapshot does not name its store: member IDs repeat, and it has no cluster ID. So the rows decide. A revision that both have must be
 // equal, and there must be at least one such revision.
-func (p *plan) consult(ctx context.Context) error {
+func (p *plan) takeFromSource(ctx context.Context) error {
 	if len(p.bad)+len(p.gaps) == 0 {
 		return nil
 	}
@@ -113,13 +113,13 @@ func (p *plan) consult(ctx context.Context) error {
 	if err := p.fillGaps(); err != nil {
 		return err
 	}
-	return p.takeStock()
+	return p.makeInventory()
 }
 
 // compare compares a put with the source's row of the same revision, and mends its value. It reports whether the two are known to be
 // equal. It returns an error if they are known to differ.
 func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
-	r, _ := mvcc.Decode(entryOf(row)) // takeStock has decoded it before
+	r, _ := mvcc.Decode(entryOf(row)) // makeInventory has decoded it before
 	c := r.Changes[0]
 	same := c.Key == string(kv.Key) && c.Create == kv.CreateRevision && c.Count == kv.Version && c.Lease == kv.Lease && int(c.Size) == len(kv.Value)
 	proven := same && proves(row, kv.Value)

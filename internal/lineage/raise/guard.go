@@ -21,8 +21,8 @@ const patience = 2 * time.Second
 // retry is the pause after a backup has not answered, or a raise has failed.
 var retry = wait.Backoff{First: time.Second, Max: time.Minute}
 
-// Store is the part of a store that a Guard uses.
-type Store interface {
+// Raisable is the part of a store that a Guard uses.
+type Raisable interface {
 	Index() *mvcc.Index
 	Linearizable(context.Context) (*mvcc.Index, error)
 	HasLeader() bool
@@ -37,7 +37,7 @@ type Store interface {
 
 // Guard raises the revision of a store that has gone back.
 type Guard struct {
-	store   Store
+	store   Raisable
 	logger  *slog.Logger
 	backups []*Backup
 	// asked is closed when the clients need no longer wait for the backups.
@@ -54,7 +54,7 @@ type Guard struct {
 }
 
 // NewGuard returns a Guard. It holds all writes back until Run is called.
-func NewGuard(store Store, logger *slog.Logger) *Guard {
+func NewGuard(store Raisable, logger *slog.Logger) *Guard {
 	return &Guard{store: store, logger: logger, asked: make(chan struct{}), learned: make(chan struct{}, 1), comparing: make(turn, 1)}
 }
 

@@ -104,7 +104,7 @@ func (b *scheduledBackups) runnerOptions() backup.Options {
 		Ready:    func(ctx context.Context) error { return b.checkRoom(ctx, places) },
 		Keep:     b.keep,
 		Now:      b.machine.Now,
-		Revision: func() int64 { return b.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: b.recipients,
+		Revision: func() int64 { return b.store.Data.Index().Rev }, Verify: verifyBackupHash, Recipients: b.recipients,
 		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
 		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,

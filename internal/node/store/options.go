@@ -107,7 +107,7 @@ type Relay interface {
 	etcdv3.Relay
 	// Serves returns why the calls cannot be passed on, or nil. The health checks fail meanwhile.
 	Serves() error
-	// Copies is raise.Store.Copies.
+	// Copies is raise.Raisable.Copies.
 	Copies() bool
 }
 

@@ -12,7 +12,7 @@ import (
 
 // This file connects package raise to a store.
 
-// guarded implements raise.Store.
+// guarded implements raise.Raisable.
 type guarded struct{ s *Store }
 
 func (g guarded) Index() *mvcc.Index { return g.s.Data.Index() }

@@ -39,9 +39,9 @@ func (u *uploader) dueEarly(ctx context.Context) bool {
 		}
 		w.to = drivers.End{Position: w.to.Position + int64(len(b.Entries)), Batch: b.ID}
 		if w.to.Position >= end || w.bytes >= earlyBytes {
-			return errFull
+			return errStopReading
 		}
 		return nil
 	})
-	return errors.Is(err, errFull) && w.bytes >= earlyBytes // the next upload reports a log that cannot be read
+	return errors.Is(err, errStopReading) && w.bytes >= earlyBytes // the next upload reports a log that cannot be read
 }

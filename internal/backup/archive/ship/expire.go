@@ -38,7 +38,7 @@ func (k *keeper) window(store *archive.Store, i int, keepFor time.Duration) wind
 // retentions returns how long each timeline's moments stay (rule SH9). It leaves out the timelines of which nothing may be removed.
 func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
 	all := map[*archive.Timeline]time.Duration{}
-	yields := own != nil && k.yields(own)
+	yields := own != nil && k.yieldToLongerRetention(own)
 	for _, t := range store.Timelines {
 		settings, known := t.MostKept()
 		switch {
@@ -58,9 +58,9 @@ func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*ar
 	return all
 }
 
-// yields reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule SH11).
+// yieldToLongerRetention reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule SH11).
 // That server may have been this one, before an operator changed the flag. If it is a clone that still runs, it notes its retention again.
-func (k *keeper) yields(own *archive.Timeline) bool {
+func (k *keeper) yieldToLongerRetention(own *archive.Timeline) bool {
 	most, known := own.MostKept()
 	if !known || !most.Outlasts(k.opts.KeepFor) {
 		k.yieldUntil = time.Time{}
@@ -135,7 +135,7 @@ func (k *keeper) replaced(ctx context.Context, store *archive.Store, i int, want
 		if t.Head() == nil || t.Spans[0].First.Time.UnixMilli() > cutoff || slices.ContainsFunc(t.Claims, wanted.has) {
 			return false
 		}
-		good, _ := k.founded(ctx, t.Head()) // the next round asks again
+		good, _ := k.hasIntactBase(ctx, t.Head()) // the next round asks again
 		return good
 	})
 }
@@ -182,7 +182,7 @@ func (r *remover) mayReplace(ctx context.Context, t *archive.Timeline, b *archiv
 	earlier := t.Bases[0].To.Position < b.To.Position || len(t.Logs) > 0 && t.Logs[0].From.Position < b.To.Position
 	if earlier && !r.done() {
 		i := slices.IndexFunc(t.Spans, func(s archive.Span) bool { return slices.Contains(s.Bases, b) })
-		good, r.err = r.intactBeside(ctx, &t.Spans[i], b)
+		good, r.err = r.intactAt(ctx, &t.Spans[i], b)
 	}
 	return good
 }

@@ -51,8 +51,8 @@ type keeper struct {
 	failedBases int
 	baseFailure error
 	// based is when the last base was complete.
-	based      time.Time
-	standstill standstill
+	based time.Time
+	stall stall
 	// soon is set while a server that has just started waits for the leader's first object.
 	soon    bool
 	started time.Time
@@ -62,14 +62,14 @@ func (k *keeper) run(ctx context.Context) {
 	k.proved, k.bad = map[string]bool{}, map[string]bool{}
 	k.started = time.Now()
 	for {
-		if err := k.keep(ctx); err != nil && ctx.Err() == nil {
+		if err := k.runRound(ctx); err != nil && ctx.Err() == nil {
 			k.failed(&k.reminder, "the upkeep of the continuous backup failed, and will be tried again", err)
 		}
 		pause := k.betweenListings(k.round)
 		if k.soon {
 			pause = min(pause, claimTime/2)
 		}
-		if !k.rest(ctx, pause) {
+		if !k.serveRequests(ctx, pause) {
 			return
 		}
 	}
@@ -85,13 +85,13 @@ func (k *keeper) betweenListings(round time.Duration) time.Duration {
 	return round * time.Duration(min(1+k.objects/objectsPerRound, maxStretch))
 }
 
-// keep makes one round.
-func (k *keeper) keep(ctx context.Context) error {
+// runRound makes one round.
+func (k *keeper) runRound(ctx context.Context) error {
 	inCharge, st := k.source.InCharge(), k.current()
 	c, began := st.cursor, time.Now()
 	if k.soon = false; inCharge {
-		k.standstill = standstill{}
-		k.reportApart(false)
+		k.stall = stall{}
+		k.reportNotShared(false)
 	}
 	if inCharge && c == nil {
 		if st.refused {
@@ -101,7 +101,7 @@ func (k *keeper) keep(ctx context.Context) error {
 	}
 	catalog, err := k.list(ctx)
 	if err != nil {
-		k.standstill = standstill{} // nobody can upload to a place that is away
+		k.stall = stall{} // nobody can upload to a place that is away
 		k.publish(nil)
 		return err
 	}
@@ -116,17 +116,17 @@ func (k *keeper) keep(ctx context.Context) error {
 		return k.standBy(ctx, catalog, began)
 	}
 	store := catalog.Store(c.store)
-	t, err := k.check(ctx, store, c)
-	k.publish(k.newSurvey(began, catalog, c))
+	t, err := k.checkListing(ctx, store, c)
+	k.publish(k.newListing(began, catalog, c))
 	if err != nil || t == nil {
 		return err
 	}
 	// All tasks work on the same listing. The merge reads objects that may expire, so it comes first.
-	err = errors.Join(k.tidy(ctx, t), k.merge(ctx, t, c), k.expire(ctx, store, t))
+	err = errors.Join(k.removeUnused(ctx, t), k.merge(ctx, t, c), k.expire(ctx, store, t))
 	if errors.Is(err, fs.ErrNotExist) {
 		return err // another server may have merged the object, so the next listing decides whether a base is due
 	}
-	return errors.Join(err, k.rebase(ctx, t))
+	return errors.Join(err, k.takeBaseIfDue(ctx, t))
 }
 
 // makeRoom removes what has expired, while uploads fail. The place may be full.
@@ -140,7 +140,7 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 	}
 	ix := k.source.Store.Index()
 	store := catalog.Store(archive.StoreIDOf(ix))
-	own, reason, err := k.continued(ctx, store, ix)
+	own, reason, err := k.findContinued(ctx, store, ix)
 	if store == nil || err != nil {
 		return err
 	}
@@ -150,8 +150,8 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 	return k.expire(ctx, store, own)
 }
 
-// check compares the listing with the cursor, which is older. It returns the cursor's timeline if that may be worked on.
-func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*archive.Timeline, error) {
+// checkListing compares the listing with the cursor, which is older. It returns the cursor's timeline if that may be worked on.
+func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *cursor) (*archive.Timeline, error) {
 	t := c.in(store)
 	if t == nil {
 		k.vanished()
@@ -170,8 +170,8 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 	}
 	top := store.Timelines[0]
 	// In the last case, two servers of this store began a timeline at once.
-	if missed || forked || errors.Is(k.continues(ctx, head.End, ix), drivers.ErrDiverged) ||
-		top != t && top.Head() != nil && !top.IsForked() && k.continues(ctx, top.Head().End, ix) == nil {
+	if missed || forked || errors.Is(k.logContinues(ctx, head.End, ix), drivers.ErrDiverged) ||
+		top != t && top.Head() != nil && !top.IsForked() && k.logContinues(ctx, top.Head().End, ix) == nil {
 		k.relist()
 		return nil, nil
 	}
@@ -180,10 +180,10 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 			return nil, err
 		}
 	}
-	if err := k.contest(ctx, store, t); err != nil {
+	if err := k.keepNewest(ctx, store, t); err != nil {
 		return nil, err
 	}
-	return t, k.reportBuried(ctx, store, t, ix)
+	return t, k.reviewBuried(ctx, store, t, ix)
 }
 
 // noteFork compares the loose ends of a timeline with the log, and reports whether the timeline has two histories (rule SH8).
@@ -193,7 +193,7 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 	}
 	var unproved []*archive.Object
 	for _, tip := range t.LooseEnds() {
-		switch err := k.continues(ctx, tip.To, ix); {
+		switch err := k.logContinues(ctx, tip.To, ix); {
 		case errors.Is(err, drivers.ErrDiverged):
 			return true, k.note(ctx, t, store.NewNote(t, archive.Forked))
 		case err != nil:
@@ -204,8 +204,8 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 	return false, nil
 }
 
-// contest keeps this server's timeline the newest one (rule SH4).
-func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+// keepNewest keeps this server's timeline the newest one (rule SH4).
+func (k *keeper) keepNewest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
 	k.quiet++
 	switch top := store.Timelines[0]; {
 	case top != t && top.Rank == t.Rank && top.Head() == nil && !t.Contested: // the late claim of an earlier leader
@@ -266,13 +266,13 @@ func baseAge(keepFor time.Duration) time.Duration {
 	return min(maxBaseAge, keepFor/2)
 }
 
-// rebase takes a base if one is due, or if the newest one is bad.
-func (k *keeper) rebase(ctx context.Context, t *archive.Timeline) error {
+// takeBaseIfDue takes a base if one is due, or if the newest one is bad.
+func (k *keeper) takeBaseIfDue(ctx context.Context, t *archive.Timeline) error {
 	if time.Now().Before(k.nextBase) {
 		return nil
 	}
 	if !k.baseDue(t.Head()) {
-		if good, err := k.endsIntact(ctx, t.Head()); good || err != nil {
+		if good, err := k.lastBaseIntact(ctx, t.Head()); good || err != nil {
 			return err
 		}
 	}

@@ -91,8 +91,8 @@ func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece,
 	return pieces, err
 }
 
-// tidy removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and notes.
-func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
+// removeUnused removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and notes.
+func (k *keeper) removeUnused(ctx context.Context, t *archive.Timeline) error {
 	head, r := t.Head(), remover{Shipper: k.Shipper}
 	inChain := map[string]bool{}
 	for _, o := range head.Logs {
@@ -131,13 +131,13 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	for i := 1; i < len(t.Claims)-2; i++ {
 		r.remove(ctx, t.Claims[i])
 	}
-	for _, o := range outdatedDescents(t) {
+	for _, o := range outdatedLineageNotes(t) {
 		r.remove(ctx, o)
 	}
 	for _, o := range t.NotesWith(archive.Probe) {
 		r.remove(ctx, o)
 	}
-	if k.yields(t) {
+	if k.yieldToLongerRetention(t) {
 		return r.err
 	}
 	settings := t.NotesWith(archive.Writer)

@@ -52,7 +52,7 @@ func TestTidyKeepsWhatReachesBeyondAMergedObject(t *testing.T) {
 			merged, next, object := p.addLog(10, 14, 1), p.addLog(14, 18, 0), p.addLog(c.from, c.to, 0)
 			k := &keeper{Shipper: New(Options{Place: p}, slog.New(slog.DiscardHandler)), proved: map[string]bool{}}
 			for round, want := range []bool{true, c.stays, c.stays} { // the first round only reads the merged object back
-				must(k.tidy(t.Context(), p.store(t).Timelines[0]))
+				must(k.removeUnused(t.Context(), p.store(t).Timelines[0]))
 				if _, stays := p.objects[object]; stays != want {
 					t.Fatalf("round %d: the object (%d, %d] stays: %v, want %v", round, c.from, c.to, stays, want)
 				}

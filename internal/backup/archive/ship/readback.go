@@ -59,13 +59,13 @@ func (s *Shipper) intact(ctx context.Context, b *archive.Base) (bool, error) {
 	return err == nil, nil
 }
 
-// endsIntact reports whether one of the bases at the span's last position with a base is intact.
-func (s *Shipper) endsIntact(ctx context.Context, span *archive.Span) (bool, error) {
-	return s.intactBeside(ctx, span, span.Bases[len(span.Bases)-1])
+// lastBaseIntact reports whether one of the bases at the span's last position with a base is intact.
+func (s *Shipper) lastBaseIntact(ctx context.Context, span *archive.Span) (bool, error) {
+	return s.intactAt(ctx, span, span.Bases[len(span.Bases)-1])
 }
 
-// intactBeside reports whether a base of the span is intact, or another one at its position. A bad base may have been taken again.
-func (s *Shipper) intactBeside(ctx context.Context, span *archive.Span, base *archive.Base) (bool, error) {
+// intactAt reports whether a base of the span is intact, or another one at its position. A bad base may have been taken again.
+func (s *Shipper) intactAt(ctx context.Context, span *archive.Span, base *archive.Base) (bool, error) {
 	for _, b := range slices.Backward(span.Bases) {
 		if b.To != base.To {
 			continue
@@ -77,10 +77,10 @@ func (s *Shipper) intactBeside(ctx context.Context, span *archive.Span, base *ar
 	return false, nil
 }
 
-// founded reports whether a span rests on an intact base. A log object shows that its uploader has checked that.
-func (s *Shipper) founded(ctx context.Context, span *archive.Span) (bool, error) {
+// hasIntactBase reports whether a span rests on an intact base. A log object shows that its uploader has checked that.
+func (s *Shipper) hasIntactBase(ctx context.Context, span *archive.Span) (bool, error) {
 	if len(span.Logs) > 0 {
 		return true, nil
 	}
-	return s.endsIntact(ctx, span)
+	return s.lastBaseIntact(ctx, span)
 }

@@ -14,15 +14,15 @@ import (
 // This file has the conditions of the continuous backup. Only the server in charge reports them. Their causes are in the place, so the
 // next server in charge finds them again.
 
-// reportBuried reports the timelines with writes that the store lacks. The index must be newer than the listing. Its lineage replaces
+// reviewBuried reports the timelines with writes that the store lacks. The index must be newer than the listing. Its lineage replaces
 // that of the server's own timeline, which may lag.
-func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
+func (s *Shipper) reviewBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
 	if err := s.noteClones(ctx, store, ix); err != nil {
 		return err
 	}
 	own.Lineage = ix.Lineage()
 	for _, t := range store.Buried(own) {
-		if !t.Noted(archive.Contained) && s.continues(ctx, t.End(), ix) == nil {
+		if !t.Noted(archive.Contained) && s.logContinues(ctx, t.End(), ix) == nil {
 			if err := s.note(ctx, t, store.NewNote(t, archive.Contained)); err != nil {
 				return err
 			}
@@ -79,10 +79,10 @@ func (s *Shipper) endReports() {
 	s.opts.Conditions.Clear(condition.BackupUnencrypted)
 }
 
-// keepsEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
+// checkEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
 // be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
 // Without any store it takes after the snapshots.
-func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
+func (s *Shipper) checkEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
 	encrypted, what := false, "the continuous backup is"
 	switch {
 	case len(s.opts.Recipients) > 0 || s.opts.Unencrypted:

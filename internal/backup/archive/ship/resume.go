@@ -74,7 +74,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		u.warned = true
 		u.logger.Warn("the destination has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
 	}
-	t, reason, err := u.continued(ctx, store, ix)
+	t, reason, err := u.findContinued(ctx, store, ix)
 	switch {
 	case err != nil:
 		return nil, err
@@ -83,7 +83,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
 		return nil, errNotOurs
 	}
-	if err := u.keepsEncryption(ctx, catalog, store, t); err != nil {
+	if err := u.checkEncryption(ctx, catalog, store, t); err != nil {
 		return nil, err
 	}
 	if t == nil {
@@ -99,7 +99,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		return u.begin(ctx, id, reason)
 	}
 	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
-	c.noted = archive.Noted{Lineage: t.Lineage, Revision: c.rev}
+	c.noted = archive.LineageAt{Lineage: t.Lineage, Revision: c.rev}
 	next := c
 	if inCharge {
 		if err := u.takeCharge(ctx, store, t, ix); err != nil {
@@ -143,7 +143,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 	}
 	if top := store.Timelines[0]; top != t {
 		reason := archive.Alone
-		if top.Head() != nil && !writesOf(top, ix).Proven() { // it has other writes (rule SH4)
+		if top.Head() != nil && !standingOf(top, ix).Proven() { // it has other writes (rule SH4)
 			reason = archive.Rival
 			u.reportRival(store, top)
 		}
@@ -151,7 +151,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 			return err
 		}
 	}
-	return u.reportBuried(ctx, store, t, ix)
+	return u.reviewBuried(ctx, store, t, ix)
 }
 
 // noteSettings tells other servers how this one keeps its timeline, unless the timeline says so already.
@@ -178,7 +178,7 @@ func (s *Shipper) settings() archive.Settings {
 func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (*mvcc.Index, error) {
 	id := cmp.Or(uint64(cmp.Or(u.opts.NewStore, u.opts.Chosen, relativeIn(catalog, ix.Lineage()))), rand.Uint64()|1)
 	for _, store := range catalog.Stores {
-		t, _, err := u.continued(ctx, store, ix)
+		t, _, err := u.findContinued(ctx, store, ix)
 		if err != nil {
 			return nil, err
 		}
@@ -193,8 +193,8 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 	return u.source.Store.Index(), nil
 }
 
-// continued returns the newest timeline that the log continues. If there is none, it says why.
-func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
+// findContinued returns the newest timeline that the log continues. If there is none, it says why.
+func (s *Shipper) findContinued(ctx context.Context, store *archive.Store, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
 	reason := archive.First
 	if store == nil {
 		return nil, reason, nil
@@ -204,10 +204,10 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 			continue
 		}
 		why := archive.Diverged
-		switch err := s.continues(ctx, t.Head().End, ix); {
+		switch err := s.logContinues(ctx, t.Head().End, ix); {
 		case err == nil && t.IsForked():
 		case err == nil:
-			switch good, err := s.founded(ctx, t.Head()); {
+			switch good, err := s.hasIntactBase(ctx, t.Head()); {
 			case err != nil:
 				return nil, "", err
 			case good:
@@ -217,7 +217,7 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
-			if writesOf(t, ix).Own() && !t.Contested && !t.IsForked() { // the log cannot be compared
+			if standingOf(t, ix).Own() && !t.Contested && !t.IsForked() { // the log cannot be compared
 				why = archive.Gap
 			}
 		case !errors.Is(err, drivers.ErrDiverged):
@@ -230,21 +230,21 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 	return nil, reason, nil
 }
 
-// writesOf returns how the writes of a timeline stand to the store, whatever an operator or another timeline says of them.
-func writesOf(t *archive.Timeline, ix *mvcc.Index) standing.Standing {
+// standingOf returns how the writes of a timeline stand to the store, whatever an operator or another timeline says of them.
+func standingOf(t *archive.Timeline, ix *mvcc.Index) standing.Standing {
 	return standing.OfOne(standing.Store{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: t.Reached.Revision, Point: t.Lineage.Point()})
 }
 
-// continues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.
-func (s *Shipper) continues(ctx context.Context, end drivers.End, ix *mvcc.Index) error {
+// logContinues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.
+func (s *Shipper) logContinues(ctx context.Context, end drivers.End, ix *mvcc.Index) error {
 	switch {
 	case end == ix.End:
 		return nil
 	case end.Position >= ix.End.Position:
 		return drivers.ErrDiverged
 	}
-	err := s.source.Log.Follow(ctx, end, func(*drivers.Batch) error { return errFull })
-	if errors.Is(err, errFull) {
+	err := s.source.Log.Follow(ctx, end, func(*drivers.Batch) error { return errStopReading })
+	if errors.Is(err, errStopReading) {
 		return nil
 	}
 	return err
@@ -257,7 +257,7 @@ func (u *uploader) noticeGap(ctx context.Context) {
 	if st.unchained || st.kept.Position == 0 {
 		return
 	}
-	switch err := u.continues(ctx, st.kept, u.source.Store.Index()); {
+	switch err := u.logContinues(ctx, st.kept, u.source.Store.Index()); {
 	case err == nil:
 		u.readable = st.kept
 	case errors.Is(err, drivers.ErrScrubbed) && u.readable == st.kept && st.overruled:
@@ -290,7 +290,7 @@ func (u *uploader) prepareTimeline(ctx context.Context, id archive.StoreID, stor
 	if err := u.noteSettings(ctx, store, own); err != nil {
 		return err
 	}
-	return u.reportBuried(ctx, store, own, u.source.Store.Index())
+	return u.reviewBuried(ctx, store, own, u.source.Store.Index())
 }
 
 // begin starts the prepared timeline with a base.
@@ -307,7 +307,7 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive
 	defer u.update(func(st *state) { st.firstBase = pin{} })
 	m := u.now()
 	m.cursor = cursor{store: id, timeline: u.begun, end: m.index.End, rev: m.index.Rev, data: fingerprintOf(m.index)}
-	if err := u.noteDescent(ctx, m); err != nil {
+	if err := u.putLineageNote(ctx, m); err != nil {
 		return nil, err
 	}
 	if err := u.writeBase(ctx, m, false); err != nil {
@@ -337,8 +337,8 @@ func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store 
 		}
 		next.Number += store.Timelines[0].Rank
 	}
-	if u.source.Ranked != nil { // a deleted timeline that is put back must not look like a rival
-		next.Number = max(next.Number, u.source.Ranked()+1)
+	if u.source.HighestClaim != nil { // a deleted timeline that is put back must not look like a rival
+		next.Number = max(next.Number, u.source.HighestClaim()+1)
 	}
 	u.begun = next
 	o := u.newClaim(id, next, next.Number, reason)

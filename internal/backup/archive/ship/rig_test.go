@@ -209,11 +209,11 @@ func (w *world) clone() *world {
 	end := w.log.Bounds().End
 	err := w.log.Open().Follow(w.t.Context(), drivers.End{}, func(b *drivers.Batch) error {
 		if got(c.log.AppendForeign(b)) == end {
-			return errFull
+			return errStopReading
 		}
 		return nil
 	})
-	if !errors.Is(err, errFull) {
+	if !errors.Is(err, errStopReading) {
 		w.t.Fatal(err)
 	}
 	return c
@@ -264,7 +264,7 @@ func (w *world) start(inCharge bool) *server {
 			return true
 		},
 	}))
-	var source Store = s.data
+	var source Engine = s.data
 	if w.cutOff != nil {
 		source = cutOffStore{source, w.cutOff}
 	}

@@ -151,13 +151,13 @@ func TestFailedReadKeepsAMergedObject(t *testing.T) {
 }
 
 type cutOffStore struct {
-	Store
+	Engine
 	over <-chan struct{}
 }
 
 func (s cutOffStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	<-s.over
-	return s.Store.Linearizable(ctx)
+	return s.Engine.Linearizable(ctx)
 }
 
 // A leader lists an empty place, and is cut off. Its read succeeds when it is a follower, and its successor has begun the backup.

@@ -52,8 +52,8 @@ type Options struct {
 	Machine machine.Machine
 }
 
-// Store is the part of sqllog.Store that a Shipper uses.
-type Store interface {
+// Engine is the part of sqllog.Store that a Shipper uses.
+type Engine interface {
 	Index() *mvcc.Index
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
 	PastValues(ctx context.Context, positions []int64) ([][]byte, error)
@@ -62,7 +62,7 @@ type Store interface {
 
 // Source is a running store.
 type Source struct {
-	Store Store
+	Store Engine
 	Log   drivers.Log
 	// InCharge reports whether this server writes the backup.
 	InCharge func() bool
@@ -72,10 +72,10 @@ type Source struct {
 	Members func() (cluster uint64, _ []archive.MarkedMember)
 	// Marked gets the error of each attempt at the mark, and nil when there is nothing to report. Members needs it.
 	Marked func(error)
-	// Ranked returns the highest claim that the place is known to have had. Optional.
-	Ranked func() int64
-	// Apart returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
-	Apart func() remedy.Plan
+	// HighestClaim returns the highest claim that the place is known to have had. Optional.
+	HighestClaim func() int64
+	// NotSharedPlan returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
+	NotSharedPlan func() remedy.Plan
 	// Compare is called before this server claims a timeline. It returns when the store has been compared with the place. Optional.
 	Compare func(context.Context) error
 	// Vanished is called when the place lacks what this server has uploaded. It must not block. Optional.
@@ -116,8 +116,8 @@ type Shipper struct {
 	// holding tells the uploader that the scrubber waits for it. Further signals are dropped while one is unread.
 	holding chan struct{}
 	// See survey.go for these.
-	flushes, rebases, standbys chan errand
-	surveys                    chan *Survey
+	flushes, rebases, standbys chan request
+	listings                   chan *Listing
 
 	// checked says whether a base is intact, by the name of its last part. See readback.go.
 	checked sync.Map
@@ -177,7 +177,7 @@ type cursor struct {
 	// data is known only if this server uploaded the end.
 	data fingerprint
 	// noted is what the notes of the timeline say.
-	noted archive.Noted
+	noted archive.LineageAt
 }
 
 // moment is a state of the store at the end of a log object.
@@ -208,7 +208,7 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 	return &Shipper{
 		opts: opts, logger: logger.With("place", opts.Place.String()), wanted: make(chan chan *moment), wall: opts.Machine.Now,
 		holding: make(chan struct{}, 1),
-		flushes: make(chan errand), rebases: make(chan errand), standbys: make(chan errand), surveys: make(chan *Survey, 1),
+		flushes: make(chan request), rebases: make(chan request), standbys: make(chan request), listings: make(chan *Listing, 1),
 		round:  roundOf(opts.Interval),
 		tuning: tuning{archive.PieceBytes, int64(memlimit.Scaled(archive.ObjectBytes)), 32, 2 << 20, 64 << 20},
 		state:  state{safeAt: time.Now()},

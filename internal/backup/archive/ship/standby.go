@@ -22,8 +22,8 @@ const (
 	lateUpload = 30 * time.Second
 )
 
-// standstill is a state of the backup that lacks changes of the store. The zero value means that the backup lacks none.
-type standstill struct {
+// stall is a state of the backup that lacks changes of the store. The zero value means that the backup lacks none.
+type stall struct {
 	since time.Time
 	state backupState
 }
@@ -38,19 +38,19 @@ type backupState struct {
 func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began time.Time) error {
 	ix := k.source.Store.Index()
 	store := catalog.Store(archive.StoreIDOf(ix))
-	t, reason, err := k.continued(ctx, store, ix)
+	t, reason, err := k.findContinued(ctx, store, ix)
 	apart := k.uploadsMissing(store, ix, began)
-	k.reportApart(apart)
+	k.reportNotShared(apart)
 	// A place can look empty while its mount is lost. So the end that an earlier listing has shown counts too.
 	kept := k.current().kept
-	release := apart && t == nil && (kept.Position == 0 || outOfReach(k.continues(ctx, kept, ix)))
+	release := apart && t == nil && (kept.Position == 0 || outOfReach(k.logContinues(ctx, kept, ix)))
 	k.update(func(st *state) {
 		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
 		case release:
 			st.unchained = true // rule SH12
 		case t != nil:
-			if st.kept != t.Head().End || k.standstill == (standstill{}) {
+			if st.kept != t.Head().End || k.stall == (stall{}) {
 				st.safeAt = time.Now() // if this server takes over, its metric counts from here
 			}
 			st.kept, st.unchained = t.Head().End, false
@@ -84,23 +84,23 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	}
 	switch {
 	case !lacks:
-		k.standstill = standstill{}
-	case k.standstill.since.IsZero() || k.standstill.state != now:
-		k.standstill = standstill{time.Now(), now}
+		k.stall = stall{}
+	case k.stall.since.IsZero() || k.stall.state != now:
+		k.stall = stall{time.Now(), now}
 	}
-	missing := lacks && listed.Sub(k.standstill.since) >= limit
+	missing := lacks && listed.Sub(k.stall.since) >= limit
 	k.soon = store == nil && !missing && time.Since(k.started) < time.Minute
 	return missing
 }
 
-func (k *keeper) reportApart(apart bool) {
+func (k *keeper) reportNotShared(apart bool) {
 	if !apart {
 		k.opts.Conditions.Clear(condition.BackupNotShared)
 		return
 	}
 	c := condition.Condition{Name: condition.BackupNotShared, Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place)}
-	if k.source.Apart != nil {
-		c.Plan = k.source.Apart()
+	if k.source.NotSharedPlan != nil {
+		c.Plan = k.source.NotSharedPlan()
 	}
 	c.Plan = c.Plan.OrIf("the leader reports that its uploads fail", remedy.Follow(condition.BackupFailing))
 	k.opts.Conditions.Set(c)

@@ -57,7 +57,7 @@ type packed struct {
 	*archive.Object
 	data   []byte
 	logged int
-	noted  archive.Noted // see cursor
+	noted  archive.LineageAt // see cursor
 }
 
 // run uploads until stop is closed, and then once more. It returns the error of that last upload.
@@ -67,7 +67,7 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) error {
 	defer timer.Stop()
 	for {
 		var reply chan *moment
-		var flush errand
+		var flush request
 		select {
 		case <-stop:
 			return u.finish(ctx)
@@ -172,7 +172,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	var noteLost bool
 	u.update(func(st *state) { noteLost, st.noteLost = st.noteLost, false })
 	if noteLost {
-		m.noted = archive.Noted{}
+		m.noted = archive.LineageAt{}
 	}
 	if forBase || noteLost || data != c.data || behind > maxBookkeeping || u.renewed(m.index, c.end) {
 		for m.end != m.index.End {
@@ -182,7 +182,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 		}
 	}
 	if noteLost { // an idle store has uploaded no object, and so no note
-		if err := u.noteDescent(ctx, m); err != nil {
+		if err := u.putLineageNote(ctx, m); err != nil {
 			return nil, err
 		}
 	}
@@ -245,15 +245,15 @@ func (u *uploader) renewed(ix *mvcc.Index, end drivers.End) bool {
 	})
 }
 
-// errFull ends a read of the log.
-var errFull = errors.New("the piece is full")
+// errStopReading ends a read of the log.
+var errStopReading = errors.New("the piece is full")
 
 // upload sends one object, and moves m's cursor towards m's index.
 func (u *uploader) upload(ctx context.Context, m *moment) error {
 	if u.unsent == nil {
 		o, err := u.pack(ctx, m)
 		if err == nil && o.To == m.index.End {
-			err = u.noteDescent(ctx, m)
+			err = u.putLineageNote(ctx, m)
 		}
 		if err != nil {
 			return err
@@ -292,12 +292,12 @@ func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
 			}
 			end = drivers.End{Position: end.Position + int64(len(b.Entries)), Batch: b.ID}
 			if end.Position >= m.index.End.Position || int64(u.packer.Bytes()) >= u.tuning.pieceBytes {
-				return errFull
+				return errStopReading
 			}
 			return nil
 		})
 		// Upload the batches before a damaged one. The next attempt then finds that the log continues no span, and takes a base.
-		if !errors.Is(err, errFull) && (!errors.Is(err, drivers.ErrCorrupt) || end == m.end) {
+		if !errors.Is(err, errStopReading) && (!errors.Is(err, drivers.ErrCorrupt) || end == m.end) {
 			return nil, fmt.Errorf("read the log: %w", err)
 		}
 		if u.packer.Empty() {

@@ -29,8 +29,8 @@ func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *m
 		if t.Head() == nil {
 			return false
 		}
-		err := s.continues(ctx, t.Head().End, ix)
-		return err == nil || !errors.Is(err, drivers.ErrDiverged) && writesOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
+		err := s.logContinues(ctx, t.Head().End, ix)
+		return err == nil || !errors.Is(err, drivers.ErrDiverged) && standingOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
 	})
 	if own < 0 {
 		return store.Timelines, nil

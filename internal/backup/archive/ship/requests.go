@@ -12,8 +12,8 @@ import (
 
 // This file lets package audit see the backup, and have work done ahead of its time. All methods are safe for concurrent use.
 
-// Survey is a listing, and how it compares with what this server had uploaded before.
-type Survey struct {
+// Listing is a listing, and how it compares with what this server had uploaded before.
+type Listing struct {
 	Began   time.Time
 	Catalog *archive.Catalog
 	// Timeline and Uploaded are the end of the uploads. They are zero if the uploader has not found its chain yet.
@@ -23,15 +23,15 @@ type Survey struct {
 	Own *archive.Timeline
 }
 
-func (s *Shipper) newSurvey(began time.Time, catalog *archive.Catalog, c *cursor) *Survey {
-	v := &Survey{Began: began, Catalog: catalog}
+func (s *Shipper) newListing(began time.Time, catalog *archive.Catalog, c *cursor) *Listing {
+	v := &Listing{Began: began, Catalog: catalog}
 	if c == nil {
 		return v
 	}
 	v.Timeline = c.timeline
 	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
 	v.Own = c.in(catalog.Store(c.store))
-	if v.Own != nil && v.Own.DescentNote() == nil && s.source.Store.Index().Lineage() != nil {
+	if v.Own != nil && v.Own.LineageNote() == nil && s.source.Store.Index().Lineage() != nil {
 		s.update(func(st *state) { st.noteLost = true })
 	}
 	return v
@@ -49,29 +49,29 @@ func (c *cursor) in(store *archive.Store) *archive.Timeline {
 	return t
 }
 
-// Surveys has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
+// Listings has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
 // A value replaces an unread one.
-func (s *Shipper) Surveys() <-chan *Survey { return s.surveys }
+func (s *Shipper) Listings() <-chan *Listing { return s.listings }
 
-func (s *Shipper) publish(v *Survey) {
+func (s *Shipper) publish(v *Listing) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
-	case <-s.surveys:
+	case <-s.listings:
 	default:
 	}
-	s.surveys <- v
+	s.listings <- v
 }
 
-// Survey lists the place now.
-func (s *Shipper) Survey(ctx context.Context) (*Survey, error) {
+// ListNow lists the place now.
+func (s *Shipper) ListNow(ctx context.Context) (*Listing, error) {
 	began, c := time.Now(), s.current().cursor
 	s.lister.ForgetNotes()
 	catalog, err := s.list(ctx)
 	if err != nil {
 		return nil, err
 	}
-	v := s.newSurvey(began, catalog, c)
+	v := s.newListing(began, catalog, c)
 	if c != nil && v.Own == nil {
 		s.vanished()
 	}
@@ -89,15 +89,15 @@ func (s *Shipper) vanished() {
 	})
 }
 
-// Review brings the condition buried_writes up to date. The argument is a result of Survey that has its own timeline.
-func (s *Shipper) Review(ctx context.Context, v *Survey) error {
+// Review brings the condition buried_writes up to date. The argument is a result of ListNow that has its own timeline.
+func (s *Shipper) Review(ctx context.Context, v *Listing) error {
 	ix, err := s.source.Store.Linearizable(ctx)
 	if err != nil {
 		return err
 	}
 	noted := v.Own.Lineage
 	defer func() { v.Own.Lineage = noted }() // a restore knows only the notes
-	return s.reportBuried(ctx, v.Catalog.Store(archive.StoreIDOf(ix)), v.Own, ix)
+	return s.reviewBuried(ctx, v.Catalog.Store(archive.StoreIDOf(ix)), v.Own, ix)
 }
 
 // Probe tests whether the folder of a timeline can be written.
@@ -115,14 +115,14 @@ func Probe(ctx context.Context, place archive.Objects, store archive.StoreID, ti
 	return nil
 }
 
-// errand asks the uploader or the keeper for work. The work goes on if the caller stops waiting.
-type errand struct {
+// request asks the uploader or the keeper for work. The work goes on if the caller stops waiting.
+type request struct {
 	asked time.Time
 	done  chan error // capacity 1
 }
 
-func send(ctx context.Context, to chan<- errand) error {
-	e := errand{time.Now(), make(chan error, 1)}
+func send(ctx context.Context, to chan<- request) error {
+	e := request{time.Now(), make(chan error, 1)}
 	select {
 	case to <- e:
 	case <-ctx.Done():
@@ -151,8 +151,8 @@ func (s *Shipper) Rebase(ctx context.Context) error { return send(ctx, s.rebases
 // StandBy brings the condition backup_not_shared up to date.
 func (s *Shipper) StandBy(ctx context.Context) error { return send(ctx, s.standbys) }
 
-// rest runs errands until the next round. It returns false if ctx ends first. An errand is no round: removals count on their distance.
-func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
+// serveRequests runs errands until the next round. It returns false if ctx ends first. An errand is no round: removals count on their distance.
+func (k *keeper) serveRequests(ctx context.Context, pause time.Duration) bool {
 	over := time.After(pause)
 	for {
 		select {
@@ -161,7 +161,7 @@ func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
 		case <-over:
 			return true
 		case e := <-k.rebases:
-			e.done <- k.rebaseSince(ctx, e.asked)
+			e.done <- k.takeBaseSince(ctx, e.asked)
 		case e := <-k.standbys:
 			began := time.Now()
 			catalog, err := k.list(ctx)
@@ -173,7 +173,7 @@ func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
 	}
 }
 
-func (k *keeper) rebaseSince(ctx context.Context, asked time.Time) error {
+func (k *keeper) takeBaseSince(ctx context.Context, asked time.Time) error {
 	switch {
 	case k.based.After(asked):
 		return nil

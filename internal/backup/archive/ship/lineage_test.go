@@ -65,8 +65,8 @@ func TestDeletedNoteIsWrittenAgain(t *testing.T) {
 				s := w.start(true)
 				s.churn(3, time.Second)
 				synctest.Sleep(time.Minute)
-				before := got(s.Survey(t.Context())).Own
-				remove := func(objects map[string][]byte) { delete(objects, before.DescentNote().Name()) }
+				before := got(s.ListNow(t.Context())).Own
+				remove := func(objects map[string][]byte) { delete(objects, before.LineageNote().Name()) }
 				switch when {
 				case "while uploads fail":
 					w.place.edit(func(objects map[string][]byte) { remove(objects); w.place.room = 1 })
@@ -80,7 +80,7 @@ func TestDeletedNoteIsWrittenAgain(t *testing.T) {
 					w.place.edit(remove)
 				}
 				synctest.Sleep(time.Hour)
-				if after := got(s.Survey(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
+				if after := got(s.ListNow(t.Context())).Own; after.Lineage.Point() != before.Lineage.Point() {
 					t.Errorf("the timeline has the lineage %v, want %v", after.Lineage.Point(), before.Lineage.Point())
 				}
 			})
@@ -144,7 +144,7 @@ func TestTimelineKnowsItsLineage(t *testing.T) {
 			}
 		}
 		notes := func() []*archive.Object {
-			return slices.DeleteFunc(w.place.store(t).Timelines[0].Notes, func(o *archive.Object) bool { return o.Reason != archive.Descent })
+			return slices.DeleteFunc(w.place.store(t).Timelines[0].Notes, func(o *archive.Object) bool { return o.Reason != archive.LineageNoted })
 		}
 		for id := range int64(5) {
 			expire := s.expiring(id + 1)

@@ -14,9 +14,9 @@ import (
 
 // This file keeps the notes from which readers know the lineage of a timeline (rule SH13).
 
-// noteDescent is called before the object that leads to the end of m's index. An end after an ordinary write needs no note.
-func (s *Shipper) noteDescent(ctx context.Context, m *moment) error {
-	now := archive.Noted{Lineage: m.index.Lineage(), Revision: m.index.Rev}
+// putLineageNote is called before the object that leads to the end of m's index. An end after an ordinary write needs no note.
+func (s *Shipper) putLineageNote(ctx context.Context, m *moment) error {
+	now := archive.LineageAt{Lineage: m.index.Lineage(), Revision: m.index.Rev}
 	if now.Lineage == nil || m.index.End.Position == 0 || bytes.Equal(m.noted.At(now.Revision).Encode(), now.Lineage.Encode()) {
 		return nil
 	}
@@ -29,14 +29,14 @@ func (s *Shipper) noteDescent(ctx context.Context, m *moment) error {
 	return err
 }
 
-// outdatedDescents returns the notes that stand for no end any more. A loose end may become a branch, which needs its own.
-func outdatedDescents(t *archive.Timeline) []*archive.Object {
-	used := t.DescentNote()
+// outdatedLineageNotes returns the notes that stand for no end any more. A loose end may become a branch, which needs its own.
+func outdatedLineageNotes(t *archive.Timeline) []*archive.Object {
+	used := t.LineageNote()
 	if used == nil || len(t.LooseEnds()) > 0 {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(t.Notes), func(o *archive.Object) bool {
-		return o.Reason != archive.Descent || o.To.Position >= used.To.Position
+		return o.Reason != archive.LineageNoted || o.To.Position >= used.To.Position
 	})
 }
 
@@ -45,12 +45,12 @@ func outdatedDescents(t *archive.Timeline) []*archive.Object {
 func (s *Shipper) noteClones(ctx context.Context, store *archive.Store, ix *mvcc.Index) error {
 	l := ix.Lineage()
 	for _, t := range store.Timelines {
-		if !writesOf(t, ix).Proven() {
+		if !standingOf(t, ix).Proven() {
 			continue
 		}
 		ends := t.Ends()
 		i := slices.IndexFunc(ends, func(end drivers.End) bool { return l.Wrote(end.Batch) })
-		if i < 0 || !errors.Is(s.continues(ctx, ends[i], ix), drivers.ErrDiverged) {
+		if i < 0 || !errors.Is(s.logContinues(ctx, ends[i], ix), drivers.ErrDiverged) {
 			continue
 		}
 		if err := s.note(ctx, t, store.NewNote(t, archive.Cloned)); err != nil {
