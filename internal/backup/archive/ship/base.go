@@ -42,13 +42,23 @@ func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
 		s.checked.Store(w.part.Name(), true)
 		return nil
 	}
-	// Once the last part was sent, another server may rely on the base (rule SH14). The keeper removes an unfinished one after a later base.
+	// Once the last part was sent, the base may be complete in spite of the error, and another server may come to rely on it.
+	// So it stays, unless it is proven bad.
 	if !w.part.Final || errors.Is(err, errDiffers) {
-		for part := w.part; part.Number >= 0 && s.opts.Place.RemoveObject(ctx, part.Name()) == nil; {
-			part.Number, part.Final = part.Number-1, false
-		}
+		w.removeParts(ctx)
 	}
 	return fmt.Errorf("take a base: %w", err)
+}
+
+// removeParts removes the parts of a failed base, the last one first. It stops at an error, because readers would report a hole among the
+// parts as damage. The keeper removes the rest after a later base.
+func (w *baseWriter) removeParts(ctx context.Context) {
+	for part := w.part; part.Number >= 0; part.Number-- {
+		if err := w.opts.Place.RemoveObject(ctx, part.Name()); err != nil {
+			return
+		}
+		part.Final = false
+	}
 }
 
 func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index) error {
@@ -84,7 +94,9 @@ func (w *baseWriter) writeKeys(ctx context.Context, r *mvcc.Restorer, ix *mvcc.I
 	var keys []liveKey
 	size := 0
 	for key, v := range ix.InLogOrder() {
-		if keys, size = append(keys, liveKey{key, v}), size+int(v.Size); len(keys) < valuesAtOnce && size < bytesAtOnce {
+		keys = append(keys, liveKey{key, v})
+		size += int(v.Size)
+		if len(keys) < valuesAtOnce && size < bytesAtOnce {
 			continue
 		}
 		if err := w.writeSome(ctx, r, keys); err != nil {

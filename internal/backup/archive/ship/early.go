@@ -7,9 +7,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// This file ends an interval early. Once a compaction has passed the end of the backup, the store keeps entries only for the next
-// upload. If those filled the quota, the store would give them up, and a healthy backup would get a gap.
-
 // earlyBytes is the least size of an early upload. Each upload costs money, so frequent compactions alone must not cause any.
 const earlyBytes = 512 << 10
 
@@ -19,7 +16,10 @@ type stretch struct {
 	bytes    int
 }
 
-// dueEarly reports whether the backup lacks at least earlyBytes. A place that fails keeps its pause.
+// dueEarly reports whether to upload before the interval ends, because the backup lacks at least earlyBytes.
+//
+// Once a compaction has passed the end of the backup, the store keeps entries only for the next upload. If those filled the quota, the
+// store would give them up, and a healthy backup would get a gap. A place that fails keeps its pause.
 func (u *uploader) dueEarly(ctx context.Context) bool {
 	c := u.current().cursor
 	if c == nil || u.failures > 0 {

@@ -15,60 +15,85 @@ import (
 // farAhead is how far in the future a time must lie to count as that of a wrong clock.
 const farAhead = 24 * time.Hour
 
-// window holds the wanted times: those after the cutoff, up to the horizon. Both are Unix milliseconds. A time beyond the horizon says
-// nothing about its object's age. If it counted as young, it would keep all later objects until that day.
+// window is the range of times that a retention wants: after the cutoff, and up to the horizon. Both are Unix milliseconds.
+//
+// A time beyond the horizon comes from a clock that was far ahead, and says nothing about the object's age. If such an object counted
+// as young, it would keep all later objects until that day.
 type window struct{ cutoff, horizon int64 }
 
 func (w window) has(o *archive.Object) bool { return w.cutoff < o.Latest && o.Latest <= w.horizon }
 
-// unknownKeepFor is the shortest retention for a timeline whose server has not noted its own.
-const unknownKeepFor = 30 * 24 * time.Hour
+const (
+	// unknownKeepFor is the shortest retention for a timeline whose server has not noted its own.
+	unknownKeepFor = 30 * 24 * time.Hour
+	// beyondLog is above every position.
+	beyondLog int64 = 1 << 62
+)
 
-// window returns the times that a retention wants of the i-th timeline. The retention is not shorter than Options.KeepFor. If it is
-// longer, older timelines prove no age, because they may have times from the middle of a jump.
+// window returns the times that a retention wants of the i-th timeline. keepFor is at least Options.KeepFor.
 func (k *keeper) window(store *archive.Store, i int, keepFor time.Duration) window {
 	wall := k.wall()
 	now := k.clock.now(wall)
 	if keepFor > k.opts.KeepFor {
+		// The clock hides a jump only for this server's own retention. The rest of a longer one must be proven by objects.
+		// Older timelines are left out, because they may have times from the middle of a jump.
 		now = min(now, provenTime(store.Timelines[:i+1], wall, keepFor))
 	}
-	return window{now - keepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
+	return window{cutoff: now - keepFor.Milliseconds(), horizon: wall.Add(farAhead).UnixMilli()}
 }
 
-// retentions returns how long each timeline's moments stay (rule SH9). It leaves out the timelines of which nothing may be removed.
+// retentions returns how long each timeline's moments stay. A timeline of which nothing may be removed is absent.
+//
+// This server may be a copy that an operator has started with a short retention. So it must not apply that retention to the timeline of
+// another server, which may be production's.
 func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
+	yielding := false
+	if own != nil {
+		yielding = k.yieldToLongerRetention(own)
+	}
 	all := map[*archive.Timeline]time.Duration{}
-	yields := own != nil && k.yieldToLongerRetention(own)
 	for _, t := range store.Timelines {
-		settings, known := t.MostKept()
+		theirs, noted := t.MostKept()
 		switch {
-		case t.Trunk != nil: // its objects go with those of the trunk
-		case t == own || own != nil && own.Follows(t):
-			if own = t; !yields {
+		case t.Trunk != nil:
+			// The objects of a branch go with those of its trunk.
+		case t == own, own != nil && own.Follows(t):
+			// The timeline before a gap is this server's own history too, and so is the one before an earlier gap.
+			own = t
+			if !yielding {
 				all[t] = k.opts.KeepFor
 			}
 		case t.Noted(archive.Accepted):
+			// An operator has given the timeline up, so its server has no say any more.
 			all[t] = k.opts.KeepFor
-		case !known:
+		case !noted:
+			// An earlier release has written the timeline, or the note is lost.
 			all[t] = max(k.opts.KeepFor, unknownKeepFor)
-		case settings.KeepFor > 0:
-			all[t] = max(k.opts.KeepFor, settings.KeepFor)
+		case theirs.KeepFor > 0:
+			all[t] = max(k.opts.KeepFor, theirs.KeepFor)
+		default:
+			// Its server keeps everything.
 		}
 	}
 	return all
 }
 
-// yieldToLongerRetention reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule SH11).
-// That server may have been this one, before an operator changed the flag. If it is a clone that still runs, it notes its retention again.
+// yieldToLongerRetention reports whether the server's own timeline must stay whole, because it has a note with a longer retention.
+// It starts or extends the wait in keeper.yieldUntil.
+//
+// The note may be this server's own, from before an operator shortened the retention. It may also be that of a clone that writes into
+// the same timeline. The two cases look the same, so the server waits for a few listings. A clone that still runs notes its retention
+// again in that time, and the wait begins anew.
 func (k *keeper) yieldToLongerRetention(own *archive.Timeline) bool {
-	most, known := own.MostKept()
-	if !known || !most.Outlasts(k.opts.KeepFor) {
+	most, noted := own.MostKept()
+	if !noted || !most.Outlasts(k.opts.KeepFor) {
 		k.yieldUntil = time.Time{}
 		return false
 	}
-	// Without a cursor, the newest note is the former one because the place has refused this server's.
-	last, _ := own.Settings()
-	if k.yieldUntil.IsZero() || last.Outlasts(k.opts.KeepFor) && k.current().cursor != nil {
+	// Without a cursor the place refuses this server's writes. The newest note may then be the former one, and not a clone's objection.
+	newest, _ := own.Settings()
+	objected := newest.Outlasts(k.opts.KeepFor) && k.current().cursor != nil
+	if k.yieldUntil.IsZero() || objected {
 		k.yieldUntil = time.Now().Add(yieldListings * k.betweenListings(roundOf(most.Interval)))
 	}
 	return time.Now().Before(k.yieldUntil)
@@ -77,86 +102,119 @@ func (k *keeper) yieldToLongerRetention(own *archive.Timeline) bool {
 // yieldListings is how many of its listings a server has to note its retention again.
 const yieldListings = 3
 
-// expire removes the moments that are older than their retention (rule SH5). The server's own timeline may be nil.
+// expire removes the moments that are older than their retention. own is the server's own timeline, and may be nil.
 func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.Timeline) error {
 	if k.opts.KeepFor == 0 {
 		return nil
 	}
 	k.clock.observe(k.wall(), store, k.opts.KeepFor)
-	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
+	retentions := k.retentions(store, own)
+
+	// A timeline with buried writes may be the only copy of those writes. It stays whole until an operator has accepted their loss.
 	buried := store.Buried(own)
 	for _, t := range slices.Concat(buried, k.buriedForOthers(ctx, store, retentions)) {
 		if t != own {
 			delete(retentions, cmp.Or(t.Trunk, t))
 		}
 	}
-	// The first claim of a timeline may be what settles an older one. So it stays for as long as any of them does.
-	needed := false
-	for i, t := range slices.Backward(store.Timelines) {
+
+	r := remover{Shipper: k.Shipper}
+	olderRemains := false
+	for i, t := range slices.Backward(store.Timelines) { // the oldest first
 		gone := false
-		if keepFor, ok := retentions[t]; ok {
+		if keepFor, mayExpire := retentions[t]; mayExpire {
 			wanted := k.window(store, i, keepFor)
-			within := window{min(wanted.cutoff, k.clock.nowIn(store.Timelines[i:i+1], k.wall(), keepFor)-keepFor.Milliseconds()), wanted.horizon}
-			if t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted) {
-				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
-			} else if b := oldestWanted(t, within); b != nil && r.mayReplace(ctx, t, b) {
-				r.removeBefore(ctx, t, b.To.Position)
+			// Within a timeline, only its own objects prove an age.
+			within := wanted
+			within.cutoff = min(wanted.cutoff, k.clock.nowIn(store.Timelines[i:i+1], k.wall(), keepFor)-keepFor.Milliseconds())
+
+			// Age alone is not enough to remove a whole timeline. After a long stop it may be the only backup.
+			obsolete := t != own && olderThan(t, wanted.cutoff) && k.replaced(ctx, store, i, wanted)
+			if obsolete {
+				emptied := r.removeBefore(ctx, t, beyondLog)
+				// A timeline's first claim may explain why an older timeline was left, as after a restore. Without that claim the older
+				// one would look buried. So the claims and notes stay for as long as an older timeline does.
+				if emptied && !olderRemains {
+					gone = r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
+				}
+			} else if base := oldestWanted(t, within); base != nil {
+				r.removeReplacedBy(ctx, t, base)
 			}
 		}
-		needed = needed || !gone && t.Head() != nil && t.Trunk == nil && !slices.Contains(buried, t)
+		if !gone && t.Head() != nil && t.Trunk == nil && !slices.Contains(buried, t) {
+			olderRemains = true
+		}
 	}
 	return r.err
 }
 
-// buriedForOthers returns what the servers of other timelines keep as buried. A restore has settled those timelines, but it may have been a
-// drill, and this server may be its copy. So they stay until the restore has replaced the other server for a whole retention.
+// buriedForOthers returns the timelines that the servers of other timelines keep as buried.
+//
+// A restore gives up those writes, so they are not buried for this server. But the restore may have been a drill, and this server may be
+// the drill's copy. So the timelines stay until the restored store has replaced the other server for a whole retention.
 func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
-	restored := int64(0) // the number of the last restore
+	lastRestore := int64(0) // the number of its timeline
 	for _, t := range store.Timelines {
 		if t.Reason == archive.Restored {
-			restored = max(restored, t.ID.Number)
+			lastRestore = max(lastRestore, t.ID.Number)
 		}
 	}
 	for i, other := range store.Timelines {
-		if other.ID.Number >= restored || other.Head() == nil || other.Noted(archive.Accepted) ||
-			k.replaced(ctx, store, i, k.window(store, i, max(retentions[other], k.opts.KeepFor))) {
+		mayBeProduction := other.ID.Number < lastRestore && other.Head() != nil && !other.Noted(archive.Accepted)
+		if !mayBeProduction {
 			continue
 		}
-		all = append(all, slices.DeleteFunc(store.Buried(other), func(t *archive.Timeline) bool { return t.ID.Number >= other.ID.Number })...)
+		if wanted := k.window(store, i, max(retentions[other], k.opts.KeepFor)); k.replaced(ctx, store, i, wanted) {
+			continue
+		}
+		for _, t := range store.Buried(other) {
+			if t.ID.Number < other.ID.Number {
+				all = append(all, t)
+			}
+		}
 	}
 	return all
 }
 
-// replaced reports whether a newer timeline than the i-th has had its rank for the whole window, and has been usable for Options.KeepFor.
+// replaced reports whether a newer timeline than the i-th can take its place.
 func (k *keeper) replaced(ctx context.Context, store *archive.Store, i int, wanted window) bool {
 	newer := store.Timelines[:i]
 	cutoff := k.clock.nowIn(newer, k.wall(), k.opts.KeepFor) - k.opts.KeepFor.Milliseconds()
-	return slices.ContainsFunc(newer, func(t *archive.Timeline) bool {
-		if t.Head() == nil || t.Spans[0].First.Time.UnixMilli() > cutoff || slices.ContainsFunc(t.Claims, wanted.has) {
-			return false
+	for _, t := range newer {
+		coversRetention := t.Head() != nil && t.Spans[0].First.Time.UnixMilli() <= cutoff
+		// A recent claim means that the timeline has not been the newer one for long. The other server may still run.
+		claimedRecently := slices.ContainsFunc(t.Claims, wanted.has)
+		if !coversRetention || claimedRecently {
+			continue
 		}
-		good, _ := k.hasIntactBase(ctx, t.Head()) // the next round asks again
-		return good
-	})
+		if intact, _ := k.hasIntactBase(ctx, t.Head()); intact { // after an error the next round asks again
+			return true
+		}
+	}
+	return false
 }
 
+// olderThan reports whether no log object, claim or base of a timeline is dated after the cutoff.
 func olderThan(t *archive.Timeline, cutoff int64) bool {
 	young := func(o *archive.Object) bool { return o.Latest > cutoff }
 	return !slices.ContainsFunc(t.Logs, young) && !slices.ContainsFunc(t.Claims, young) &&
 		!slices.ContainsFunc(t.Bases, func(b *archive.Base) bool { return b.Latest > cutoff })
 }
 
-// oldestWanted returns the last base of a timeline before which everything is older than the cutoff, or nil.
+// oldestWanted returns the oldest base that must stay, or nil if nothing can go. It is the last base that has only expired objects
+// before it. The base itself has expired too, but the wanted moments after it are restored from it.
 func oldestWanted(t *archive.Timeline, wanted window) (base *archive.Base) {
-	young := int64(1 << 62) // the position after which the first young object begins
+	// The clock may have gone back, so an old date may follow a young one. Nothing after the first young log object may go.
+	firstYoung := beyondLog
 	if i := slices.IndexFunc(t.Logs, wanted.has); i >= 0 {
-		young = t.Logs[i].From.Position
+		firstYoung = t.Logs[i].From.Position
 	}
 	for i := range t.Spans {
 		for _, b := range t.Spans[i].Bases {
-			if wanted.has(b.Parts[0]) || b.To.Position > young {
+			if wanted.has(b.Parts[0]) || b.To.Position > firstYoung {
 				return base
 			}
+			// A reader may be unable to begin at a base that lies within a merged object.
 			if b.Latest <= wanted.cutoff && t.Spans[i].Borders(b) {
 				base = b
 			}
@@ -168,7 +226,7 @@ func oldestWanted(t *archive.Timeline, wanted window) (base *archive.Base) {
 // maxLocked is how many locked objects one task tries to remove in a round. Later objects are younger, so they are locked too.
 const maxLocked = 4
 
-// remover removes objects until a removal fails.
+// remover removes objects. It stops sending requests after the first failure, and after maxLocked objects that a lock protects.
 type remover struct {
 	*Shipper
 	locked int
@@ -177,18 +235,26 @@ type remover struct {
 
 func (r *remover) done() bool { return r.err != nil || r.locked >= maxLocked }
 
-// mayReplace reports whether a timeline has objects before a base of its spans, and that position has an intact base (rule SH15).
-func (r *remover) mayReplace(ctx context.Context, t *archive.Timeline, b *archive.Base) (good bool) {
-	earlier := t.Bases[0].To.Position < b.To.Position || len(t.Logs) > 0 && t.Logs[0].From.Position < b.To.Position
-	if earlier && !r.done() {
-		i := slices.IndexFunc(t.Spans, func(s archive.Span) bool { return slices.Contains(s.Bases, b) })
-		good, r.err = r.intactAt(ctx, &t.Spans[i], b)
+// removeReplacedBy removes the objects before a base of the timeline's spans.
+//
+// The base may be bad: its writer may have crashed before the read-back. The objects before it would then be the only way to the later
+// moments. So nothing is removed until a base at that position has been read back.
+func (r *remover) removeReplacedBy(ctx context.Context, t *archive.Timeline, b *archive.Base) {
+	hasOlderBase := t.Bases[0].To.Position < b.To.Position
+	hasOlderLog := len(t.Logs) > 0 && t.Logs[0].From.Position < b.To.Position
+	if !hasOlderBase && !hasOlderLog || r.done() {
+		return
 	}
-	return good
+	i := slices.IndexFunc(t.Spans, func(s archive.Span) bool { return slices.Contains(s.Bases, b) })
+	var intact bool
+	intact, r.err = r.intactAt(ctx, &t.Spans[i], b)
+	if intact {
+		r.removeBefore(ctx, t, b.To.Position)
+	}
 }
 
-// remove reports whether the object is gone.
-func (r *remover) remove(ctx context.Context, o *archive.Object) bool {
+// remove removes one object.
+func (r *remover) remove(ctx context.Context, o *archive.Object) (gone bool) {
 	if r.done() {
 		return false
 	}
@@ -203,32 +269,44 @@ func (r *remover) remove(ctx context.Context, o *archive.Object) bool {
 }
 
 // removeAll removes objects in order, and stops at the first one that stays.
-func (r *remover) removeAll(ctx context.Context, objects []*archive.Object) bool {
-	return !slices.ContainsFunc(objects, func(o *archive.Object) bool { return !r.remove(ctx, o) })
-}
-
-// removeBase removes the last part first. That part is the youngest, so a lock on it leaves the base whole.
-func (r *remover) removeBase(ctx context.Context, b *archive.Base) bool {
-	for _, part := range slices.Backward(b.Parts) {
-		if !r.remove(ctx, part) {
+func (r *remover) removeAll(ctx context.Context, objects []*archive.Object) (allGone bool) {
+	for _, o := range objects {
+		if gone := r.remove(ctx, o); !gone {
 			return false
 		}
 	}
 	return true
 }
 
-// removeBefore removes the bases before a position, and then the log up to there. A base that stays keeps the log after it.
-func (r *remover) removeBefore(ctx context.Context, t *archive.Timeline, position int64) (all bool) {
-	all = t.Omitted == 0 // a later listing shows the others
+// removeBase removes a base, and begins with its last part. That part is the youngest, so its lock ends last. While it is locked, the
+// base stays whole.
+func (r *remover) removeBase(ctx context.Context, b *archive.Base) (gone bool) {
+	parts := slices.Clone(b.Parts)
+	slices.Reverse(parts)
+	return r.removeAll(ctx, parts)
+}
+
+// removeBefore removes the bases before a position, and then the log up to there. In the other order, a crash in between would leave
+// a base without its log, which looks like lost objects.
+func (r *remover) removeBefore(ctx context.Context, t *archive.Timeline, position int64) (allGone bool) {
+	allGone = t.Omitted == 0 // a later listing shows the omitted objects
 	for _, b := range t.Bases {
-		if b.To.Position < position && !r.removeBase(ctx, b) {
-			position, all = b.To.Position, false
+		if b.To.Position >= position {
+			continue
+		}
+		if gone := r.removeBase(ctx, b); !gone {
+			// A base that stays keeps everything after it.
+			position = b.To.Position
+			allGone = false
 		}
 	}
 	for _, o := range t.Logs {
-		if o.To.Position <= position {
-			all = r.remove(ctx, o) && all
+		if o.To.Position > position {
+			continue
+		}
+		if gone := r.remove(ctx, o); !gone {
+			allGone = false
 		}
 	}
-	return all
+	return allGone
 }

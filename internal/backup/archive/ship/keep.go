@@ -29,7 +29,7 @@ const (
 	maxBaseWait = time.Hour
 )
 
-// keeper looks after the objects in the place.
+// keeper does the upkeep of the place: it lists, takes bases, merges and removes. Only its own goroutine uses its fields.
 type keeper struct {
 	*Shipper
 	reminder reminder.Reminder
@@ -38,22 +38,25 @@ type keeper struct {
 	objects int
 	// quiet counts the rounds since the last sign of a rival.
 	quiet int
-	// proved has the merged objects that were read back, and is true for those whose sources may go.
+	// proved has the merged objects that were read back. The value becomes true a round later, and their sources may then be removed.
 	proved map[string]bool
-	// bad has the objects that could not be merged.
+	// bad has the objects that could not be merged, because they are damaged.
 	bad map[string]bool
 	// unproved has the objects of the last listing that may belong to a clone, because the log no longer has their position.
 	unproved []*archive.Object
 	// yieldUntil is when a longer retention in the notes of the server's own timeline stops counting.
 	yieldUntil time.Time
-	// No base is tried before nextBase. failedBases counts the failures in a row.
+
+	// No base is tried before nextBase. failedBases counts the failures in a row, and baseFailure is the last one.
 	nextBase    time.Time
 	failedBases int
 	baseFailure error
 	// based is when the last base was complete.
 	based time.Time
+
+	// The remaining fields are for a server that is not in charge.
 	stall stall
-	// soon is set while a server that has just started waits for the leader's first object.
+	// soon shortens the rounds while a server that has just started waits for the leader's first object.
 	soon    bool
 	started time.Time
 }
@@ -69,7 +72,7 @@ func (k *keeper) run(ctx context.Context) {
 		if k.soon {
 			pause = min(pause, claimTime/2)
 		}
-		if !k.serveRequests(ctx, pause) {
+		if running := k.serveRequests(ctx, pause); !running {
 			return
 		}
 	}
@@ -85,15 +88,16 @@ func (k *keeper) betweenListings(round time.Duration) time.Duration {
 	return round * time.Duration(min(1+k.objects/objectsPerRound, maxStretch))
 }
 
-// runRound makes one round.
+// runRound lists the place, and does the upkeep that the listing calls for.
 func (k *keeper) runRound(ctx context.Context) error {
 	inCharge, st := k.source.InCharge(), k.current()
 	c, began := st.cursor, time.Now()
-	if k.soon = false; inCharge {
+	k.soon = false
+	if inCharge {
 		k.stall = stall{}
 		k.reportNotShared(false)
 	}
-	if inCharge && c == nil {
+	if inCharge && c == nil { // the uploader has not found the end of its chain
 		if st.refused {
 			return k.makeRoom(ctx)
 		}
@@ -121,15 +125,19 @@ func (k *keeper) runRound(ctx context.Context) error {
 	if err != nil || t == nil {
 		return err
 	}
-	// All tasks work on the same listing. The merge reads objects that may expire, so it comes first.
-	err = errors.Join(k.removeUnused(ctx, t), k.merge(ctx, t, c), k.expire(ctx, store, t))
+	// All tasks work on the same listing, and one that fails does not hold up the others. The merge reads objects that may expire, so it
+	// comes before the expiry.
+	unusedErr := k.removeUnused(ctx, t)
+	mergeErr := k.merge(ctx, t, c)
+	expireErr := k.expire(ctx, store, t)
+	err = errors.Join(unusedErr, mergeErr, expireErr)
 	if errors.Is(err, fs.ErrNotExist) {
 		return err // another server may have merged the object, so the next listing decides whether a base is due
 	}
 	return errors.Join(err, k.takeBaseIfDue(ctx, t))
 }
 
-// makeRoom removes what has expired, while uploads fail. The place may be full.
+// makeRoom removes what has expired, although uploads fail. Otherwise a place that is full would stay full for ever.
 func (k *keeper) makeRoom(ctx context.Context) error {
 	if k.opts.KeepFor == 0 {
 		return nil
@@ -144,22 +152,21 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 	if store == nil || err != nil {
 		return err
 	}
-	if reason == archive.Gap {
+	if reason == archive.Gap { // the outage has outlasted the log, but the newest whole timeline is still this store's history
 		own = store.Timelines[slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool { return t.Head() != nil })]
 	}
 	return k.expire(ctx, store, own)
 }
 
-// checkListing compares the listing with the cursor, which is older. It returns the cursor's timeline if that may be worked on.
+// checkListing compares the listing with the cursor, which is older, and stores the notes and claims that the listing calls for.
+// It returns the cursor's timeline, or nil if nothing may be merged or removed in this round.
 func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *cursor) (*archive.Timeline, error) {
 	t := c.in(store)
 	if t == nil {
 		k.vanished()
 		return nil, errors.New("objects of the backup have vanished: they will be uploaded again, or a new base will be taken")
 	}
-	head := t.Head()
-	// The chain misses the cursor if another server has uploaded to this timeline.
-	missed := head.End != c.end && !slices.ContainsFunc(head.Logs, func(o *archive.Object) bool { return o.From == c.end })
+	// The index must be newer than the listing. Otherwise another server's upload would look like another history.
 	ix, err := k.source.Store.Linearizable(ctx)
 	if err != nil {
 		return nil, err
@@ -168,14 +175,12 @@ func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *curs
 	if err != nil {
 		return nil, err
 	}
-	top := store.Timelines[0]
-	// In the last case, two servers of this store began a timeline at once.
-	if missed || forked || errors.Is(k.logContinues(ctx, head.End, ix), drivers.ErrDiverged) ||
-		top != t && top.Head() != nil && !top.IsForked() && k.logContinues(ctx, top.Head().End, ix) == nil {
+	if forked || k.cursorOutdated(ctx, store, c, ix) {
 		k.relist()
 		return nil, nil
 	}
-	if noted, ok := t.Settings(); ok && k.settings().Outlasts(noted.KeepFor) { // a clone has noted a shorter retention (rule SH11)
+	// A clone with a shorter retention is about to remove this server's moments. A newer note with the longer retention stops it.
+	if noted, ok := t.Settings(); ok && k.settings().Outlasts(noted.KeepFor) {
 		if err := k.noteSettings(ctx, store, t); err != nil {
 			return nil, err
 		}
@@ -186,7 +191,27 @@ func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *curs
 	return t, k.reviewBuried(ctx, store, t, ix)
 }
 
-// noteFork compares the loose ends of a timeline with the log, and reports whether the timeline has two histories (rule SH8).
+// cursorOutdated reports whether another server's uploads require the uploader to look for the end of its chain again.
+func (k *keeper) cursorOutdated(ctx context.Context, store *archive.Store, c *cursor, ix *mvcc.Index) bool {
+	own, top := c.in(store), store.Timelines[0]
+	head := own.Head()
+	onChain := head.End == c.end || slices.ContainsFunc(head.Logs, func(o *archive.Object) bool { return o.From == c.end })
+	switch {
+	case !onChain:
+		return true // another server of this store has uploaded a longer object across the cursor
+	case errors.Is(k.logContinues(ctx, head.End, ix), drivers.ErrDiverged):
+		return true // a clone has continued the timeline with its own history
+	case top == own, top.Head() == nil, top.IsForked():
+		return false
+	}
+	// Two servers of this store may have begun a timeline at once. The newer timeline wins if the log continues it too.
+	return k.logContinues(ctx, top.Head().End, ix) == nil
+}
+
+// noteFork compares the loose ends of a timeline with the log. It reports whether the timeline has two histories, and stores that in a note.
+//
+// A loose end is usually a duplicate from another server of this store, and is removed after a merge. But it may have the only copy of a
+// clone's writes. So this comparison comes before any merge or removal. After a fork both clones begin a new timeline.
 func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) (bool, error) {
 	if t.IsForked() {
 		return true, nil
@@ -204,23 +229,29 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 	return false, nil
 }
 
-// keepNewest keeps this server's timeline the newest one (rule SH4).
+// keepNewest writes a higher claim if this server's timeline is not the newest one. Otherwise a restore would choose another history than
+// the one that runs.
 func (k *keeper) keepNewest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
 	k.quiet++
-	switch top := store.Timelines[0]; {
-	case top != t && top.Rank == t.Rank && top.Head() == nil && !t.Contested: // the late claim of an earlier leader
+	top := store.Timelines[0]
+	// An earlier leader has sent a claim with the same number, and it has arrived late. No base follows it, so there is no rival.
+	lateClaim := top != t && top.Rank == t.Rank && top.Head() == nil && !t.Contested
+	switch {
+	case lateClaim:
 		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Alone)
 	case top != t:
+		// A clone has overtaken this server. While the highest claim has the reason Rival, a reader refuses to choose between the two.
 		k.quiet = 0
 		k.reportRival(store, top, condition.BuriedWrites) // the rival runs, and would bury more
 		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Rival)
-	case !t.Contested:
-	case k.quiet < quietRounds:
+	case t.Contested && k.quiet < quietRounds:
+		// The rival may not have listed the place since this server's last claim.
 		if len(store.Timelines) > 1 {
 			k.reportRival(store, store.Timelines[1])
 		}
 		return nil
-	default:
+	case t.Contested:
+		// The rival has stopped.
 		if err := k.claim(ctx, store.ID, t.ID, t.Rank+1, archive.Alone); err != nil {
 			return err
 		}
@@ -232,8 +263,7 @@ func (k *keeper) keepNewest(ctx context.Context, store *archive.Store, t *archiv
 // relist makes the uploader list the place before its next upload.
 func (s *Shipper) relist() { s.update(func(st *state) { st.cursor = nil }) }
 
-// baseDue reports whether a restore would replay too much, or would need a former key. A base is also due if only that lets old objects
-// expire.
+// baseDue reports whether the span needs a new base.
 func (k *keeper) baseDue(span *archive.Span) bool {
 	base, keys := span.Bases[0], archive.KeysOf(k.opts.Recipients)
 	for _, b := range span.Bases {
@@ -245,17 +275,22 @@ func (k *keeper) baseDue(span *archive.Span) bool {
 		}
 	}
 	if base.Parts[0].Keys != keys {
-		return true
+		return true // a restore would need a former key
 	}
 	var logged int64
 	for _, o := range span.Logs[span.After(base.To.Position):] {
 		if k.bad[o.Name()] {
-			return true
+			return true // a restore would fail at this object
 		}
 		logged += o.Size
 	}
-	return span.End.Position-base.To.Position >= k.tuning.baseEntries || logged >= max(baseRatio*base.Size(), k.tuning.baseBytes) ||
-		!walltime.Undated(span.Last.Time.UnixMilli(), base.Latest) && span.Last.Time.Sub(base.Last().Time).Abs() >= baseAge(k.opts.KeepFor)
+	// A restore would replay too much.
+	manyEntries := span.End.Position-base.To.Position >= k.tuning.baseEntries
+	manyBytes := logged >= max(baseRatio*base.Size(), k.tuning.baseBytes)
+	// Objects expire only up to a base, so a store with few writes needs new bases too.
+	dated := !walltime.Undated(span.Last.Time.UnixMilli(), base.Latest)
+	old := dated && span.Last.Time.Sub(base.Last().Time).Abs() >= baseAge(k.opts.KeepFor)
+	return manyEntries || manyBytes || old
 }
 
 // baseAge returns the longest stretch of changes between two bases.
@@ -279,6 +314,7 @@ func (k *keeper) takeBaseIfDue(ctx context.Context, t *archive.Timeline) error {
 	return k.takeBase(ctx)
 }
 
+// takeBase asks the uploader for a moment at the end of a log object, and uploads a base of that moment.
 func (k *keeper) takeBase(ctx context.Context) error {
 	defer k.update(func(st *state) { st.laterBase = pin{} })
 	reply := make(chan *moment, 1)

@@ -12,12 +12,17 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file keeps the notes from which readers know the lineage of a timeline (rule SH13).
-
-// putLineageNote is called before the object that leads to the end of m's index. An end after an ordinary write needs no note.
+// putLineageNote stores the store's lineage, unless the last note already explains the end of m's index. An end after an ordinary write
+// needs no note. Readers learn from these notes which writes a timeline has.
+//
+// The caller uploads the object that leads to that end afterwards. In the other order, a crash in between would leave a timeline whose
+// lineage is unknown or out of date.
 func (s *Shipper) putLineageNote(ctx context.Context, m *moment) error {
 	now := archive.LineageAt{Lineage: m.index.Lineage(), Revision: m.index.Rev}
-	if now.Lineage == nil || m.index.End.Position == 0 || bytes.Equal(m.noted.At(now.Revision).Encode(), now.Lineage.Encode()) {
+	if now.Lineage == nil || m.index.End.Position == 0 {
+		return nil
+	}
+	if implied := m.noted.At(now.Revision); bytes.Equal(implied.Encode(), now.Lineage.Encode()) {
 		return nil
 	}
 	o, data := now.Encode(m.store, m.timeline, m.index.End)
@@ -40,8 +45,10 @@ func outdatedLineageNotes(t *archive.Timeline) []*archive.Object {
 	})
 }
 
-// noteClones finds the timelines that the lineage says this store has, although the log lacks a client's write of theirs. Only a process
-// that was cloned with its memory does that. The log shows it until the position is scrubbed, and the note from then on.
+// noteClones stores the note Cloned in each timeline whose lineage is wrong.
+//
+// A process that is cloned with its memory goes on in the same generation. The lineage then says that this store has the clone's writes,
+// and their timeline could expire. The log disproves that only until the position is scrubbed, so the note keeps the proof.
 func (s *Shipper) noteClones(ctx context.Context, store *archive.Store, ix *mvcc.Index) error {
 	l := ix.Lineage()
 	for _, t := range store.Timelines {

@@ -13,7 +13,11 @@ import (
 // maxMarkAge limits the time for which a busy store leaves a mark that was deleted or damaged.
 const maxMarkAge = 5 * time.Minute
 
-// keepMarking implements rule SH17. It is apart from the uploader, because a store whose uploads are refused still serves clients.
+// keepMarking writes an archive.Mark when the members change, and whenever nothing was uploaded for a while.
+//
+// An empty server watches the place before it restores the store. If an idle store left the place unchanged for Mark.Quiet, that server
+// would take it for lost, and start a second copy. The marks have a goroutine of their own, because a store whose uploads are refused
+// still serves clients.
 func (s *Shipper) keepMarking(ctx context.Context) {
 	quiet := archive.QuietTime(s.opts.Interval + s.source.Delay)
 	// A mark is due well before the quiet time ends, and well after the next upload of a busy store.
@@ -31,7 +35,8 @@ func (s *Shipper) keepMarking(ctx context.Context) {
 		mark := archive.Mark{Tag: rand.Uint64(), Quiet: quiet}
 		mark.Cluster, mark.Members = s.source.Members()
 		isIdle := min(time.Since(markedAt), time.Since(s.current().putAt)) >= due
-		if !isIdle && time.Since(markedAt) < maxMarkAge && reflect.DeepEqual(mark.Members, marked) {
+		isCurrent := time.Since(markedAt) < maxMarkAge && reflect.DeepEqual(mark.Members, marked)
+		if !isIdle && isCurrent {
 			continue
 		}
 		if s.opts.Issuer != nil {

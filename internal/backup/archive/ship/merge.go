@@ -29,26 +29,33 @@ func (k *keeper) merge(ctx context.Context, t *archive.Timeline, c *cursor) erro
 		var merged, run []*archive.Object
 		var size int64
 		count := 0 // of the run's objects that have this level
-		flush := func() (err error) {
+		// endRun uploads the merged object of the run, and begins a new run.
+		endRun := func() error {
 			if len(run) > 1 {
-				run[0], err = k.join(ctx, run, level+1)
-				run = run[:1]
+				joined, err := k.join(ctx, run, level+1)
+				if err != nil {
+					return err
+				}
+				run = []*archive.Object{joined}
 			}
-			merged, run, size, count = append(merged, run...), nil, 0, 0
-			return err
+			merged = append(merged, run...)
+			run, size, count = nil, 0, 0
+			return nil
 		}
 		for _, o := range chain {
 			fits := !k.bad[o.Name()] && o.Number <= level && o.Size < k.tuning.objectBytes/smallFraction
 			if !fits || size+o.Size > k.tuning.objectBytes {
-				if err := flush(); err != nil {
+				if err := endRun(); err != nil {
 					return err
 				}
 			}
-			if run, size = append(run, o), size+o.Size; o.Number == level {
+			run = append(run, o)
+			size += o.Size
+			if o.Number == level {
 				count++
 			}
 			if !fits || bases[o.To.Position] || count == k.tuning.fanIn {
-				if err := flush(); err != nil {
+				if err := endRun(); err != nil {
 					return err
 				}
 			}
@@ -71,10 +78,11 @@ func (k *keeper) join(ctx context.Context, run []*archive.Object, level int64) (
 	o := archive.NewLog(run[0].Store, run[0].Timeline, level, pieces)
 	switch err := k.putAndCompare(ctx, o, archive.Encode(o, pieces)); {
 	case errors.Is(err, errDiffers):
-		// A bad copy would hide its sources from readers.
+		// Readers prefer a merged object to its sources. So a bad one must go, or it would hide them.
 		return nil, errors.Join(fmt.Errorf("merge: %w", err), k.opts.Place.RemoveObject(ctx, o.Name()))
 	case err != nil:
-		// The object must stay: another server may have read it back, and removed its sources (rule SH14).
+		// The object may be stored intact, so it must stay. A removal could take effect late, when another server has read the object back
+		// and removed its sources.
 		return nil, fmt.Errorf("merge: %w", err)
 	}
 	k.proved[o.Name()] = false
@@ -91,9 +99,40 @@ func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece,
 	return pieces, err
 }
 
-// removeUnused removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and notes.
+// removeUnused removes the objects of the server's own timeline that no reader needs, whatever the retention is.
 func (k *keeper) removeUnused(ctx context.Context, t *archive.Timeline) error {
-	head, r := t.Head(), remover{Shipper: k.Shipper}
+	r := &remover{Shipper: k.Shipper}
+	if err := k.removeSources(ctx, t, r); err != nil {
+		return err
+	}
+	// An incomplete base beyond the newest complete one may still be on its way, from another server.
+	head := t.Head()
+	newest := head.Bases[len(head.Bases)-1]
+	for _, b := range t.Bases {
+		if !b.Complete() && b.To.Position <= newest.To.Position {
+			r.removeBase(ctx, b)
+		}
+	}
+	// The first claim says why the timeline began, and the last two claims stay as well.
+	for i := 1; i < len(t.Claims)-2; i++ {
+		r.remove(ctx, t.Claims[i])
+	}
+	for _, o := range slices.Concat(outdatedLineageNotes(t), t.NotesWith(archive.Probe)) {
+		r.remove(ctx, o)
+	}
+	// An older note of settings may have a clone's longer retention. Removing it would end the protection of the clone's moments.
+	if yielding := k.yieldToLongerRetention(t); !yielding {
+		settings := t.NotesWith(archive.Writer)
+		for _, o := range settings[:max(len(settings)-1, 0)] {
+			r.remove(ctx, o)
+		}
+	}
+	return r.err
+}
+
+// removeSources removes the log objects whose entries a merged object of the chain has too. It returns the error of a read-back.
+func (k *keeper) removeSources(ctx context.Context, t *archive.Timeline, r *remover) error {
+	head := t.Head()
 	inChain := map[string]bool{}
 	for _, o := range head.Logs {
 		inChain[o.Name()] = true
@@ -101,14 +140,18 @@ func (k *keeper) removeUnused(ctx context.Context, t *archive.Timeline) error {
 	maps.DeleteFunc(k.proved, func(name string, _ bool) bool { return !inChain[name] })
 	for _, o := range t.Logs {
 		i := head.After(o.From.Position)
-		if inChain[o.Name()] || i == len(head.Logs) || r.done() || slices.Contains(k.unproved, o) {
+		beyondChain := i == len(head.Logs)
+		mayBeOfClone := slices.Contains(k.unproved, o)
+		if inChain[o.Name()] || beyondChain || mayBeOfClone || r.done() {
 			continue
 		}
 		holder := head.Logs[i]
-		if k.bad[holder.Name()] || holder.Number == 0 || o.From.Position < holder.From.Position {
+		isMerged := holder.Number > 0
+		if !isMerged || k.bad[holder.Name()] || o.From.Position < holder.From.Position {
 			continue
 		}
-		if _, known := k.proved[holder.Name()]; !known {
+		// Another server, or an earlier run of this one, may have uploaded the merged object and never read it back.
+		if _, readBack := k.proved[holder.Name()]; !readBack {
 			if _, err := k.read(ctx, holder); err != nil {
 				return err
 			}
@@ -118,31 +161,10 @@ func (k *keeper) removeUnused(ctx context.Context, t *archive.Timeline) error {
 			r.remove(ctx, o)
 		}
 	}
-	// A listing takes time. It might miss both a new object and its sources, if they went at once. So they go one round later.
+	// A listing takes time. If the sources went as soon as the merged object came, a reader's listing might miss both.
+	// So the sources go one round later.
 	for name := range k.proved {
 		k.proved[name] = true
 	}
-	newest := head.Bases[len(head.Bases)-1]
-	for _, b := range t.Bases {
-		if !b.Complete() && b.To.Position <= newest.To.Position {
-			r.removeBase(ctx, b)
-		}
-	}
-	for i := 1; i < len(t.Claims)-2; i++ {
-		r.remove(ctx, t.Claims[i])
-	}
-	for _, o := range outdatedLineageNotes(t) {
-		r.remove(ctx, o)
-	}
-	for _, o := range t.NotesWith(archive.Probe) {
-		r.remove(ctx, o)
-	}
-	if k.yieldToLongerRetention(t) {
-		return r.err
-	}
-	settings := t.NotesWith(archive.Writer)
-	for _, o := range settings[:max(len(settings)-1, 0)] {
-		r.remove(ctx, o)
-	}
-	return r.err
+	return nil
 }

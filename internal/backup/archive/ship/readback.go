@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
-// This file decides whether a stored object is good or bad (rules SH14 and SH15). A failed request decides neither.
+// A read-back decides whether a stored object is intact or bad. A request that fails decides neither.
 
 // putTries is how often an object that will replace others is uploaded before it is given up.
 const putTries = 3
@@ -19,8 +19,8 @@ const putTries = 3
 // errDiffers means that an object is bad for every server: each upload was acknowledged, and was then read back with other bytes.
 var errDiffers = errors.New("differs from what was sent")
 
-// putAndCompare uploads an object that will replace others, and reads it back (rule SH5). After any error but errDiffers the place may
-// have the object intact, now or later.
+// putAndCompare uploads an object that will replace others, and reads it back. Without that, a bucket that stores wrong bytes would cost
+// the only good copy. After any error but errDiffers, the place may have the object intact, now or later.
 func (s *Shipper) putAndCompare(ctx context.Context, o *archive.Object, data []byte) error {
 	var failed error
 	for range putTries {
@@ -52,7 +52,8 @@ func (s *Shipper) intact(ctx context.Context, b *archive.Base) (bool, error) {
 		return good.(bool), nil
 	}
 	_, err := archive.ReadPieces(ctx, s.opts.Place, last)
-	if err != nil && (!archive.IsBad(err) || errors.Is(err, fs.ErrNotExist)) {
+	provenBad := archive.IsBad(err) && !errors.Is(err, fs.ErrNotExist) // a missing object may only mean that the listing is old
+	if err != nil && !provenBad {
 		return false, fmt.Errorf("read a base back: %w", err)
 	}
 	s.checked.Store(last.Name(), err == nil)

@@ -71,7 +71,7 @@ func (u *unsure) settle() {
 	})
 }
 
-// Rule SH14: the read-back of a first base fails, and a server then continues the base. Rule SH15: it does so only if the base is intact.
+// The read-back of a first base fails. The base must stay, and a server continues it only if it is intact.
 func TestLateRemovalTakesNoContinuedBase(t *testing.T) {
 	for name, c := range map[string]struct{ badPuts, failedReads int64 }{
 		"intact and unread": {0, putTries},
@@ -103,7 +103,7 @@ func TestLateRemovalTakesNoContinuedBase(t *testing.T) {
 	}
 }
 
-// Rule SH14: one wrong read proves nothing about a merged object. The next read is right, and the sources go.
+// One wrong read proves nothing about a merged object. The next read is right, and the sources go.
 func TestLateRemovalTakesNoProvedMerge(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		place := &unsure{place: w.place, concerns: isMerged}
@@ -120,7 +120,7 @@ func TestLateRemovalTakesNoProvedMerge(t *testing.T) {
 	})
 }
 
-// Rule SH15: a later base is stored badly, and its server does not learn that.
+// A later base is stored badly, and its server does not learn that.
 func TestUnreadBaseReplacesNothing(t *testing.T) {
 	for name, repairs := range map[string]bool{"a new base follows": true, "no base can be stored": false} {
 		t.Run(name, func(t *testing.T) {

@@ -11,17 +11,20 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has the conditions of the continuous backup. Only the server in charge reports them. Their causes are in the place, so the
-// next server in charge finds them again.
+// Only the server in charge reports the conditions of the continuous backup. Their causes are in the place, so the next server in charge
+// finds them again.
 
 // reviewBuried reports the timelines with writes that the store lacks. The index must be newer than the listing. Its lineage replaces
 // that of the server's own timeline, which may lag.
+//
+// It first stores in notes what only this server's log can prove. A restore has no log, and must come to the same result.
 func (s *Shipper) reviewBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
 	if err := s.noteClones(ctx, store, ix); err != nil {
 		return err
 	}
 	own.Lineage = ix.Lineage()
 	for _, t := range store.Buried(own) {
+		// The timeline only looks buried if the log has its end.
 		if !t.Noted(archive.Contained) && s.logContinues(ctx, t.End(), ix) == nil {
 			if err := s.note(ctx, t, store.NewNote(t, archive.Contained)); err != nil {
 				return err
@@ -79,9 +82,11 @@ func (s *Shipper) endReports() {
 	s.opts.Conditions.Clear(condition.BackupUnencrypted)
 }
 
-// checkEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
-// be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
-// Without any store it takes after the snapshots.
+// checkEncryption returns an error if this server has no recipient, although the backup was encrypted. Otherwise a forgotten flag would
+// upload the secrets in plain text. The store and the server's own timeline may be nil.
+//
+// A store without a backup follows the other stores of the place, because it may be one of them, restored from a snapshot. If the place has
+// no store, it follows the snapshots.
 func (s *Shipper) checkEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
 	encrypted, what := false, "the continuous backup is"
 	switch {

@@ -10,9 +10,10 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
-// This file lets package audit see the backup, and have work done ahead of its time. All methods are safe for concurrent use.
+// Package audit sees the backup through listings, and asks for work ahead of its time through requests. The exported methods are safe
+// for concurrent use.
 
-// Listing is a listing, and how it compares with what this server had uploaded before.
+// Listing is the catalog of the place, and how it compares with what this server had uploaded before the listing began.
 type Listing struct {
 	Began   time.Time
 	Catalog *archive.Catalog
@@ -31,6 +32,7 @@ func (s *Shipper) newListing(began time.Time, catalog *archive.Catalog, c *curso
 	v.Timeline = c.timeline
 	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
 	v.Own = c.in(catalog.Store(c.store))
+	// Without its note the timeline's lineage is unknown to a restore. The uploader stores the note again.
 	if v.Own != nil && v.Own.LineageNote() == nil && s.source.Store.Index().Lineage() != nil {
 		s.update(func(st *state) { st.noteLost = true })
 	}
@@ -78,7 +80,7 @@ func (s *Shipper) ListNow(ctx context.Context) (*Listing, error) {
 	return v, nil
 }
 
-// vanished is called when a listing lacks uploads.
+// vanished is called when a listing lacks objects that this server has uploaded. The uploader then looks for the end of its chain again.
 func (s *Shipper) vanished() {
 	if s.source.Vanished != nil {
 		s.source.Vanished()
@@ -89,7 +91,7 @@ func (s *Shipper) vanished() {
 	})
 }
 
-// Review brings the condition buried_writes up to date. The argument is a result of ListNow that has its own timeline.
+// Review brings the condition buried_writes up to date, and may store notes. The argument is a result of ListNow whose Own is set.
 func (s *Shipper) Review(ctx context.Context, v *Listing) error {
 	ix, err := s.source.Store.Linearizable(ctx)
 	if err != nil {
@@ -151,7 +153,8 @@ func (s *Shipper) Rebase(ctx context.Context) error { return send(ctx, s.rebases
 // StandBy brings the condition backup_not_shared up to date.
 func (s *Shipper) StandBy(ctx context.Context) error { return send(ctx, s.standbys) }
 
-// serveRequests runs errands until the next round. It returns false if ctx ends first. An errand is no round: removals count on their distance.
+// serveRequests serves requests until the next round. It returns false if ctx ends first. A request does not bring the next round
+// forward, because the sources of a merged object must stay for the time between two rounds.
 func (k *keeper) serveRequests(ctx context.Context, pause time.Duration) bool {
 	over := time.After(pause)
 	for {

@@ -21,8 +21,8 @@ var errNotOurs = errors.New("another server keeps the backup")
 // errOldListing means that the place must be listed again.
 var errOldListing = errors.New("another server may have uploaded since the listing")
 
-// resume lists the place, and finds the span that the log continues. If there is none, it begins a timeline (rule SH2). The argument
-// says that the server is stopping.
+// resume lists the place, and returns the end of the span that the log continues. If there is none, it begins a timeline: objects on
+// top of another history would restore a store that never existed. last is set if the server is stopping.
 func (u *uploader) resume(ctx context.Context, last bool) (*cursor, error) {
 	for {
 		if c, err := u.resumeOnce(ctx, last); !errors.Is(err, errOldListing) {
@@ -44,7 +44,9 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	ix := u.source.Store.Index()
 	inCharge := u.source.InCharge()
 	deposed := func() bool { return inCharge && (!u.source.InCharge() || u.source.Tenure() != tenure) }
-	if inCharge && u.source.Compare != nil { // rule SH16
+	// A store that has gone back must raise its revision before it claims a timeline. The next start compares the store only with its own
+	// timeline and the newer ones, so it would miss the loss.
+	if inCharge && u.source.Compare != nil {
 		if err := u.source.Compare(ctx); err != nil {
 			return nil, err
 		}
@@ -70,17 +72,20 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	}
 	id := archive.StoreIDOf(ix)
 	store := catalog.Store(id)
-	if others := len(catalog.Stores); !u.warned && (others > 1 || others == 1 && store == nil) {
+	hasOthers := slices.ContainsFunc(catalog.Stores, func(s *archive.Store) bool { return s != store })
+	if hasOthers && !u.warned {
 		u.warned = true
 		u.logger.Warn("the destination has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
 	}
 	t, reason, err := u.findContinued(ctx, store, ix)
+	// To a leader that has resigned, a diverged backup may only be its successor's, which is ahead.
+	mayBegin := inCharge || resigned && reason != archive.Diverged
 	switch {
 	case err != nil:
 		return nil, err
 	case deposed(): // a read can wait for a new leader, which may have begun a timeline
 		return nil, errOldListing
-	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
+	case t == nil && !mayBegin:
 		return nil, errNotOurs
 	}
 	if err := u.checkEncryption(ctx, catalog, store, t); err != nil {
@@ -121,8 +126,10 @@ func (u *uploader) sharedMark(ctx context.Context) (int64, error) {
 	return bounds.Scrubbed, err
 }
 
-// stillCurrent returns errOldListing if the scrub mark has passed the end of a timeline since it had the given value, before the listing.
-// Another server may then have uploaded what it has scrubbed (rule SH7).
+// stillCurrent returns errOldListing if the scrub mark has passed the end of a timeline since before the listing.
+//
+// On a shared log, another server may upload and then scrub at any time. The old listing then shows a gap that does not exist, and this
+// server would begin a timeline for nothing.
 func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, before int64) error {
 	now, err := u.sharedMark(ctx)
 	if err != nil || store == nil {
@@ -143,7 +150,8 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 	}
 	if top := store.Timelines[0]; top != t {
 		reason := archive.Alone
-		if top.Head() != nil && !standingOf(top, ix).Proven() { // it has other writes (rule SH4)
+		// The newer timeline may have writes that this store lacks, and its server may still run.
+		if top.Head() != nil && !standingOf(top, ix).Proven() {
 			reason = archive.Rival
 			u.reportRival(store, top)
 		}
@@ -173,8 +181,10 @@ func (s *Shipper) settings() archive.Settings {
 	}
 }
 
-// identify gives the store an identity. An older version may have scrubbed it, so a store whose backup the log continues goes first.
-// A restored snapshot has none either. It continues the store that the flags name, or the one that it comes from.
+// identify gives the store an identity, and returns an index that has it.
+//
+// An older version may have scrubbed the identity, so a store whose backup the log continues is preferred. A restored snapshot has no
+// identity either. It takes that of the store that the flags name, or of the store that it comes from.
 func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (*mvcc.Index, error) {
 	id := cmp.Or(uint64(cmp.Or(u.opts.NewStore, u.opts.Chosen, relativeIn(catalog, ix.Lineage()))), rand.Uint64()|1)
 	for _, store := range catalog.Stores {
@@ -193,7 +203,8 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 	return u.source.Store.Index(), nil
 }
 
-// findContinued returns the newest timeline that the log continues. If there is none, it says why.
+// findContinued returns the newest timeline that the log continues. If there is none, it returns the reason for a new timeline. The newest
+// timeline with a usable span decides that reason. The store may be nil.
 func (s *Shipper) findContinued(ctx context.Context, store *archive.Store, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
 	reason := archive.First
 	if store == nil {
@@ -206,6 +217,7 @@ func (s *Shipper) findContinued(ctx context.Context, store *archive.Store, ix *m
 		why := archive.Diverged
 		switch err := s.logContinues(ctx, t.Head().End, ix); {
 		case err == nil && t.IsForked():
+			// A clone has written into the timeline too, so no server continues it.
 		case err == nil:
 			switch good, err := s.hasIntactBase(ctx, t.Head()); {
 			case err != nil:
@@ -217,7 +229,9 @@ func (s *Shipper) findContinued(ctx context.Context, store *archive.Store, ix *m
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
-			if standingOf(t, ix).Own() && !t.Contested && !t.IsForked() { // the log cannot be compared
+			// The log cannot be compared. A gap says that the timeline is this store's own past, and lets it expire. So any sign of a clone
+			// rules a gap out.
+			if standingOf(t, ix).Own() && !t.Contested && !t.IsForked() {
 				why = archive.Gap
 			}
 		case !errors.Is(err, drivers.ErrDiverged):
@@ -250,8 +264,9 @@ func (s *Shipper) logContinues(ctx context.Context, end drivers.End, ix *mvcc.In
 	return err
 }
 
-// noticeGap is called after a failure. It reports a gap at once if the store has overruled the limit, and the scrubber has passed the end
-// of the backup since the last failure. Any other scrub proves nothing: another server may have uploaded more than this one knows (rule SH7).
+// noticeGap is called after a failed step, when the place may be out of reach. It reports a gap at once if the store has overruled the
+// limit, and the scrubber has passed the end of the backup since the last failure. Any other scrub proves no gap: on a shared log, another
+// server may have uploaded more than this one knows.
 func (u *uploader) noticeGap(ctx context.Context) {
 	st := u.current()
 	if st.unchained || st.kept.Position == 0 {
@@ -317,7 +332,9 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive
 	u.noteShortened(m.index)
 	u.update(func(st *state) {
 		st.provenAt, st.hidden = m.at, m.hidden
-		if st.cursor, st.kept, st.unchained, st.safeAt = new(m.cursor), m.end, false, m.at; st.oldest.IsZero() {
+		st.cursor, st.safeAt = new(m.cursor), m.at
+		st.kept, st.unchained = m.end, false
+		if st.oldest.IsZero() {
 			st.oldest = m.wall
 		}
 	})

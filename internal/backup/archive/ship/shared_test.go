@@ -205,7 +205,7 @@ func (r *unreadMerges) RemoveObject(ctx context.Context, name string) error {
 	return r.place.RemoveObject(ctx, name)
 }
 
-// Rule SH5. The place may have stored the merged object badly.
+// The place may have stored the merged object badly, so its sources stay until it was read back.
 func TestSourcesStayUntilTheirMergeIsReadBack(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		unread := &unreadMerges{place: w.place}
@@ -285,7 +285,7 @@ func (g *garbling) PutObject(ctx context.Context, name string, data []byte) erro
 	return g.place.PutObject(ctx, name, data)
 }
 
-// Rule SH5.
+// A merged object that is read back with other bytes must not cost its sources.
 func TestGarbledMergeReplacesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		bad := &garbling{place: w.place}

@@ -115,11 +115,11 @@ type Shipper struct {
 	wanted chan chan *moment
 	// holding tells the uploader that the scrubber waits for it. Further signals are dropped while one is unread.
 	holding chan struct{}
-	// See survey.go for these.
+	// These channels carry the requests of Flush, Rebase and StandBy, and the results of Listings.
 	flushes, rebases, standbys chan request
 	listings                   chan *Listing
 
-	// checked says whether a base is intact, by the name of its last part. See readback.go.
+	// checked says whether a base is intact, by the name of its last part. See Shipper.intact.
 	checked sync.Map
 
 	// led is when this server was last known to be in charge.
@@ -131,7 +131,7 @@ type Shipper struct {
 
 // state is shared by the uploader, the keeper, the scrubber and the metrics.
 type state struct {
-	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first (rule SH3).
+	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first.
 	cursor *cursor
 	// kept is the end of the backup as far as known. The log after it is kept. The zero End keeps everything.
 	kept drivers.End
@@ -195,7 +195,8 @@ func (s *Shipper) now() *moment {
 	m := &moment{at: time.Now(), wall: s.wall(), index: s.source.Store.Index()}
 	if s.source.Hidden != nil {
 		var first time.Time
-		if m.index, first = s.source.Hidden(); !first.IsZero() {
+		m.index, first = s.source.Hidden()
+		if !first.IsZero() {
 			m.hidden = max(m.wall.Sub(first), 0) + time.Millisecond
 			m.wall = first
 		}
@@ -283,19 +284,23 @@ const (
 	maxFirm = 5 * time.Minute
 )
 
-// Limit implements sqllog.Options.Backup. The log can be followed from an entry only while that entry exists. So the limit lies
-// just below it. The limit is firm only while this server's uploads succeed.
+// Limit implements sqllog.Options.Backup. It returns the position up to which the store may scrub. The log can be followed from an entry
+// only while that entry exists, so the limit lies just below the end of the backup.
+//
+// A full store may overrule a limit that is not firm. The limit is firm only while this server's uploads succeed. So an outage of the
+// place costs a gap in the backup, and does not make the store refuse writes.
 func (s *Shipper) Limit() (position int64, firm bool) {
 	ix := s.source.Store.Index()
 	st := s.current()
 	if st.cursor != nil && ix.Compact > st.cursor.rev {
 		wait.Nudge(s.holding)
 	}
-	position, firm = st.kept.Position, st.cursor != nil && time.Since(st.safeAt) < min(s.opts.Interval+firmFor, maxFirm)
+	onTime := time.Since(st.safeAt) < min(s.opts.Interval+firmFor, maxFirm)
+	position, firm = st.kept.Position, st.cursor != nil && onTime
 	if st.unchained {
 		position, firm = ix.End.Position, true
 	}
-	for _, p := range []pin{st.firstBase, st.laterBase} {
+	for _, p := range []pin{st.firstBase, st.laterBase} { // a base reads its values from the log while it is uploaded
 		if p.position != 0 && p.position <= position {
 			position, firm = p.position, firm && time.Since(p.since) < firmBase
 		}
@@ -332,7 +337,8 @@ func (s *Shipper) put(ctx context.Context, o *archive.Object, data []byte) error
 	err := s.opts.Place.PutObject(ctx, o.Name(), data)
 	s.lister.Changed(o)
 	s.update(func(st *state) {
-		if st.refused = err != nil; err == nil {
+		st.refused = err != nil
+		if err == nil {
 			st.count(o)
 			st.putAt = time.Now()
 		}

@@ -13,8 +13,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has the keeper's work on a server that is not in charge.
-
 const (
 	// claimTime is how long the server in charge may take from giving the store its identity to its first object.
 	claimTime = 10 * time.Second
@@ -34,28 +32,36 @@ type backupState struct {
 	revision int64
 }
 
-// standBy notes how far another server has brought the backup. The listing began at the given time.
+// standBy is the keeper's round on a server that is not in charge. It notes how far the leader has brought the backup. began is when
+// the listing began.
+//
+// This server may have to continue the backup. So it keeps the log after the last end that it has seen, even if the uploads have
+// stopped, for as long as the store has room. Otherwise a takeover would leave a gap.
 func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began time.Time) error {
 	ix := k.source.Store.Index()
 	store := catalog.Store(archive.StoreIDOf(ix))
 	t, reason, err := k.findContinued(ctx, store, ix)
-	apart := k.uploadsMissing(store, ix, began)
-	k.reportNotShared(apart)
-	// A place can look empty while its mount is lost. So the end that an earlier listing has shown counts too.
+	notShared := k.trackStall(store, ix, began)
+	k.reportNotShared(notShared)
+
+	// The leader may upload to another place. If there is no end here to continue, keeping the log would only fill the store.
+	// But a place also looks empty while its mount is lost. So the end that an earlier listing has shown counts too.
 	kept := k.current().kept
-	release := apart && t == nil && (kept.Position == 0 || outOfReach(k.logContinues(ctx, kept, ix)))
+	nothingToContinue := notShared && t == nil && (kept.Position == 0 || outOfReach(k.logContinues(ctx, kept, ix)))
 	k.update(func(st *state) {
 		switch {
-		case st.cursor != nil || err != nil || k.source.InCharge():
-		case release:
-			st.unchained = true // rule SH12
+		case err != nil, st.cursor != nil, k.source.InCharge():
+			// The comparison has failed, or this server has taken over since the listing.
+		case nothingToContinue:
+			st.unchained = true
 		case t != nil:
 			if st.kept != t.Head().End || k.stall == (stall{}) {
 				st.safeAt = time.Now() // if this server takes over, its metric counts from here
 			}
 			st.kept, st.unchained = t.Head().End, false
 		case reason == archive.Diverged && store.Timelines[0].Reached.Revision >= ix.Rev:
-			st.kept, st.unchained, st.safeAt = ix.End, false, time.Now() // this server is behind the backup
+			// This server is behind the backup, so the backup needs none of its present entries.
+			st.kept, st.unchained, st.safeAt = ix.End, false, time.Now()
 		}
 	})
 	return err
@@ -66,8 +72,9 @@ func outOfReach(err error) bool {
 	return errors.Is(err, drivers.ErrScrubbed) || errors.Is(err, drivers.ErrDiverged)
 }
 
-// uploadsMissing reports whether the backup has stood still for too long, while it lacked changes. The store may be nil.
-func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed time.Time) bool {
+// trackStall updates keeper.stall and keeper.soon from a listing. It reports whether the backup has stood still for too long, while it
+// lacked changes. The store may be nil.
+func (k *keeper) trackStall(store *archive.Store, ix *mvcc.Index, listed time.Time) bool {
 	now, limit := backupState{store: archive.StoreIDOf(ix)}, 2*k.opts.Interval+lateUpload
 	lacks := ix.Rev > 1
 	switch {
@@ -76,10 +83,11 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 		settings, _ := top.Settings()
 		limit = max(limit, 2*settings.Interval+lateUpload)
 		now.timeline, now.revision = top.ID, top.Reached.Revision
-		if lacks = ix.Rev > now.revision; top.Head() == nil {
+		lacks = ix.Rev > now.revision
+		if top.Head() == nil { // the leader is taking the first base
 			limit += firmBase
 		}
-	case now.store != 0:
+	case now.store != 0: // the leader has given the store its identity, and its first claim must follow
 		lacks, limit = true, claimTime
 	}
 	switch {
@@ -93,8 +101,8 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	return missing
 }
 
-func (k *keeper) reportNotShared(apart bool) {
-	if !apart {
+func (k *keeper) reportNotShared(notShared bool) {
+	if !notShared {
 		k.opts.Conditions.Clear(condition.BackupNotShared)
 		return
 	}

@@ -25,7 +25,7 @@ const (
 	resends = 3
 	// damagedBaseWait spaces the attempts at a first base that meets a damaged value. Each of them uploads the store up to that value.
 	damagedBaseWait = 20
-	// maxBookkeeping is how many entries may wait for the next change (rule SH6).
+	// maxBookkeeping is how many of the server's own entries may wait for a client's next change.
 	maxBookkeeping = 100_000
 )
 
@@ -119,7 +119,8 @@ func (u *uploader) finish(ctx context.Context) error {
 func (u *uploader) try(ctx context.Context, forBase bool) *moment {
 	began := time.Now()
 	m, err := u.step(ctx, false, forBase)
-	if u.wasted = 0; errors.Is(err, drivers.ErrCorrupt) {
+	u.wasted = 0
+	if errors.Is(err, drivers.ErrCorrupt) {
 		u.wasted = time.Since(began)
 	}
 	u.update(func(st *state) { st.failure, st.overruled = err, st.overruled && err != nil })
@@ -135,6 +136,7 @@ func (u *uploader) try(ctx context.Context, forBase bool) *moment {
 		}
 		return m
 	}
+	// A failed upload is sent again a few times. After any other failure, the end of the backup is in doubt.
 	if u.unsent == nil || u.failures >= resends {
 		u.update(func(st *state) { st.cursor = nil })
 	}
@@ -154,7 +156,8 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	c := u.current().cursor
 	paused := u.pausedSince(u.stepped)
 	defer func() { u.stepped = time.Now() }() // a slow place makes no pause
-	defer u.watchCharge()()
+	stopWatching := u.watchCharge()
+	defer stopWatching()
 	if c == nil || paused {
 		u.unsent = nil
 		u.resumed = true
@@ -174,7 +177,9 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	if noteLost {
 		m.noted = archive.LineageAt{}
 	}
-	if forBase || noteLost || data != c.data || behind > maxBookkeeping || u.renewed(m.index, c.end) {
+	// Each upload costs money, so the server's own entries wait unless something needs them.
+	clientsWrote := data != c.data
+	if clientsWrote || forBase || noteLost || behind > maxBookkeeping || u.renewed(m.index, c.end) {
 		for m.end != m.index.End {
 			if err := u.upload(ctx, m); err != nil {
 				return nil, err
@@ -186,16 +191,18 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 			return nil, err
 		}
 	}
-	if m.data = data; m.end == m.index.End {
+	m.data = data
+	if m.end == m.index.End {
 		u.noteShortened(m.index)
 	}
 	u.update(func(st *state) {
-		if st.cursor != nil {
+		if st.cursor != nil { // the keeper may have dropped the cursor during the upload
 			st.cursor = new(m.cursor)
 			st.provenAt, st.hidden = m.at, m.hidden
 		}
 		st.covered = m.index.End.Position
-		if st.safeAt = m.at; forBase {
+		st.safeAt = m.at
+		if forBase {
 			st.laterBase = pin{m.end.Position, m.at}
 		}
 	})
@@ -246,7 +253,7 @@ func (u *uploader) renewed(ix *mvcc.Index, end drivers.End) bool {
 }
 
 // errStopReading ends a read of the log.
-var errStopReading = errors.New("the piece is full")
+var errStopReading = errors.New("enough of the log was read")
 
 // upload sends one object, and moves m's cursor towards m's index.
 func (u *uploader) upload(ctx context.Context, m *moment) error {
@@ -267,7 +274,9 @@ func (u *uploader) upload(ctx context.Context, m *moment) error {
 	u.unsent = nil
 	m.end, m.rev, m.data, m.noted = o.To, o.ToRev, fingerprint{}, o.noted
 	u.update(func(st *state) {
-		if st.kept, st.logged = o.To, st.logged+int64(o.logged); st.cursor != nil {
+		st.kept = o.To
+		st.logged += int64(o.logged)
+		if st.cursor != nil {
 			st.cursor = new(m.cursor)
 		}
 	})
@@ -297,7 +306,8 @@ func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
 			return nil
 		})
 		// Upload the batches before a damaged one. The next attempt then finds that the log continues no span, and takes a base.
-		if !errors.Is(err, errStopReading) && (!errors.Is(err, drivers.ErrCorrupt) || end == m.end) {
+		intactBeforeDamage := errors.Is(err, drivers.ErrCorrupt) && end != m.end
+		if !errors.Is(err, errStopReading) && !intactBeforeDamage {
 			return nil, fmt.Errorf("read the log: %w", err)
 		}
 		if u.packer.Empty() {

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file lets a starting server find out whether its store has gone back (rule SH16).
+// A starting server uses List and Timelines to find out whether its store has gone back.
 
 // List reads the catalog of the place.
 func (s *Shipper) List(ctx context.Context) (*archive.Catalog, error) {
@@ -29,8 +29,14 @@ func (s *Shipper) Timelines(ctx context.Context, catalog *archive.Catalog, ix *m
 		if t.Head() == nil {
 			return false
 		}
-		err := s.logContinues(ctx, t.Head().End, ix)
-		return err == nil || !errors.Is(err, drivers.ErrDiverged) && standingOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
+		switch err := s.logContinues(ctx, t.Head().End, ix); {
+		case err == nil:
+			return true
+		case errors.Is(err, drivers.ErrDiverged):
+			return false
+		}
+		// The log cannot be compared, as after a scrub. So the lineage and the revisions decide.
+		return standingOf(t, ix).Own() && t.Reached.Revision <= ix.Rev
 	})
 	if own < 0 {
 		return store.Timelines, nil
