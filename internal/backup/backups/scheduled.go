@@ -124,7 +124,7 @@ func (s *scheduled) runnerOptions() backup.Options {
 		Ready:    func(ctx context.Context) error { return s.checkRoom(ctx, places) },
 		Keep:     backup.Keep{Count: f.BackupKeep, For: f.BackupKeepFor},
 		Now:      f.Machine.Now,
-		Revision: func() int64 { return s.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: f.BackupRecipients,
+		Revision: func() int64 { return s.store.Data.Index().Rev }, Verify: verifyBackupHash, Recipients: f.BackupRecipients,
 		Loaded: s.loadedRevision(), LoadedAt: s.loadedAt,
 		Committed: s.committedRevision, Lineage: func() *lineage.Lineage { return s.store.Data.Index().Lineage() },
 		KeepEncrypted: !f.BackupUnencrypted, Report: s.reportSnapshots,

@@ -41,7 +41,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			err = errors.Join(r.err, stored.Close())
 		}
 		// An operator may accept the damage of any snapshot but the last, which a restore would choose.
-		damageAccepted := marks[source.ExcuseMark(b)] && i < len(all)-1
+		damageAccepted := marks[source.AcceptedDamageMark(b)] && i < len(all)-1
 		switch {
 		case errors.Is(err, fs.ErrNotExist): // it has expired meanwhile
 			continue
@@ -55,7 +55,7 @@ func (c *prover) verifySnapshots(ctx context.Context, all []backup.Backup) error
 			c.warnIfUnrecorded(c.Place.PutObject(ctx, source.DamageMark(b), []byte("\n")))
 			continue
 		}
-		for _, mark := range []string{source.DamageMark(b), source.ExcuseMark(b)} {
+		for _, mark := range []string{source.DamageMark(b), source.AcceptedDamageMark(b)} {
 			if proved && marks[mark] {
 				c.warnIfUnrecorded(c.Place.RemoveObject(ctx, mark))
 			}

@@ -86,7 +86,7 @@ type member struct {
 
 // newMember chooses the identity of the restored member.
 func (s Target) newMember(ctx context.Context, r *restoration) (m member, err error) {
-	if err := s.Flags.VerifyBootstrap(ctx); err != nil {
+	if err := s.Flags.VerifyBootstrap(ctx, s.Flags.Machine); err != nil {
 		return m, err
 	}
 	if m.founders, m.id, err = founding(s.Flags); err != nil {

@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
@@ -19,10 +18,9 @@ import (
 // plan is the repaired log, before it is written.
 type plan struct {
 	files
-	db      *salvage.Database
-	raft    *salvage.RaftLog
-	report  Report
-	machine machine.Machine
+	db     *salvage.Database
+	raft   *salvage.RaftLog
+	report Report
 
 	rows []salvage.Row // ascending
 	// end is the highest position that is known to have been used. last is the end of the repaired log.
@@ -50,16 +48,16 @@ func (p *plan) make(ctx context.Context, fault error) error {
 	if len(p.rows) == 0 && !(p.raft.Certain && p.end == 0) {
 		return fmt.Errorf("no row can be read from %s or from the Raft log. %s", p.database, restoreInstead)
 	}
-	if err := p.takeStock(); err != nil {
+	if err := p.makeInventory(); err != nil {
 		return err
 	}
 	if cluster := p.ix.Cluster(); cluster != 0 && p.raft.Cluster != 0 && p.raft.Cluster != cluster {
 		return p.errForeign()
 	}
-	if err := p.consult(ctx); err != nil {
+	if err := p.takeFromSource(ctx); err != nil {
 		return err
 	}
-	entries, err := p.remedy()
+	entries, err := p.settleLosses()
 	if err = cmp.Or(p.checkMember(), err); err != nil {
 		return err
 	}

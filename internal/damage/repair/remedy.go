@@ -20,8 +20,8 @@ import (
 // changes maps a key to its new state. nil deletes the key.
 type changes map[string]*mvccpb.KeyValue
 
-// remedy drops the rows with bad values, reports all losses, and returns the entries to append.
-func (p *plan) remedy() (entries []drivers.Entry, _ error) {
+// settleLosses drops the rows with bad values, reports all losses, and returns the entries to append.
+func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 	p.reportMended()
 	p.reportGaps()
 	c := p.changesFromSource()
@@ -40,7 +40,7 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 		return entries, err
 	}
 	p.expireOrphans(c)
-	auth, err := p.secure()
+	auth, err := p.repairAuth()
 	if err != nil {
 		return nil, err
 	}
@@ -207,7 +207,7 @@ func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 	if p.source.meta != nil {
 		rev = max(rev, p.source.meta.Revision)
 	}
-	rev = headroom.First(headroom.Restored, rev, p.machine.Now()) // RP4
+	rev = headroom.First(headroom.Restored, rev, p.Machine.Now()) // RP4
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
 		if from := c[key]; from != nil {

@@ -7,8 +7,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/backups"

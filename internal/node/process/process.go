@@ -18,8 +18,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/serverinfo"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -36,7 +36,7 @@ type Process struct {
 	observer *selfcheck.Observer
 	// These pass from one Process to its successor.
 	waiting *front.Waiting
-	info   *serverinfo.File
+	info    *serverinfo.File
 	attempt attempt
 	// connected is set once the server has opened a log in Postgres.
 	connected bool

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
-// This file decides whether a stored object is good or bad (rules SH14 and SH15). A failed request decides neither.
+// A read-back decides whether a stored object is intact or bad. A request that fails decides neither.
 
 // putTries is how often an object that will replace others is uploaded before it is given up.
 const putTries = 3
@@ -19,8 +19,8 @@ const putTries = 3
 // errDiffers means that an object is bad for every server: each upload was acknowledged, and was then read back with other bytes.
 var errDiffers = errors.New("differs from what was sent")
 
-// putAndCompare uploads an object that will replace others, and reads it back (rule SH5). After any error but errDiffers the place may
-// have the object intact, now or later.
+// putAndCompare uploads an object that will replace others, and reads it back. Without that, a bucket that stores wrong bytes would cost
+// the only good copy. After any error but errDiffers, the place may have the object intact, now or later.
 func (s *Shipper) putAndCompare(ctx context.Context, o *archive.Object, data []byte) error {
 	var failed error
 	for range putTries {
@@ -52,20 +52,21 @@ func (s *Shipper) intact(ctx context.Context, b *archive.Base) (bool, error) {
 		return good.(bool), nil
 	}
 	_, err := archive.ReadPieces(ctx, s.opts.Place, last)
-	if _, bad := errors.AsType[*archive.BadObjectError](err); err != nil && (!bad || errors.Is(err, fs.ErrNotExist)) {
+	provenBad := archive.IsBad(err) && !errors.Is(err, fs.ErrNotExist) // a missing object may only mean that the listing is old
+	if err != nil && !provenBad {
 		return false, fmt.Errorf("read a base back: %w", err)
 	}
 	s.checked.Store(last.Name(), err == nil)
 	return err == nil, nil
 }
 
-// endsIntact reports whether one of the bases at the span's last position with a base is intact.
-func (s *Shipper) endsIntact(ctx context.Context, span *archive.Span) (bool, error) {
-	return s.intactBeside(ctx, span, span.Bases[len(span.Bases)-1])
+// lastBaseIntact reports whether one of the bases at the span's last position with a base is intact.
+func (s *Shipper) lastBaseIntact(ctx context.Context, span *archive.Span) (bool, error) {
+	return s.intactAt(ctx, span, span.Bases[len(span.Bases)-1])
 }
 
-// intactBeside reports whether a base of the span is intact, or another one at its position. A bad base may have been taken again.
-func (s *Shipper) intactBeside(ctx context.Context, span *archive.Span, base *archive.Base) (bool, error) {
+// intactAt reports whether a base of the span is intact, or another one at its position. A bad base may have been taken again.
+func (s *Shipper) intactAt(ctx context.Context, span *archive.Span, base *archive.Base) (bool, error) {
 	for _, b := range slices.Backward(span.Bases) {
 		if b.To != base.To {
 			continue
@@ -77,10 +78,10 @@ func (s *Shipper) intactBeside(ctx context.Context, span *archive.Span, base *ar
 	return false, nil
 }
 
-// founded reports whether a span rests on an intact base. A log object shows that its uploader has checked that.
-func (s *Shipper) founded(ctx context.Context, span *archive.Span) (bool, error) {
+// hasIntactBase reports whether a span rests on an intact base. A log object shows that its uploader has checked that.
+func (s *Shipper) hasIntactBase(ctx context.Context, span *archive.Span) (bool, error) {
 	if len(span.Logs) > 0 {
 		return true, nil
 	}
-	return s.endsIntact(ctx, span)
+	return s.lastBaseIntact(ctx, span)
 }

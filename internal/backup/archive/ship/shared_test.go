@@ -152,13 +152,13 @@ func TestFailedReadKeepsAMergedObject(t *testing.T) {
 }
 
 type cutOffStore struct {
-	Store
+	Engine
 	over <-chan struct{}
 }
 
 func (s cutOffStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
 	<-s.over
-	return s.Store.Linearizable(ctx)
+	return s.Engine.Linearizable(ctx)
 }
 
 // A leader lists an empty place, and is cut off. Its read succeeds when it is a follower, and its successor has begun the backup.
@@ -206,7 +206,7 @@ func (r *unreadMerges) RemoveObject(ctx context.Context, name string) error {
 	return r.place.RemoveObject(ctx, name)
 }
 
-// Rule SH5. The place may have stored the merged object badly.
+// The place may have stored the merged object badly, so its sources stay until it was read back.
 func TestSourcesStayUntilTheirMergeIsReadBack(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		unread := &unreadMerges{place: w.place}
@@ -286,7 +286,7 @@ func (g *garbling) PutObject(ctx context.Context, name string, data []byte) erro
 	return g.place.PutObject(ctx, name, data)
 }
 
-// Rule SH5.
+// A merged object that is read back with other bytes must not cost its sources.
 func TestGarbledMergeReplacesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		bad := &garbling{place: w.place}

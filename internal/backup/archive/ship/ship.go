@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -51,8 +52,8 @@ type Options struct {
 	Machine machine.Machine
 }
 
-// Store is the part of sqllog.Store that a Shipper uses.
-type Store interface {
+// Engine is the part of sqllog.Store that a Shipper uses.
+type Engine interface {
 	Index() *mvcc.Index
 	Linearizable(ctx context.Context) (*mvcc.Index, error)
 	PastValues(ctx context.Context, positions []int64) ([][]byte, error)
@@ -61,7 +62,7 @@ type Store interface {
 
 // Source is a running store.
 type Source struct {
-	Store Store
+	Store Engine
 	Log   drivers.Log
 	// InCharge reports whether this server writes the backup.
 	InCharge func() bool
@@ -71,10 +72,10 @@ type Source struct {
 	Members func() (cluster uint64, _ []archive.MarkedMember)
 	// Marked gets the error of each attempt at the mark, and nil when there is nothing to report. Members needs it.
 	Marked func(error)
-	// Ranked returns the highest claim that the place is known to have had. Optional.
-	Ranked func() int64
-	// Apart returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
-	Apart func() remedy.Plan
+	// HighestClaim returns the highest claim that the place is known to have had. Optional.
+	HighestClaim func() int64
+	// NotSharedPlan returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
+	NotSharedPlan func() remedy.Plan
 	// Compare is called before this server claims a timeline. It returns when the store has been compared with the place. Optional.
 	Compare func(context.Context) error
 	// Vanished is called when the place lacks what this server has uploaded. It must not block. Optional.
@@ -114,11 +115,11 @@ type Shipper struct {
 	wanted chan chan *moment
 	// holding tells the uploader that the scrubber waits for it. Further signals are dropped while one is unread.
 	holding chan struct{}
-	// See survey.go for these.
-	flushes, rebases, standbys chan errand
-	surveys                    chan *Survey
+	// These channels carry the requests of Flush, Rebase and StandBy, and the results of Listings.
+	flushes, rebases, standbys chan request
+	listings                   chan *Listing
 
-	// checked says whether a base is intact, by the name of its last part. See readback.go.
+	// checked says whether a base is intact, by the name of its last part. See Shipper.intact.
 	checked sync.Map
 
 	// led is when this server was last known to be in charge.
@@ -130,7 +131,7 @@ type Shipper struct {
 
 // state is shared by the uploader, the keeper, the scrubber and the metrics.
 type state struct {
-	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first (rule SH3).
+	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first.
 	cursor *cursor
 	// kept is the end of the backup as far as known. The log after it is kept. The zero End keeps everything.
 	kept drivers.End
@@ -156,6 +157,11 @@ type state struct {
 	noteLost bool
 }
 
+// caughtUp reports whether this server has uploaded every change that clients have made in the index.
+func (st *state) caughtUp(ix *mvcc.Index) bool {
+	return st.cursor != nil && st.cursor.data == fingerprintOf(ix)
+}
+
 // pin keeps the entries that are live at a position. The zero pin keeps nothing.
 type pin struct {
 	position int64
@@ -171,7 +177,7 @@ type cursor struct {
 	// data is known only if this server uploaded the end.
 	data fingerprint
 	// noted is what the notes of the timeline say.
-	noted archive.Noted
+	noted archive.LineageAt
 }
 
 // moment is a state of the store at the end of a log object.
@@ -189,7 +195,8 @@ func (s *Shipper) now() *moment {
 	m := &moment{at: time.Now(), wall: s.wall(), index: s.source.Store.Index()}
 	if s.source.Hidden != nil {
 		var first time.Time
-		if m.index, first = s.source.Hidden(); !first.IsZero() {
+		m.index, first = s.source.Hidden()
+		if !first.IsZero() {
 			m.hidden = max(m.wall.Sub(first), 0) + time.Millisecond
 			m.wall = first
 		}
@@ -202,7 +209,7 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 	return &Shipper{
 		opts: opts, logger: logger.With("place", opts.Place.String()), wanted: make(chan chan *moment), wall: opts.Machine.Now,
 		holding: make(chan struct{}, 1),
-		flushes: make(chan errand), rebases: make(chan errand), standbys: make(chan errand), surveys: make(chan *Survey, 1),
+		flushes: make(chan request), rebases: make(chan request), standbys: make(chan request), listings: make(chan *Listing, 1),
 		round:  roundOf(opts.Interval),
 		tuning: tuning{archive.PieceBytes, int64(memlimit.Scaled(archive.ObjectBytes)), 32, 2 << 20, 64 << 20},
 		state:  state{safeAt: time.Now()},
@@ -211,6 +218,9 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 
 // Attach gives the Shipper its store.
 func (s *Shipper) Attach(source Source) { s.source = source }
+
+// storeID returns the ID of the running store, or 0 if it has none yet.
+func (s *Shipper) storeID() archive.StoreID { return archive.StoreIDOf(s.source.Store.Index()) }
 
 // lately is longer than a server takes from its resignation to its last upload.
 const lately = 30 * time.Second
@@ -274,19 +284,23 @@ const (
 	maxFirm = 5 * time.Minute
 )
 
-// Limit implements sqllog.Options.Backup. The log can be followed from an entry only while that entry exists. So the limit lies
-// just below it. The limit is firm only while this server's uploads succeed.
+// Limit implements sqllog.Options.Backup. It returns the position up to which the store may scrub. The log can be followed from an entry
+// only while that entry exists, so the limit lies just below the end of the backup.
+//
+// A full store may overrule a limit that is not firm. The limit is firm only while this server's uploads succeed. So an outage of the
+// place costs a gap in the backup, and does not make the store refuse writes.
 func (s *Shipper) Limit() (position int64, firm bool) {
 	ix := s.source.Store.Index()
 	st := s.current()
 	if st.cursor != nil && ix.Compact > st.cursor.rev {
-		s.signalHolding()
+		wait.Nudge(s.holding)
 	}
-	position, firm = st.kept.Position, st.cursor != nil && time.Since(st.safeAt) < min(s.opts.Interval+firmFor, maxFirm)
+	onTime := time.Since(st.safeAt) < min(s.opts.Interval+firmFor, maxFirm)
+	position, firm = st.kept.Position, st.cursor != nil && onTime
 	if st.unchained {
 		position, firm = ix.End.Position, true
 	}
-	for _, p := range []pin{st.firstBase, st.laterBase} {
+	for _, p := range []pin{st.firstBase, st.laterBase} { // a base reads its values from the log while it is uploaded
 		if p.position != 0 && p.position <= position {
 			position, firm = p.position, firm && time.Since(p.since) < firmBase
 		}
@@ -304,7 +318,7 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 		return nil, err
 	}
 	var oldest, newest time.Time
-	if own := c.Store(archive.StoreID(s.source.Store.Index().Identity().Store)); own != nil {
+	if own := c.Store(s.storeID()); own != nil {
 		for _, t := range own.Timelines {
 			if len(t.Spans) > 0 && (oldest.IsZero() || t.Spans[0].First.Time.Before(oldest)) {
 				oldest = t.Spans[0].First.Time
@@ -323,7 +337,8 @@ func (s *Shipper) put(ctx context.Context, o *archive.Object, data []byte) error
 	err := s.opts.Place.PutObject(ctx, o.Name(), data)
 	s.lister.Changed(o)
 	s.update(func(st *state) {
-		if st.refused = err != nil; err == nil {
+		st.refused = err != nil
+		if err == nil {
 			st.count(o)
 			st.putAt = time.Now()
 		}

@@ -11,10 +11,11 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 )
 
-// This file lets package audit see the backup, and have work done ahead of its time. All methods are safe for concurrent use.
+// Package audit sees the backup through listings, and asks for work ahead of its time through requests. The exported methods are safe
+// for concurrent use.
 
-// Survey is a listing, and how it compares with what this server had uploaded before.
-type Survey struct {
+// Listing is the catalog of the place, and how it compares with what this server had uploaded before the listing began.
+type Listing struct {
 	Began   time.Time
 	Catalog *archive.Catalog
 	// Timeline and Uploaded are the end of the uploads. They are zero if the uploader has not found its chain yet.
@@ -24,15 +25,16 @@ type Survey struct {
 	Own *archive.Timeline
 }
 
-func (s *Shipper) newSurvey(began time.Time, catalog *archive.Catalog, c *cursor) *Survey {
-	v := &Survey{Began: began, Catalog: catalog}
+func (s *Shipper) newListing(began time.Time, catalog *archive.Catalog, c *cursor) *Listing {
+	v := &Listing{Began: began, Catalog: catalog}
 	if c == nil {
 		return v
 	}
 	v.Timeline = c.timeline
 	v.Uploaded = archive.Point{Revision: c.rev, Time: s.wall()}
 	v.Own = c.in(catalog.Store(c.store))
-	if v.Own != nil && v.Own.DescentNote() == nil && s.source.Store.Index().Lineage() != nil {
+	// Without its note the timeline's lineage is unknown to a restore. The uploader stores the note again.
+	if v.Own != nil && v.Own.LineageNote() == nil && s.source.Store.Index().Lineage() != nil {
 		s.update(func(st *state) { st.noteLost = true })
 	}
 	return v
@@ -50,36 +52,36 @@ func (c *cursor) in(store *archive.Store) *archive.Timeline {
 	return t
 }
 
-// Surveys has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
+// Listings has the keeper's listings, whose catalogs the receiver must not change. Nil means that the last one is out of date.
 // A value replaces an unread one.
-func (s *Shipper) Surveys() <-chan *Survey { return s.surveys }
+func (s *Shipper) Listings() <-chan *Listing { return s.listings }
 
-func (s *Shipper) publish(v *Survey) {
+func (s *Shipper) publish(v *Listing) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
-	case <-s.surveys:
+	case <-s.listings:
 	default:
 	}
-	s.surveys <- v
+	s.listings <- v
 }
 
-// Survey lists the place now.
-func (s *Shipper) Survey(ctx context.Context) (*Survey, error) {
+// ListNow lists the place now.
+func (s *Shipper) ListNow(ctx context.Context) (*Listing, error) {
 	began, c := time.Now(), s.current().cursor
 	s.lister.ForgetNotes()
 	catalog, err := s.list(ctx)
 	if err != nil {
 		return nil, err
 	}
-	v := s.newSurvey(began, catalog, c)
+	v := s.newListing(began, catalog, c)
 	if c != nil && v.Own == nil {
 		s.vanished()
 	}
 	return v, nil
 }
 
-// vanished is called when a listing lacks uploads.
+// vanished is called when a listing lacks objects that this server has uploaded. The uploader then looks for the end of its chain again.
 func (s *Shipper) vanished() {
 	if s.source.Vanished != nil {
 		s.source.Vanished()
@@ -90,20 +92,20 @@ func (s *Shipper) vanished() {
 	})
 }
 
-// Review brings the condition buried_writes up to date. The argument is a result of Survey that has its own timeline.
-func (s *Shipper) Review(ctx context.Context, v *Survey) error {
+// Review brings the condition buried_writes up to date, and may store notes. The argument is a result of ListNow whose Own is set.
+func (s *Shipper) Review(ctx context.Context, v *Listing) error {
 	ix, err := s.source.Store.Linearizable(ctx)
 	if err != nil {
 		return err
 	}
 	noted := v.Own.Lineage
 	defer func() { v.Own.Lineage = noted }() // a restore knows only the notes
-	return s.reportBuried(ctx, v.Catalog.Store(archive.StoreID(ix.Identity().Store)), v.Own, ix)
+	return s.reviewBuried(ctx, v.Catalog.Store(archive.StoreIDOf(ix)), v.Own, ix)
 }
 
 // Probe tests whether the folder of a timeline can be written.
 func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error {
-	return Probe(ctx, s.opts.Place, archive.StoreID(s.source.Store.Index().Identity().Store), timeline)
+	return Probe(ctx, s.opts.Place, s.storeID(), timeline)
 }
 
 // Probe is Shipper.Probe for a server without a store.
@@ -116,14 +118,14 @@ func Probe(ctx context.Context, place backup.Target, store archive.StoreID, time
 	return nil
 }
 
-// errand asks the uploader or the keeper for work. The work goes on if the caller stops waiting.
-type errand struct {
+// request asks the uploader or the keeper for work. The work goes on if the caller stops waiting.
+type request struct {
 	asked time.Time
 	done  chan error // capacity 1
 }
 
-func send(ctx context.Context, to chan<- errand) error {
-	e := errand{time.Now(), make(chan error, 1)}
+func send(ctx context.Context, to chan<- request) error {
+	e := request{time.Now(), make(chan error, 1)}
 	select {
 	case to <- e:
 	case <-ctx.Done():
@@ -152,8 +154,9 @@ func (s *Shipper) Rebase(ctx context.Context) error { return send(ctx, s.rebases
 // StandBy brings the condition backup_not_shared up to date.
 func (s *Shipper) StandBy(ctx context.Context) error { return send(ctx, s.standbys) }
 
-// rest runs errands until the next round. It returns false if ctx ends first. An errand is no round: removals count on their distance.
-func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
+// serveRequests serves requests until the next round. It returns false if ctx ends first. A request does not bring the next round
+// forward, because the sources of a merged object must stay for the time between two rounds.
+func (k *keeper) serveRequests(ctx context.Context, pause time.Duration) bool {
 	over := time.After(pause)
 	for {
 		select {
@@ -162,7 +165,7 @@ func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
 		case <-over:
 			return true
 		case e := <-k.rebases:
-			e.done <- k.rebaseSince(ctx, e.asked)
+			e.done <- k.takeBaseSince(ctx, e.asked)
 		case e := <-k.standbys:
 			began := time.Now()
 			catalog, err := k.list(ctx)
@@ -174,7 +177,7 @@ func (k *keeper) rest(ctx context.Context, pause time.Duration) bool {
 	}
 }
 
-func (k *keeper) rebaseSince(ctx context.Context, asked time.Time) error {
+func (k *keeper) takeBaseSince(ctx context.Context, asked time.Time) error {
 	switch {
 	case k.based.After(asked):
 		return nil
@@ -187,7 +190,7 @@ func (k *keeper) rebaseSince(ctx context.Context, asked time.Time) error {
 // Lag returns the age of the oldest acknowledged write that the uploads may lack. It returns false if nothing has measured that.
 func (s *Shipper) Lag() (time.Duration, bool) {
 	st, m := s.current(), s.now()
-	if c := st.cursor; c != nil && c.data == fingerprintOf(m.index) {
+	if st.caughtUp(m.index) {
 		return m.hidden, true
 	}
 	return time.Since(st.provenAt) + st.hidden + time.Millisecond, !st.provenAt.IsZero() // views round down to milliseconds
