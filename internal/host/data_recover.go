@@ -170,7 +170,7 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 		}
 		b.note(`The store is empty. Give it data with "keelson store restore %s", perhaps with --from, and resume it.`, saved.Name)
 	case err == nil && r.request.DryRun:
-		err = b.check(ctx)
+		err = b.carryOut(ctx, restore.Preview)
 	}
 	if errors.Is(doubt, catalogbackup.ErrForked) {
 		b.note("Check the settings: %v.", catalogbackup.ErrForked)

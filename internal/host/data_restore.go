@@ -39,6 +39,7 @@ func (d dataService) Restore(ctx context.Context, request *adminpb.StoreRestoreR
 	})
 }
 
+// check reads the folder and the keys of the request, and previews the restore.
 func (r *backupRestore) check(ctx context.Context) (err error) {
 	r.request.Folder = strings.TrimSuffix(r.request.Folder, "/") // as a shell completes it
 	if f := r.request.Folder; strings.ContainsAny(f, `/\`) || strings.HasPrefix(f, ".") {
