@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
+func TestBackupFlagsAndMarkersOfABucket(t *testing.T) {
 	o := config.Options{
 		BackupSchedule: "@daily", BackupTo: "s3://b//p/", BackupS3Endpoint: "host:9000",
 		BackupS3CredentialsFile: "/keys", BackupS3SSE: "AES256",
