@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
-func TestBackupFlagsAndReceiptsOfABucket(t *testing.T) {
+func TestBackupFlagsAndMarkersOfABucket(t *testing.T) {
 	o := config.Options{
 		BackupSchedule: "@daily", BackupTo: "s3://b//p/",
 		BackupS3: destination.S3Settings{Endpoint: "host:9000", CredentialsFile: "/keys", SSE: "AES256"},
