@@ -71,21 +71,21 @@ type Options struct {
 
 // kind is what differs between the two kinds of backup.
 type kind interface {
-	// next waits for a reason to look in the background, and returns that look. It returns nil when ctx ends.
+	// next waits for a reason for a check in the background, and returns that check. It returns nil when ctx ends.
 	next(ctx context.Context) check
-	// checkFully makes one attempt at a look with full effort. See retrying.
+	// checkFully makes one attempt at a check with full effort. See retrying.
 	checkFully(ctx context.Context, attempt int) (condition.Evidence, error)
-	// testTakeover tests whether this server could continue the backups of another. It returns errNotShared if they are not in its destination,
-	// and errNoKey if it could not encrypt them.
+	// testTakeover tests whether this server could continue the leader's backups. It returns errNotShared if they are not in its
+	// destination, and errNoKey if it could not encrypt them.
 	testTakeover(ctx context.Context, known inventory) error
 	// lag returns the present condition.Reach.Lag, if it is known.
 	lag() (time.Duration, bool)
 }
 
-// check returns the evidence apart from Auditor.lasting. It runs with the turn.
+// A check examines the destination once. It runs while it holds Auditor.turn. Its evidence leaves out Auditor.lasting.
 type check func(context.Context) (condition.Evidence, error)
 
-// retrying returns a look that calls once until it returns an error other than errChanged. Each attempt lists the destination again.
+// retrying returns a check that calls once until it returns an error other than errChanged. Each attempt lists the destination again.
 func retrying(once func(ctx context.Context, attempt int) (condition.Evidence, error)) check {
 	return func(ctx context.Context) (e condition.Evidence, err error) {
 		for attempt := range attempts {
@@ -118,13 +118,13 @@ var (
 	errNoKey     = errors.New("the server has no key to encrypt with")
 )
 
-// errOutdated means that a look has nothing to add to the last one.
-var errOutdated = errors.New("the listing is older than the last look")
+// errOutdated means that a check has nothing to add to the last one.
+var errOutdated = errors.New("the listing is older than the last check")
 
 const (
-	// backgroundTime limits a look that nobody waits for.
+	// backgroundTime limits a check that nobody waits for.
 	backgroundTime = 2 * time.Minute
-	// attempts limits the listings of one look. A repair lies between each two.
+	// attempts limits the listings of one check. A repair lies between each two.
 	attempts = 4
 	// slowRetryPause follows a retry that has outlasted its question. Questions must not keep a failing server busy with uploads.
 	slowRetryPause = 10 * time.Minute
@@ -140,18 +140,18 @@ type Auditor struct {
 	noun  string
 	place string
 	part  *condition.Part
-	turn  chan struct{} // full while a look runs
+	turn  chan struct{} // full while a check runs
 	asked chan struct{} // signals a question with light effort; capacity 1
 
 	// The turn guards these fields.
-	tenure    uint64    // at the start of the look
-	checked   time.Time // when the last look ended
+	tenure    uint64    // at the start of the check
+	checked   time.Time // when the last check ended
 	nextRetry time.Time
 	inventory inventory
 	logged    string // the text in the log that inventory comes from
 	files     map[fileID]*fileState
 	samples   int // counts the calls of sample
-	// marked has a clause for each fault that keelson backup verify has found, unless that is excused.
+	// marked has a clause for each fault that keelson backup verify has found, unless an operator has accepted it.
 	marked []string
 
 	mu   sync.Mutex
@@ -211,11 +211,12 @@ func (a *Auditor) Prove(ctx context.Context, effort condition.Effort) (e conditi
 	return condition.Weigh(condition.KeptUnless(a.lasting...), e)
 }
 
-// lastEvidence returns the result of the last look, with the present lag.
+// lastEvidence returns the result of the last check, with the present lag.
 func (a *Auditor) lastEvidence() (e condition.Evidence) {
 	wait.Nudge(a.asked)
 	a.locked(func() { e = a.last })
-	switch lag, known := a.kind.lag(); {
+	lag, known := a.kind.lag()
+	switch {
 	case e.State == "", e.State == condition.Kept && !known:
 		return notKnown(pending("the " + a.noun + " has not been checked yet"))
 	case e.Reach != nil:
@@ -224,7 +225,8 @@ func (a *Auditor) lastEvidence() (e condition.Evidence) {
 	return e
 }
 
-// run takes a look, and returns when ctx ends at the latest.
+// run runs a check and returns its evidence. It returns when ctx ends at the latest, because a read of a dead mount ignores ctx.
+// The check then keeps the turn, so that no further goroutines pile up behind it.
 func (a *Auditor) run(ctx context.Context, l check) condition.Evidence {
 	select {
 	case a.turn <- struct{}{}:
@@ -257,15 +259,15 @@ func (a *Auditor) run(ctx context.Context, l check) condition.Evidence {
 	}
 }
 
+// overdue records and returns the evidence of a check that has not ended in time.
 func (a *Auditor) overdue() condition.Evidence {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.last = notKnown(a.awaited); a.awaited == "" {
-		a.last = notKnown(pending(a.place + " has not responded in time: check its mount or the network to it"))
-	}
+	a.last = notKnown(cmp.Or(a.awaited, pending(a.place+" has not responded in time: check its mount or the network to it")))
 	return a.last
 }
 
+// explain turns the error of a check into evidence.
 func (a *Auditor) explain(e condition.Evidence, err error) condition.Evidence {
 	if p, ok := errors.AsType[pending](err); ok {
 		return notKnown(p)
@@ -286,7 +288,8 @@ func (a *Auditor) await(ctx context.Context, what pending, work func(context.Con
 	return err
 }
 
-// catchUp has the backup brought up to date. The failure is that of the last attempt, or nil.
+// catchUp runs work that brings the backup up to date. failure is the error of the last attempt, or nil. After a retry that was too slow
+// for its question, catchUp only returns that failure for slowRetryPause.
 func (a *Auditor) catchUp(ctx context.Context, failure error, work func(context.Context) error) error {
 	if failure != nil && time.Now().Before(a.nextRetry) {
 		return failure
@@ -307,10 +310,12 @@ func (a *Auditor) noteOutage(err error) error {
 	return err
 }
 
+// setConditions replaces the lasting conditions.
 func (a *Auditor) setConditions(found []condition.Condition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.lasting = slices.Clip(found); !a.stopped {
+	a.lasting = slices.Clip(found)
+	if !a.stopped {
 		a.part.Report(found...)
 	}
 }
@@ -325,7 +330,8 @@ func (a *Auditor) standBy(ctx context.Context, effort condition.Effort) (e condi
 		e = a.run(ctx, a.checkAccess)
 	}
 	a.locked(func() { a.last = condition.Evidence{} })
-	if e.State == condition.Broken || e.State == condition.NotKnown && effort == condition.Full {
+	unanswered := e.State == condition.NotKnown && effort == condition.Full
+	if e.State == condition.Broken || unanswered {
 		return e
 	}
 	return condition.Evidence{}
@@ -350,10 +356,15 @@ func (a *Auditor) cannotTakeOver(err error) condition.Evidence {
 	return failing("the "+a.noun+" would stop if this server took over: "+Cause(err), Repair(a.place, err))
 }
 
+// compareWithLeader tests whether this server could continue the backup that the leader's inventory describes.
+//
+// If the backup is missing here, it may have been deleted from a shared destination. The leader then notices the loss, and reports it.
+// So the test is repeated after a pause, before it blames this server's destination.
 func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, error) {
 	for _, pause := range []time.Duration{0, leaderTime} {
 		wait.Sleep(ctx, pause)
 		known := decodeInventory(a.Store.Index().Inventory(a.of))
+		leaderHasNoBackup := known.Loss != 0 || len(known.Stretches)+len(known.Snapshots) == 0
 		switch err := a.kind.testTakeover(ctx, known); {
 		case errors.Is(err, errNoKey):
 			name := condition.BackupUnencrypted
@@ -364,14 +375,14 @@ func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, er
 			return broken(name, text, ship.EncryptionPlan()), nil
 		case err != nil && !errors.Is(err, errNotShared):
 			return a.cannotTakeOver(err), nil
-		case err == nil, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
+		case err == nil, leaderHasNoBackup:
 			return condition.Evidence{}, nil
 		}
 	}
 	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, a.NotSharedPlan()), nil
 }
 
-// NotSharedPlan implements ship.Source.Apart. The inventory tells whether the leader's destination has the same name.
+// NotSharedPlan implements ship.Source.NotSharedPlan. The inventory tells whether the leader's destination has the same name.
 func (a *Auditor) NotSharedPlan() remedy.Plan {
 	switch known := decodeInventory(a.Store.Index().Inventory(a.of)); {
 	case known.Place == 0:

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// continuous is the kind of a continuous backup.
 type continuous struct {
 	*Auditor
 	shipper *ship.Shipper
@@ -85,7 +86,8 @@ func (a *Auditor) Finish(ctx context.Context) {
 func (c *continuous) checkListing(ctx context.Context, v *ship.Listing) (e condition.Evidence, err error) {
 	if v == nil {
 		v, err = c.shipper.ListNow(ctx)
-	} else if !v.Began.After(c.checked) { // AU2
+	} else if !v.Began.After(c.checked) {
+		// The inventory may have objects that were uploaded after this listing, and they would look lost.
 		err = errOutdated
 	}
 	if err == nil {
@@ -102,14 +104,15 @@ func (c *continuous) checkListing(ctx context.Context, v *ship.Listing) (e condi
 	return kept(0, c.oldest(v.Own)), nil
 }
 
+// checkFully implements kind. Each fault that the Shipper can repair ends the attempt with a request for that repair.
 func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.Evidence, err error) {
 	if _, err := c.Store.Linearizable(ctx); err != nil {
 		return e, errNoRead
 	}
 	lag, measured := c.shipper.Lag() // before the listing, which must confirm these uploads
 	v, err := c.shipper.ListNow(ctx)
-	if c.noteOutage(err) != nil {
-		return e, err
+	if err != nil {
+		return e, c.noteOutage(err)
 	}
 	if err := c.compareInventory(ctx, v, condition.Full); err != nil {
 		return e, err
@@ -123,7 +126,8 @@ func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.E
 		return listAgain(c.catchUp(ctx, failure, c.shipper.Flush))
 	}
 	needed := v.Own.Head().Needed()
-	if keys := needed[0].Keys; slices.ContainsFunc(needed, c.damaged) || keys != 0 && keys != archive.KeysOf(c.opts.Recipients) {
+	needsFormerKey := needed[0].Keys != 0 && needed[0].Keys != archive.KeysOf(c.opts.Recipients)
+	if needsFormerKey || slices.ContainsFunc(needed, c.damaged) {
 		return listAgain(c.await(ctx, errNoBase, c.shipper.Rebase))
 	}
 	if err := c.shipper.Review(ctx, v); err != nil {
@@ -132,10 +136,15 @@ func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.E
 	store := v.Catalog.Store(c.id())
 	err = checkNewest(ctx, v.Catalog, store)
 	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
-	switch overtaken := source.NewestWhole(store) != v.Own; {
-	case newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven():
+	// This store has made a snapshot since its last upload. The next upload ends the refusal.
+	behindOwnSnapshot := newer != nil && standing.OfOne(standing.Store{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven()
+	overtaken := source.NewestWhole(store) != v.Own
+	// An uploader that looks for its chain again may claim the timeline anew, or begin another.
+	resumeMayHelp := overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))
+	switch {
+	case behindOwnSnapshot:
 		return listAgain(c.catchUp(ctx, nil, c.shipper.Flush))
-	case attempt == 0 && (overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))):
+	case resumeMayHelp && attempt == 0:
 		return listAgain(c.catchUp(ctx, nil, c.shipper.Resume))
 	case overtaken:
 		return refuser{c.place, c.Remedies}.refusal(archive.ErrContested, store.ID), nil
@@ -145,7 +154,8 @@ func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.E
 	return kept(lag, c.oldest(v.Own)), nil
 }
 
-// checkNewest returns the error with which a restore would refuse the newest moment of a store (AU1).
+// checkNewest returns the error with which a restore would refuse the newest moment of a store. It calls the code of a restore, so that
+// the promise cannot differ from what a restore does.
 func checkNewest(ctx context.Context, catalog *archive.Catalog, store *archive.Store) error {
 	s, err := source.FromListing(catalog, source.Options{Store: store.ID.String(), Identities: source.Keys(nil)})
 	if err != nil {
@@ -191,7 +201,7 @@ func (c *continuous) compareInventory(ctx context.Context, v *ship.Listing, effo
 	c.compareSizes(files)
 	c.marked = nil
 	for _, t := range timelines {
-		c.marked = append(c.marked, t.MarkedFaults()...) // AU7
+		c.marked = append(c.marked, t.MarkedFaults()...)
 	}
 	if effort == condition.Full && v.Own != nil {
 		b := objectsInBucket
@@ -200,7 +210,8 @@ func (c *continuous) compareInventory(ctx context.Context, v *ship.Listing, effo
 		}
 		err = c.sample(ctx, files, b)
 	}
-	c.setConditions(slices.Concat(c.findLoss(ctx, timelines, v), c.findOthers(v.Catalog), c.findDifference(v.Own)))
+	loss := c.updateInventory(ctx, timelines, v)
+	c.setConditions(slices.Concat(loss, c.findOthers(v.Catalog), c.findDifference(v.Own)))
 	c.save(ctx)
 	return err
 }
@@ -221,55 +232,88 @@ func (c *continuous) filesOf(timelines []*archive.Timeline, own *archive.Timelin
 	return files
 }
 
-// findLoss returns backup_lost, or brings the inventory up to date (AU4).
-func (c *continuous) findLoss(ctx context.Context, timelines []*archive.Timeline, v *ship.Listing) []condition.Condition {
-	had := &c.inventory
+// updateInventory replaces the inventory by what the listing has. If moments are lost, it leaves the inventory and returns backup_lost.
+// It stores the notes for damage that an operator has accepted.
+func (c *continuous) updateInventory(ctx context.Context, timelines []*archive.Timeline, v *ship.Listing) []condition.Condition {
+	had, store := &c.inventory, v.Catalog.Store(c.id())
 	var present []stretch // the newest first
-	accepted := false
 	for _, t := range timelines {
-		for _, s := range slices.Backward(t.SpansWithout(c.damaged)) {
-			open := s.End == t.End() && !t.Broken()
-			for _, tip := range t.LooseEnds() { // after a fork, this server's uploads may be a branch
-				if open && tip.ToRev > s.Last.Revision {
-					s.Last = tip.Last()
-				}
-			}
-			present = append(present, stretch{t.ID.String(), t.Rank, momentAt(s.First), momentAt(s.Last), open})
+		isOwn := t == v.Own
+		if !isOwn && t.Noted(archive.Accepted) {
+			// An operator has given the timeline up, and may delete it.
+			had.Stretches = slices.DeleteFunc(had.Stretches, func(s stretch) bool { return s.Timeline == t.ID.String() })
+			continue
 		}
-		accepted = accepted || slices.ContainsFunc(t.Notes, func(o *archive.Object) bool { return o.Reason == archive.Lost && LossID(o.Tag) == had.Loss })
-		switch {
-		case t.Noted(archive.Accepted) && t != v.Own: // an operator has given it up, and may delete it
-			isOfIt := func(s stretch) bool { return s.Timeline == t.ID.String() }
-			present, had.Stretches = slices.DeleteFunc(present, isOfIt), slices.DeleteFunc(had.Stretches, isOfIt)
-		case t != v.Own && len(t.Logs) > 0 && !t.IsForked():
+		present = append(present, c.stretchesOf(t)...)
+		if !isOwn && len(t.Logs) > 0 && !t.IsForked() {
+			// The inventory is not written while a chain grows. But the last log object proves how far the chain once reached.
 			had.extend(t.ID, t.Logs[len(t.Logs)-1].Last())
 		}
 	}
 	had.extend(v.Timeline, v.Uploaded)
+
+	accepted := hasAcceptedLoss(timelines, had.Loss)
+	if accepted {
+		err := c.putAcceptedDamage(ctx, store, timelines)
+		accepted = err == nil // otherwise the loss stays, and the next check tries again
+	}
+
+	// If the clock has gone back since a removal, the removed moments would look too young. The newest object shows that it was later.
 	now := c.Now()
 	for _, p := range present {
-		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
+		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs))
 	}
-	accepted = accepted && !slices.ContainsFunc(timelines, func(t *archive.Timeline) bool {
-		return v.Catalog.Store(c.id()).AcceptDamage(ctx, t, c.damaged) != nil // the next look tries again
-	})
-	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
-	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {
+	expiry := had.expiry(store, c.opts.KeepFor, now)
+	switch lost := had.lostStretches(present, expiry); {
+	case accepted:
+	case len(lost) > 0:
 		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), c.id())
-	}
-	if len(c.marked) > 0 && !accepted {
+	case len(c.marked) > 0:
 		return c.lost("", c.id())
 	}
 	had.Loss = 0
 	had.KeepFor = c.opts.KeepFor
-	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next look.
+	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next check.
 	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }
 	had.Stretches = bothEnds(slices.DeleteFunc(present, forgotten))
 	return nil
 }
 
-// findDifference returns backup_failing while keelson backup verify has marked this server's timeline as different (AU7).
-// own may be nil.
+// stretchesOf returns the spans that a timeline has without its damaged objects, the newest first.
+func (c *continuous) stretchesOf(t *archive.Timeline) (stretches []stretch) {
+	for _, s := range slices.Backward(t.SpansWithout(c.damaged)) {
+		open := s.End == t.End() && !t.Broken()
+		for _, tip := range t.LooseEnds() { // after a fork, this server's uploads may be a branch
+			if open && tip.ToRev > s.Last.Revision {
+				s.Last = tip.Last()
+			}
+		}
+		stretches = append(stretches, stretch{t.ID.String(), t.Rank, momentAt(s.First), momentAt(s.Last), open})
+	}
+	return stretches
+}
+
+// hasAcceptedLoss reports whether keelson backup accept has left its note for a loss.
+func hasAcceptedLoss(timelines []*archive.Timeline, loss LossID) bool {
+	for _, t := range timelines {
+		if slices.ContainsFunc(t.NotesWith(archive.Lost), func(o *archive.Object) bool { return LossID(o.Tag) == loss }) {
+			return true
+		}
+	}
+	return false
+}
+
+// putAcceptedDamage stores a note for each damaged object and each break. Without them, keelson backup verify would go on failing.
+func (c *continuous) putAcceptedDamage(ctx context.Context, store *archive.Store, timelines []*archive.Timeline) error {
+	for _, t := range timelines {
+		if err := store.AcceptDamage(ctx, t, c.damaged); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findDifference returns backup_failing while keelson backup verify has marked this server's timeline as different. own may be nil.
 func (c *continuous) findDifference(own *archive.Timeline) []condition.Condition {
 	if own == nil || !own.FoundDifferent() {
 		return nil
@@ -283,7 +327,8 @@ func (c *continuous) findDifference(own *archive.Timeline) []condition.Condition
 // extend notes that the chain of a timeline has reached a moment.
 func (v *inventory) extend(timeline archive.TimelineID, to archive.Point) {
 	for i, s := range v.Stretches {
-		if v.Loss == 0 && s.Open && s.Timeline == timeline.String() && s.Last.Revision < to.Revision {
+		mayGrow := v.Loss == 0 && s.Open && s.Timeline == timeline.String()
+		if mayGrow && s.Last.Revision < to.Revision {
 			v.Stretches[i].Last = momentAt(to)
 		}
 	}
@@ -304,7 +349,10 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 
 func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) condition.Evidence {
 	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
-	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool { return s.ID == own || s.Retired() && !ownRetired })
+	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool {
+		skippedByRestore := s.Retired() && !ownRetired
+		return s.ID == own || skippedByRestore
+	})
 	if len(others) == 0 && ownRetired {
 		return broken(condition.SeveralStores, "this store's backup was retired, so a restore would skip it by default",
 			remedy.Do(remedy.Tell("a client to write any key").Noting("The next upload makes the backup active again")))

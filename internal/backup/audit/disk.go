@@ -75,7 +75,8 @@ func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
 	}
 	var data []string // the directories on the same file system
 	for _, path := range d.DataDirs {
-		if path = mounts.Resolve(path); table.Of(path).Device == on.Device {
+		path = mounts.Resolve(path)
+		if table.Of(path).Device == on.Device {
 			data = append(data, path)
 		}
 	}
@@ -91,7 +92,7 @@ func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
 		return d.unmounted(dir, missingMount{point: d.apart, seen: true})
 	}
 	point := usualPoint(dir, on)
-	// On the root's disk, with the data elsewhere, the backup is sound whatever its name. A container's root has no disk, and vanishes.
+	// On the root's disk, with the data elsewhere, the backup is safe whatever its name. A container's root has no disk, and vanishes.
 	atRisk := len(data) > 0 || strings.HasPrefix(on.Device, "0:")
 	if point != "" && atRisk && !slices.ContainsFunc(data, func(path string) bool { return mounts.Within(path, point) }) {
 		return d.unmounted(dir, missingMount{point: point})
@@ -113,7 +114,9 @@ func (d *Disk) wantedPoint(table mounts.Table, dir string) string {
 			continue
 		}
 		// A mount further down has the directory anyway, and is all that a container may see.
-		if point = mounts.Resolve(point); mounts.Within(dir, point) && !table.Has(point) && !mounts.Within(table.Of(dir).Point, point) {
+		point = mounts.Resolve(point)
+		mountedFurtherDown := mounts.Within(table.Of(dir).Point, point)
+		if mounts.Within(dir, point) && !table.Has(point) && !mountedFurtherDown {
 			return point
 		}
 	}

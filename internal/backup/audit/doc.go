@@ -1,26 +1,38 @@
-// Package audit gathers the evidence for the promise that a store can be restored. An [Auditor] watches one kind of backup.
+// Package audit gathers the evidence for the promise that a store can be restored. An [Auditor] watches one kind of backup: the
+// continuous backup, or the scheduled snapshots. The package must not know the flags, or how the store is replicated.
 //
-// A destination cannot show what was deleted from it. So the store's log has an inventory of each backup, which all servers share.
-// The package must not know the flags, or how the store is replicated.
+// # Checks
 //
-// # Invariants
+// A check lists the destination, and compares the listing with the inventory. A question with light effort gets the result of the last
+// check, which has run in the background. A question with full effort starts a new check. That check also reads a sample of the files,
+// tests a write, and asks the code of a plain restore whether it would refuse the backup.
 //
-//	AU1  With full effort, the promise rests on a listing that began after the question. The code of a plain restore judges it.
-//	AU2  The inventory has only what a listing has shown, or this server has uploaded. It is compared only with later listings.
-//	AU3  A moment is lost if the inventory has it, the destination lacks it, and this store's retention would still keep it. So no
-//	     server has to announce a removal. A damaged file counts as missing. Older moments that only rule SH9 keeps do not count:
-//	     an accepted timeline expires together with its note, which looks the same as a deletion.
-//	AU4  The inventory takes no new moments while any are lost. So the loss ends when the former destination is back, or is accepted.
-//	AU5  The growth of a chain alone writes nothing to the log.
-//	AU6  An Auditor removes no backup. It asks the Shipper or the Runner for each repair.
-//	AU7  A file that keelson backup verify has marked is damaged until that command removes the mark. It sees more than a server's reads.
-//	     The mark counts as a loss, even if other files have all its moments. A mark of a difference from the server lasts likewise.
-//	     So does a mark of a break in a chain. Whatever makes that command fail can thus be accepted.
-//	     The server records accepted damage in the destination, file by file, because a restore or that command has no inventory.
-//	AU8  A server that is not in charge proves that it could take over: it finds the leader's backup, writes there, and can encrypt.
+// An Auditor removes no backup. If a new upload would help, it asks the Shipper or the Runner for one, and lists the destination again.
+// It writes only the probe that tests a write, the marks of accepted damage, and the inventory.
+//
+// A server that is not in charge proves that it could take over: it finds the leader's backup, writes there, and can encrypt.
+//
+// # The inventory
+//
+// A destination cannot show what was deleted from it. So the store's log has an inventory of each backup, which all servers share. It has
+// only what a listing has shown, or what this server has uploaded.
+//
+// A moment is lost if the inventory has it, the destination lacks it, and this store's retention would still keep it. So no server has
+// to announce a removal. A damaged file counts as missing. Older moments do not count, even if they are kept for another server or as
+// buried writes. Such a timeline expires together with the note that accepts it, and that looks the same as a deletion.
+//
+// The inventory takes no new moments while any are lost. So the loss is reported until the files are back, or an operator accepts it.
+//
+// # Damage
+//
+// keelson backup verify reads every byte, so it finds more than a server's samples do. It leaves a mark for each damaged file, for each
+// break in a chain, and for a difference from the server. The fault holds until that command removes the mark. A marked file or break
+// counts as a loss, even if other files have all its moments. So an operator can accept whatever makes that command fail.
+//
+// The server records accepted damage in the destination, file by file, because a restore and that command have no inventory.
 //
 // # Concurrency
 //
-// The methods of an Auditor are safe for concurrent use. One look at the destination runs at a time, in a goroutine of its own.
-// Nothing waits for a look that hangs.
+// The methods of an Auditor are safe for concurrent use. One check runs at a time, in a goroutine of its own. Nothing waits for a check
+// that hangs.
 package audit

@@ -42,6 +42,7 @@ type inventory struct {
 	Loss LossID `json:"loss,omitempty"`
 }
 
+// moment is a state of the store that a backup has.
 type moment struct {
 	Revision int64 `json:"r"`
 	UnixMs   int64 `json:"t"`
@@ -77,9 +78,11 @@ func (v inventory) encode() string {
 	return string(data)
 }
 
-// outline returns the encoding without the end of the newest chain (AU5).
+// outline returns the encoding without the end of the newest chain. That end moves with each upload. If it were saved each time, the
+// growth of the backup would fill the log with inventories.
 func (v inventory) outline() string {
-	if v.Stretches = slices.Clone(v.Stretches); len(v.Stretches) > 0 {
+	v.Stretches = slices.Clone(v.Stretches)
+	if len(v.Stretches) > 0 {
 		v.Stretches[0].Last = moment{}
 	}
 	return v.encode()
@@ -93,7 +96,7 @@ func bothEnds[T any](all []T) []T {
 	return slices.Delete(all, maxItems/2, len(all)-maxItems/2)
 }
 
-// HighestClaim implements ship.Source.Ranked.
+// HighestClaim implements ship.Source.HighestClaim.
 func (a *Auditor) HighestClaim() (rank int64) {
 	if v := decodeInventory(a.Store.Index().Inventory(a.of)); v.Place == xxhash.Sum64String(a.place) {
 		for _, s := range v.Stretches {
@@ -105,15 +108,15 @@ func (a *Auditor) HighestClaim() (rank int64) {
 
 // load brings a.inventory up to date after a listing. It returns an index that is newer than the listing.
 //
-// An inventory that another server has written may be newer than the listing, because a shared log may have two keepers for a moment.
-// In that case load calls relist (AU2).
+// An inventory must be compared only with a later listing, or its newest files would look lost. On a shared log two servers may be in
+// charge for a moment, and the other one may have saved an inventory during the listing. In that case load calls relist.
 func (a *Auditor) load(ctx context.Context, relist func() error) (*mvcc.Index, error) {
 	for range attempts {
 		ix, err := a.Store.Linearizable(ctx)
 		switch {
 		case err != nil:
 			return nil, errNoRead
-		case !a.InCharge() || a.Tenure() != a.tenure: // AU2
+		case !a.InCharge() || a.Tenure() != a.tenure: // another server may have changed the backup during the check
 			return nil, errNotInCharge
 		case ix.Inventory(a.of) == a.logged:
 			return ix, nil
@@ -135,11 +138,12 @@ func (a *Auditor) adopt(ix *mvcc.Index) {
 	}
 }
 
-// save writes a changed inventory to the log. After a failure the next look tries again. Other conditions report a log that fails.
+// save writes a changed inventory to the log. After a failure the next check tries again. Other conditions report a log that fails.
 func (a *Auditor) save(ctx context.Context) {
 	v := a.inventory
 	isEmpty := len(v.Stretches)+len(v.Snapshots) == 0 && v.Loss == 0 // a restored store may find marks before it has any moment
-	if a.logged == "" && isEmpty || v.outline() == decodeInventory(a.logged).outline() {
+	nothingYet := a.logged == "" && isEmpty
+	if nothingYet || v.outline() == decodeInventory(a.logged).outline() {
 		return
 	}
 	text := v.encode()
@@ -195,6 +199,7 @@ func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.
 	if store != nil {
 		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
 	}
+	// The server that wrote the inventory may have had a shorter retention, and may have removed files since.
 	old := func(m moment) bool {
 		at := now
 		if m.UnixMs > now.UnixMilli() { // only a later object by the same wrong clock shows the age of this moment
@@ -226,38 +231,54 @@ func (e expiry) replaced(s stretch) bool {
 	})
 }
 
-// lostStretches returns the stretches with lost moments (AU3).
-func (v inventory) lostStretches(present []stretch, e expiry) []stretch {
-	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
-		return e.replaced(had) || slices.ContainsFunc(present, func(p stretch) bool {
-			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || e.old(p.First))
-		})
-	})
+// lostStretches returns the stretches of the inventory that lack moments which the retention would keep.
+func (v inventory) lostStretches(present []stretch, e expiry) (lost []stretch) {
+	for _, had := range v.Stretches {
+		covers := func(p stretch) bool {
+			reachesEnd := p.Last.Revision >= had.Last.Revision
+			// The retention moves the beginning forward, but only to a base that has expired itself.
+			reachesBack := p.First.Revision <= had.First.Revision || e.old(p.First)
+			return p.Timeline == had.Timeline && reachesEnd && reachesBack
+		}
+		if !e.replaced(had) && !slices.ContainsFunc(present, covers) {
+			lost = append(lost, had)
+		}
+	}
+	return lost
 }
 
-// lostSnapshots returns the snapshots that are not intact, although the retention would keep them (AU3).
-func (v inventory) lostSnapshots(listed []backup.Backup, keep backup.Keep, now time.Time) []moment {
-	intact, known := map[moment]bool{}, map[moment]bool{}
-	for _, b := range listed {
-		intact[momentOf(b)] = !v.damaged(b.Name())
-		now = time.UnixMilli(max(now.UnixMilli(), b.Time.UnixMilli()))
-	}
+// lostSnapshots returns the snapshots of the inventory that are missing or damaged, although the retention would keep them.
+func (v inventory) lostSnapshots(listed []backup.Backup, keep backup.Keep, now time.Time) (lost []moment) {
+	known := map[moment]bool{}
 	for _, m := range v.Snapshots {
 		known[m] = true
 	}
-	return slices.DeleteFunc(slices.Clone(v.Snapshots), func(had moment) bool {
+	intact := map[moment]bool{} // has a key for each listed snapshot
+	for _, b := range listed {
+		intact[momentOf(b)] = !v.damaged(b.Name())
+		now = time.UnixMilli(max(now.UnixMilli(), b.Time.UnixMilli())) // the clock may have gone back since a removal
+	}
+	for _, had := range v.Snapshots {
 		if intact[had] {
-			return true
+			continue
 		}
 		newer := 0
 		for m := range intact {
-			if m.Revision > had.Revision || m.Revision == had.Revision && (m.UnixMs > had.UnixMs || !known[m]) {
+			// The snapshots of an idle store have one revision. One that the inventory lacks is the newer one, whatever its date.
+			madeLater := m.Revision == had.Revision && (m.UnixMs > had.UnixMs || !known[m])
+			if m.Revision > had.Revision || madeLater {
 				newer++
 			}
 		}
-		removes := func(k backup.Keep) bool {
-			return k != backup.Keep{} && newer >= max(k.Count, 1) && (k.For == 0 || expired(had, k.For, now))
+		mayRemove := func(k backup.Keep) bool {
+			beyondCount := newer >= max(k.Count, 1)
+			beyondAge := k.For == 0 || expired(had, k.For, now)
+			return k != backup.Keep{} && beyondCount && beyondAge
 		}
-		return removes(keep) || removes(backup.Keep{Count: v.KeepCount, For: v.KeepFor})
-	})
+		// The server that wrote the inventory may have had another retention, and may have removed files since.
+		if !mayRemove(keep) && !mayRemove(backup.Keep{Count: v.KeepCount, For: v.KeepFor}) {
+			lost = append(lost, had)
+		}
+	}
+	return lost
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file finds damaged files, as far as a few reads can. keelson backup verify reads everything, and marks what is damaged.
+// A check finds damaged files only as far as a few reads can. keelson backup verify reads everything, and marks what is damaged.
 
 // budget limits the reads of one question. Of a file above wholeBytes only the start and the length are checked.
 type budget struct {
@@ -50,6 +50,7 @@ type fileID uint64
 
 func idOf(name string) fileID { return fileID(xxhash.Sum64String(name)) }
 
+// file is a snapshot, or an object of a continuous backup.
 type file struct {
 	id   fileID
 	size int64
@@ -57,7 +58,8 @@ type file struct {
 	marked bool
 	// needed is set if a plain restore reads the file.
 	needed bool
-	check  func(ctx context.Context, wholeBytes int64) error
+	// check reads the file, or only its start if it is larger than wholeBytes.
+	check func(ctx context.Context, wholeBytes int64) error
 }
 
 type fileState struct {
@@ -82,7 +84,8 @@ func (a *Auditor) compareSizes(files []file) {
 			a.inventory.addDamaged(f.id)
 		}
 		s := cmp.Or(a.files[f.id], &fileState{size: f.size})
-		if s.size != f.size || f.size == 0 && a.files[f.id] == nil {
+		newAndEmpty := f.size == 0 && a.files[f.id] == nil
+		if s.size != f.size || newAndEmpty {
 			a.inventory.addDamaged(f.id)
 			*s = fileState{size: f.size}
 		}
@@ -96,13 +99,10 @@ func (a *Auditor) compareSizes(files []file) {
 // It returns an error if a needed file cannot be read. That is errChanged if the file is gone, as after a merge.
 func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed error) {
 	a.samples++
-	files = slices.DeleteFunc(files, func(f file) bool { return f.marked }) // AU7
-	class := func(f file) int {
-		suspect := a.inventory.Loss != 0 && slices.Contains(a.inventory.Damaged, f.id) // it may have been put back
-		return slices.Index([]bool{f.needed, suspect, true}, true)
-	}
+	// A short read may miss the damage that keelson backup verify has found, so it must not clear a marked file.
+	files = slices.DeleteFunc(files, func(f file) bool { return f.marked })
 	slices.SortStableFunc(files, func(x, y file) int {
-		return cmp.Or(cmp.Compare(class(x), class(y)), cmp.Compare(a.files[x.id].read, a.files[y.id].read))
+		return cmp.Or(cmp.Compare(a.priority(x), a.priority(y)), cmp.Compare(a.files[x.id].read, a.files[y.id].read))
 	})
 	files = files[:min(len(files), b.files)]
 	for i, err := range readAll(ctx, files, b.wholeBytes) {
@@ -125,6 +125,18 @@ func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed er
 		a.files[f.id].read = a.samples
 	}
 	return failed
+}
+
+// priority ranks the files for a sample. The lowest rank is read first.
+func (a *Auditor) priority(f file) int {
+	const needed, mayBeBack, other = 0, 1, 2
+	switch {
+	case f.needed:
+		return needed
+	case a.inventory.Loss != 0 && slices.Contains(a.inventory.Damaged, f.id):
+		return mayBeBack // an operator may have put an intact copy back
+	}
+	return other
 }
 
 var errUnread = errors.New("the time for reading is up")
@@ -164,7 +176,9 @@ func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wh
 		// bbolt's magic number follows the header of the first page.
 		magicAt, magic = 16, 0xED0CDAED
 	)
-	if b.Size < sector || !b.Encrypted && b.Size%sector != sha256.Size {
+	// A plain snapshot has whole pages, and then its SHA-256.
+	cutOff := !b.Encrypted && b.Size%sector != sha256.Size
+	if b.Size < sector || cutOff {
 		return backup.ErrAltered
 	}
 	if b.Size <= wholeBytes && !b.Encrypted {
@@ -186,6 +200,7 @@ func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wh
 	return nil
 }
 
+// checkSum returns backup.ErrAltered if a snapshot's SHA-256 is not the wanted one.
 func checkSum(ctx context.Context, place backup.Target, b backup.Backup, want []byte) error {
 	stored, err := place.Open(ctx, b.Name())
 	if err != nil {

@@ -30,12 +30,13 @@ type Schedule struct {
 	Continuous *ship.Shipper
 }
 
+// scheduled is the kind of the scheduled snapshots.
 type scheduled struct {
 	*Auditor
 	Schedule
 	// replaced is set from a call of MakeNow until the chosen snapshot is usable. Further snapshots would only displace the past.
 	replaced bool
-	// retried is when a look without a verdict was last repeated in the background.
+	// retried is when a check without a verdict was last repeated in the background.
 	retried time.Time
 	// marks is the last result of source.DamageMarks.
 	marks map[string]bool
@@ -62,8 +63,13 @@ func (s *scheduled) lag() (time.Duration, bool) {
 func (s *scheduled) testTakeover(ctx context.Context, known inventory) error {
 	all, err := source.Snapshots(ctx, s.Place)
 	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
-	arrives := slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
-		return len(newest) == 0 || momentOf(b) == newest[0] || b.Cluster == s.Cluster && b.Revision > newest[0].Revision
+	arrives := slices.ContainsFunc(all, func(b backup.Backup) bool {
+		if len(newest) == 0 {
+			return true
+		}
+		// The retention may have removed the inventory's newest snapshot after a later one.
+		isLater := b.Cluster == s.Cluster && b.Revision > newest[0].Revision
+		return momentOf(b) == newest[0] || isLater
 	})
 	switch {
 	case err != nil:
@@ -83,8 +89,11 @@ func (s *scheduled) next(ctx context.Context) check {
 			return nil
 		case <-s.Runner.Listed():
 		case <-s.asked:
-			if s.Dir == "" && !s.retryDue() {
-				continue
+			if s.Dir == "" { // listing a bucket costs money
+				if !s.retryDue() {
+					continue
+				}
+				s.retried = time.Now()
 			}
 		}
 		return retrying(func(ctx context.Context, attempt int) (condition.Evidence, error) {
@@ -96,9 +105,6 @@ func (s *scheduled) next(ctx context.Context) check {
 // retryDue reports whether to list a bucket for want of a verdict. The Runner's next listing may be a day away.
 func (s *scheduled) retryDue() (due bool) {
 	s.locked(func() { due = s.last.State != condition.Kept && time.Since(s.retried) >= slowRetryPause })
-	if due {
-		s.retried = time.Now()
-	}
 	return due
 }
 
@@ -106,6 +112,7 @@ func (s *scheduled) checkFully(ctx context.Context, attempt int) (condition.Evid
 	return s.checkOnce(ctx, condition.Full, attempt)
 }
 
+// checkOnce makes one attempt at a check. Only a check with full effort tests a write, and asks the Runner for a snapshot that is due.
 func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
 	lag, _ := s.lag()
 	last, _ := s.Runner.Last() // before the listing, which must confirm it
@@ -138,7 +145,11 @@ func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, atte
 			return listAgain(s.runAndFlush(ctx, s.Runner.Refresh))
 		}
 	}
-	if now, _ := s.Runner.Last(); !listed && now != last || errors.Is(l.refused, fs.ErrNotExist) {
+	// The Runner may have made a snapshot during the listing, and removed one that this check has expected.
+	lastNow, _ := s.Runner.Last()
+	lastReplaced := !listed && lastNow != last
+	chosenRemoved := errors.Is(l.refused, fs.ErrNotExist)
+	if lastReplaced || chosenRemoved {
 		return listAgain(nil)
 	}
 	if !listed {
@@ -179,7 +190,8 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 	}
 	unusable := l.refused != nil || !l.owns(l.chosen)
 	for _, b := range slices.Backward(l.all) {
-		if unusable && s.Continuous == nil && b.Cluster != s.Cluster && b.Mark != backup.Accepted {
+		ofOtherStore := b.Cluster != s.Cluster && b.Mark != backup.Accepted
+		if unusable && s.Continuous == nil && ofOtherStore {
 			return broken(condition.SeveralStores,
 				fmt.Sprintf("the destination also has snapshots of the cluster %x, so a restore would not choose this store's", b.Cluster),
 				s.Remedies.Snapshot(b).OrIf("they belong to another store that still runs", s.Remedies.Elsewhere()...)), nil
@@ -205,7 +217,8 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 	return kept(lag, l.all[oldest].Time), nil
 }
 
-// replaceUnusable makes a snapshot, because a restore cannot use the one that it would choose. If that has not helped, it returns the condition.
+// replaceUnusable has a snapshot made, because a restore cannot use the one that it would choose. If that has not helped, it returns the
+// condition.
 func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.Evidence, error) {
 	if s.Runner.Stats().Running {
 		return condition.Evidence{}, errNoSnapshot
@@ -225,7 +238,8 @@ func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.E
 	return failing(text, remedy.Do(move).Losing("the moment of that snapshot")), nil
 }
 
-// obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A store is far below the snapshots of a drill.
+// obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A drill raises the revision, so the snapshots
+// of a drill are far above those of the store that goes on.
 func (l listing) obstacle() backup.Backup {
 	if beside, ok := errors.AsType[*source.BesideCopyError](l.refused); ok && l.store.Revision >= l.chosen.Revision {
 		return beside.Later // the store is that copy, and a wrong clock has dated one of the two
@@ -233,7 +247,8 @@ func (l listing) obstacle() backup.Backup {
 	return l.chosen
 }
 
-// runAndFlush waits for the Runner. A restore refuses a continuous backup that is older than a snapshot, so that one follows.
+// runAndFlush waits for work of the Runner, and then uploads the continuous backup. A restore would refuse a continuous backup that is
+// older than the new snapshot.
 func (s *scheduled) runAndFlush(ctx context.Context, work func(context.Context) error) error {
 	err := s.catchUp(ctx, s.Runner.Failure(), work)
 	if err == nil && s.Continuous != nil && s.Continuous.Failure() == nil {
@@ -256,11 +271,15 @@ func probeSnapshots(ctx context.Context, place backup.Target, cluster uint64) er
 
 // compareInventory compares a listing with the inventory, and sets the lasting conditions.
 func (s *scheduled) compareInventory(ctx context.Context, l listing, effort condition.Effort) (err error) {
-	sumNeeded := s.inventory.Loss != 0 && slices.Contains(s.inventory.Damaged, s.inventory.Summed) // that file may be put back
-	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
+	// An operator may put a damaged file back, and only its sum can then prove it intact.
+	oldSumNeeded := s.inventory.Loss != 0 && slices.Contains(s.inventory.Damaged, s.inventory.Summed)
+	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !oldSumNeeded {
 		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
 	}
-	if effort == condition.Full || s.Dir != "" || s.marks == nil && s.inventory.Loss != 0 {
+	// A light check saves this listing in a bucket. But a server that has just started needs the marks, or it would end a loss that only
+	// a mark shows.
+	lossWithoutMarks := s.marks == nil && s.inventory.Loss != 0
+	if effort == condition.Full || s.Dir != "" || lossWithoutMarks {
 		marks, err := source.DamageMarks(ctx, s.Place)
 		if err != nil {
 			return err
@@ -277,7 +296,8 @@ func (s *scheduled) compareInventory(ctx context.Context, l listing, effort cond
 			return s.check(ctx, b, l, wholeBytes)
 		}}
 		accepted := s.marks[source.AcceptedDamageMark(b)]
-		if f.marked = accepted || s.marks[source.DamageMark(b)]; f.marked && !accepted {
+		f.marked = accepted || s.marks[source.DamageMark(b)]
+		if f.marked && !accepted {
 			s.marked = append(s.marked, b.Name()+" is damaged")
 		}
 		files = append(files, f)
@@ -290,7 +310,8 @@ func (s *scheduled) compareInventory(ctx context.Context, l listing, effort cond
 		}
 		err = s.sample(ctx, files, b)
 	}
-	s.setConditions(s.findLoss(ctx, l))
+	loss := s.updateInventory(ctx, l)
+	s.setConditions(loss)
 	s.save(ctx)
 	return err
 }
@@ -298,7 +319,7 @@ func (s *scheduled) compareInventory(ctx context.Context, l listing, effort cond
 // check implements file.check. A shorter read must not clear a snapshot in which a whole one has found damage.
 func (s *scheduled) check(ctx context.Context, b backup.Backup, l listing, wholeBytes int64) error {
 	switch damaged := s.inventory.damaged(b.Name()); {
-	case b.Name() == l.chosen.Name():
+	case b.Name() == l.chosen.Name(): // a restore would read this one, so it gets the whole budget
 	case !damaged:
 		wholeBytes = min(wholeBytes, olderSnapshotBytes)
 	case s.inventory.Loss == 0: // its loss was accepted
@@ -310,22 +331,25 @@ func (s *scheduled) check(ctx context.Context, b backup.Backup, l listing, whole
 	return checkSnapshot(ctx, s.Place, b, wholeBytes)
 }
 
-// findLoss returns backup_lost, or brings the inventory up to date (AU4).
-func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Condition {
+// updateInventory replaces the inventory by what the listing has. If snapshots are lost, it leaves the inventory and returns backup_lost.
+// It stores the marks for damage that an operator has accepted.
+func (s *scheduled) updateInventory(ctx context.Context, l listing) []condition.Condition {
 	had := &s.inventory
 	lost := had.lostSnapshots(l.all, s.Keep, s.Now())
-	switch {
-	case len(lost) == 0 && len(s.marked) == 0, len(lost) > 0 && s.byLifecycle(lost, l.all), s.accepted(ctx) && s.excuse(ctx, l):
-	case len(lost) == 0:
-		return s.lost("", 0)
-	case len(lost) == 1:
-		return s.lost("the snapshot of "+lost[0].String(), 0)
-	default:
-		return s.lost(fmt.Sprintf("snapshots between %s and %s", lost[0], lost[len(lost)-1]), 0)
+	complete := len(lost) == 0 && len(s.marked) == 0
+	expiredInBucket := len(lost) > 0 && s.byLifecycle(lost, l.all)
+	if !complete && !expiredInBucket {
+		if !s.hasAcceptedLoss(ctx) {
+			return s.lost(describeSnapshots(lost), 0)
+		}
+		if err := s.putAcceptedDamage(ctx, l); err != nil {
+			return s.lost(describeSnapshots(lost), 0) // the next check tries again
+		}
 	}
 	var present []moment
 	for _, b := range l.all {
-		if l.owns(b) && (slices.Contains(had.Snapshots, momentOf(b)) || l.stays(b, s.Now())) && !had.damaged(b.Name()) {
+		permanent := slices.Contains(had.Snapshots, momentOf(b)) || l.stays(b, s.Now())
+		if l.owns(b) && permanent && !had.damaged(b.Name()) {
 			present = append(present, momentOf(b))
 		}
 	}
@@ -335,43 +359,65 @@ func (s *scheduled) findLoss(ctx context.Context, l listing) []condition.Conditi
 	return nil
 }
 
+// describeSnapshots names the lost snapshots for Auditor.lost.
+func describeSnapshots(lost []moment) string {
+	switch len(lost) {
+	case 0:
+		return ""
+	case 1:
+		return "the snapshot of " + lost[0].String()
+	}
+	return fmt.Sprintf("snapshots between %s and %s", lost[0], lost[len(lost)-1])
+}
+
 // lateRemoval is how long after its failure a request to remove a file may still take effect.
 const lateRemoval = time.Minute
 
-// stays reports whether a snapshot's maker can no longer discard it. A maker discards a failed one before it begins the next.
+// stays reports whether a snapshot may enter the inventory. A server discards a snapshot whose read-back has failed, and that removal
+// would look like a loss. The server sends the removal before it begins the next snapshot.
 func (l listing) stays(b backup.Backup, now time.Time) bool {
-	return b.Name() == l.last.Name() || b.Time.Before(l.last.Time) && slices.ContainsFunc(l.all, func(next backup.Backup) bool {
-		return next.Time.After(b.Time) && now.Sub(next.Time) >= lateRemoval
-	})
+	if b.Name() == l.last.Name() {
+		return true // the Runner has verified it
+	}
+	followedLongAgo := func(next backup.Backup) bool { return next.Time.After(b.Time) && now.Sub(next.Time) >= lateRemoval }
+	return b.Time.Before(l.last.Time) && slices.ContainsFunc(l.all, followedLongAgo)
 }
 
-// byLifecycle reports whether a bucket's own rule explains a loss. Such a rule counts in days, and removes the oldest snapshots.
+// byLifecycle reports whether a lifecycle rule of the bucket explains a loss. Such a rule counts in days, and removes the oldest snapshots.
 func (s *scheduled) byLifecycle(lost []moment, listed []backup.Backup) bool {
 	had := s.inventory.Snapshots
-	if s.Dir != "" || s.Keep != (backup.Keep{}) || len(lost) == len(had) {
+	leftToBucket := s.Dir == "" && s.Keep == (backup.Keep{})
+	if !leftToBucket || len(lost) == len(had) {
 		return false
 	}
-	return slices.Equal(lost, had[:len(lost)]) && expired(lost[len(lost)-1], 24*time.Hour, s.Now()) &&
-		!slices.ContainsFunc(listed, func(b backup.Backup) bool { return slices.Contains(lost, momentOf(b)) })
+	onlyOldest := slices.Equal(lost, had[:len(lost)])
+	dayOld := expired(lost[len(lost)-1], 24*time.Hour, s.Now())
+	// A lost snapshot that is still listed is damaged, and no rule does that.
+	anyDamaged := slices.ContainsFunc(listed, func(b backup.Backup) bool { return slices.Contains(lost, momentOf(b)) })
+	return onlyOldest && dayOld && !anyDamaged
 }
 
-func (s *scheduled) accepted(ctx context.Context) bool {
+// hasAcceptedLoss reports whether keelson backup accept has left its file for the present loss.
+func (s *scheduled) hasAcceptedLoss(ctx context.Context) bool {
 	if s.inventory.Loss == 0 {
 		return false
 	}
 	_, err := s.Place.ReadObject(ctx, s.inventory.Loss.mark(), 0, 1)
-	return err == nil || s.Dir != "" && errors.Is(err, fs.ErrPermission) // another user may have run the command
+	ofOtherUser := s.Dir != "" && errors.Is(err, fs.ErrPermission) // root may have run the command
+	return err == nil || ofOtherUser
 }
 
-// excuse records that the damage of the listed snapshots is accepted (AU7). After false, the next look tries again.
-func (s *scheduled) excuse(ctx context.Context, l listing) bool {
+// putAcceptedDamage stores a mark for each damaged snapshot. Without them, keelson backup verify would go on failing.
+func (s *scheduled) putAcceptedDamage(ctx context.Context, l listing) error {
 	for _, b := range l.all {
-		if mark := source.AcceptedDamageMark(b); s.inventory.damaged(b.Name()) && !s.marks[mark] {
-			if s.Place.PutObject(ctx, mark, []byte("\n")) != nil {
-				return false
-			}
-			s.marks[mark] = true
+		mark := source.AcceptedDamageMark(b)
+		if !s.inventory.damaged(b.Name()) || s.marks[mark] {
+			continue
 		}
+		if err := s.Place.PutObject(ctx, mark, []byte("\n")); err != nil {
+			return err
+		}
+		s.marks[mark] = true
 	}
-	return true
+	return nil
 }

@@ -26,7 +26,8 @@ const spareTime = 15 * time.Second
 
 // Prove is a condition.Proof. It returns NotSetUp for a destination without a backup: only the members know whether there should be one.
 func (s Spare) Prove(ctx context.Context, effort condition.Effort) condition.Evidence {
-	if e := s.checkSettings(); e.State == condition.Broken || effort == condition.Light && s.Dir == "" {
+	costsRequests := s.Dir == ""
+	if e := s.checkSettings(); e.State == condition.Broken || costsRequests && effort == condition.Light {
 		return e
 	}
 	bounded, cancel := context.WithTimeout(ctx, spareTime)
