@@ -9,8 +9,6 @@ import (
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
-// This file keeps the marks in line with the standing of the backups (invariant 6).
-
 // State is a store at one moment.
 type State struct {
 	Cluster  uint64
@@ -54,27 +52,33 @@ func (b Backup) Standings(l *lineage.Lineage, all []Backup) []standing.Standing 
 	return State{b.Cluster, b.Revision, l}.Standings(all)
 }
 
-// Review corrects the marks of the cluster's backups in a listing, which must be older than s. If the target is not nil, Review also
-// stores the changes there. It returns the first error of a new mark.
+// Review corrects the marks of the cluster's backups in a listing. If the target is not nil, Review also stores the changes there.
+// It returns the first error of a new mark.
+//
+// The listing must be older than s. Otherwise a backup that another server has just made would be marked as buried.
 func (s State) Review(ctx context.Context, t Target, all []Backup) error {
-	return s.review(ctx, t, all, s.Standings(all))
+	return s.updateMarks(ctx, t, all, s.Standings(all))
 }
 
-func (s State) review(ctx context.Context, t Target, all []Backup, standings []standing.Standing) (failed error) {
+// updateMarks is Review for standings that the caller has found.
+func (s State) updateMarks(ctx context.Context, t Target, all []Backup, standings []standing.Standing) (failed error) {
 	for i, b := range all {
 		found := standings[i]
-		switch {
-		case b.Cluster != s.Cluster, found == standing.Accepted:
-		case found.Lacked():
+		if b.Cluster != s.Cluster || found == standing.Accepted {
+			continue
+		}
+		all[i].Mark = ""
+		if found.Lacked() {
 			all[i].Mark = Buried
-		default:
-			all[i].Mark = ""
+		}
+		if all[i].Mark == b.Mark || t == nil || failed != nil {
+			continue
 		}
 		switch {
-		case all[i].Mark == b.Mark || t == nil || failed != nil:
 		case found.Lacked():
 			failed = PutMark(ctx, t, b, Buried)
 		case found.Proven():
+			// The writes have returned, as after a restore of this backup. Anything short of proof leaves the stored mark alone.
 			_ = t.Remove(ctx, b.Name()+string(Buried)) // only the listings of commands show a mark that stays
 		}
 	}
@@ -104,8 +108,11 @@ func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedEr
 	return e
 }
 
-// recallForgotten finds the backups that the store has, although its list has dropped their generations. The list of a later backup that the
-// store has may still know them.
+// recallForgotten finds the backups whose writes the store has, although its lineage has dropped their generations. Without that, such
+// backups would never expire.
+//
+// It walks from the newest backup to the oldest. If the store has a backup's writes, it also has all that the backup has. So the lineage
+// that lies beside that backup can answer for the older ones.
 func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[string]standing.Observation {
 	own = slices.DeleteFunc(slices.Clone(own), func(b Backup) bool { return !s.Lineage.Related(b.Point) })
 	slices.SortFunc(own, func(a, b Backup) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
@@ -113,17 +120,17 @@ func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[
 	var next Backup // the oldest so far that the store has
 	var older *lineage.Lineage
 	for _, b := range own {
-		by := func(l *lineage.Lineage) standing.Standing {
+		standingBy := func(l *lineage.Lineage) standing.Standing {
 			return standing.OfOne(standing.Store{Revision: s.Revision, Lineage: l}, standing.Copy{Revision: b.Revision, Point: b.Point})
 		}
-		switch by(s.Lineage) {
+		switch standingBy(s.Lineage) {
 		case standing.Held, standing.Inherited:
 			next = b
 		case standing.Forgotten, standing.Raised:
-			if !by(older).Proven() {
-				older, _ = ReadLineage(ctx, t, next) // the backup stays, and the next one tries again
+			if !standingBy(older).Proven() {
+				older, _ = ReadLineage(ctx, t, next) // after an error the backup stays, and the next retention tries again
 			}
-			if by(older).Proven() {
+			if standingBy(older).Proven() {
 				recalled[b.Name()], next = standing.InStore, b
 			}
 		}

@@ -237,8 +237,8 @@ func (w walk) folder(ctx context.Context, folder string) error {
 		case info.IsDir(), above: // a file in the place of the prefix's folder is an error
 			err = w.folder(ctx, name)
 		case strings.HasPrefix(e.Name(), objectPrefix) && strings.HasSuffix(name, partSuffix):
-			if w.puts && time.Since(info.ModTime()) > leftoverAge && removeUnlocked(w.file(name), tryLock) == nil {
-				w.prune(folder)
+			if abandoned := time.Since(info.ModTime()) > leftoverAge; abandoned && w.puts {
+				w.removeLeftover(name)
 			}
 		case info.Mode().IsRegular():
 			w.found[name], hasObjects = info.Size(), true
@@ -251,6 +251,14 @@ func (w walk) folder(ctx context.Context, folder string) error {
 		return w.syncListed(w.file(folder))
 	}
 	return nil
+}
+
+// removeLeftover removes the file of an interrupted PutObject, unless its writer still holds the lock. After an error the next listing
+// tries again.
+func (d *Dir) removeLeftover(name string) {
+	if err := removeUnlocked(d.file(name), tryLock); err == nil {
+		d.prune(path.Dir(name))
+	}
 }
 
 // unlessRemoved returns nil if err says that a file was removed during the listing. A symbolic link to nowhere is an error.
@@ -284,7 +292,9 @@ func (d *Dir) RemoveObject(ctx context.Context, name string) error {
 func (d *Dir) prune(folder string) {
 	d.objects.folders.Lock()
 	defer d.objects.folders.Unlock()
-	for folder != "." && ignoreMissing(syscall.Rmdir(d.file(folder))) == nil {
-		folder = path.Dir(folder)
+	for ; folder != "."; folder = path.Dir(folder) {
+		if err := syscall.Rmdir(d.file(folder)); ignoreMissing(err) != nil {
+			return // usually the folder is not empty
+		}
 	}
 }

@@ -7,17 +7,17 @@
 //
 // # Invariants
 //
-//  1. A backup gets its final name only when it is complete and durable. Even after kill -9, no incomplete file has such a name.
-//  2. A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
-//  3. Old backups are removed only after the new backup is verified.
+//   - A backup gets its final name only when it is complete and durable. Even after kill -9, no incomplete file has such a name.
+//   - A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
+//   - Old backups are removed only after the new backup is verified.
 //     The new backup is never removed. Neither is a backup of another cluster, or a file that is not a backup.
-//  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
+//   - The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
-//  5. The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
-//  6. A backup with writes that the store lacks gets the [Mark] Buried. No backup of that cluster is removed until an operator
+//   - The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
+//   - A backup with writes that the store lacks gets the [Mark] Buried. No backup of that cluster is removed until an operator
 //     has accepted the loss. Backups from before a restore are not removed without an operator either. Package standing decides
 //     both by the lineage, which is stored before its backup.
-//  7. With Options.KeepEncrypted, no plain backup follows an encrypted one.
+//   - With Options.KeepEncrypted, no plain backup follows an encrypted one.
 //
 // # Files
 //

@@ -18,7 +18,7 @@ type Keep struct {
 	For time.Duration
 }
 
-// verdict is what a policy says about a cluster's backups.
+// verdict is what a policy says about a cluster's backups. Only the surplus is removed.
 type verdict struct {
 	// surplus has the corrupt backups, and the old ones that the policy does not retain.
 	surplus []Backup
@@ -35,38 +35,49 @@ func (v verdict) aheadError() error {
 	return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 }
 
-// applyPolicy applies the policy after a new backup with the given lineage was made. It returns a *BuriedError if nothing may be removed.
-func (m *Maker) applyPolicy(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
+// decide returns what the retention policy says about the listed backups, after a new backup with the given lineage was made.
+// It removes nothing. It returns a *BuriedError if no backup may be removed.
+func (m *Maker) decide(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
 	own := ofCluster(m.Cluster, listed)
-	slices.SortFunc(own, func(a, b Backup) int { return byRevision(b, a) })
+	slices.SortFunc(own, func(a, b Backup) int { return byRevision(b, a) }) // a wrong clock must not decide which are the newest
 	store := State{m.Cluster, made.Revision, l}
+
+	// If the store has gone back, for example to an old disk, its new backups would push out those that have the lost writes.
 	for i, found := range store.Standings(own) {
 		if found.Lacked() && own[i].Mark == Buried { // without the mark, the backup may merely be newer than the one that was made
 			return v, &BuriedError{Backup: own[i]}
 		}
 	}
+
+	// candidates has the backups to which Keep applies, the newest first.
+	candidates := []Backup{made}
+	var accepted []Backup
 	recalled := store.recallForgotten(ctx, m.Target, own)
-	line, accepted := []Backup{made}, []Backup(nil)
 	for i, found := range store.standingsWith(own, func(b Backup) standing.Observation { return recalled[b.Name()] }) {
-		switch old := own[i]; {
+		old := own[i]
+		datedInFuture := old.Time.After(made.Time.Add(maxClockSkew))
+		ofPresentHistory := found == standing.Held || found == standing.Assumed
+		switch {
 		case found == standing.Accepted:
 			accepted = append(accepted, old)
 		case old.Name() == made.Name():
-		case found.Lacked(), old.Time.After(made.Time.Add(maxClockSkew)):
+		case found.Lacked(), datedInFuture:
 			v.ahead++
-		case found != standing.Held && found != standing.Assumed:
+		case !ofPresentHistory:
 			v.former = append(v.former, old)
 		case slices.Contains(m.Altered, old.Name()):
-			v.surplus = append(v.surplus, old)
+			v.surplus = append(v.surplus, old) // a corrupt backup must not count towards Keep.Count
 		default:
-			line = append(line, old)
+			candidates = append(candidates, old)
 		}
 	}
-	line = append(line, accepted...) // these displace no backup of the present history
-	k := m.Keep
-	for i, age := range k.ages(line, m.Interval) {
-		if i >= max(k.Count, 1) && (k.For == 0 || age > k.For) {
-			v.surplus = append(v.surplus, line[i])
+	candidates = append(candidates, accepted...) // they come last, so that they displace no backup of the present history
+
+	for i, age := range m.Keep.ages(candidates, m.Interval) {
+		keptByCount := i < max(m.Keep.Count, 1) // the new backup always stays
+		keptByAge := m.Keep.For != 0 && age <= m.Keep.For
+		if !keptByCount && !keptByAge {
+			v.surplus = append(v.surplus, candidates[i])
 		}
 	}
 	return v, nil
@@ -77,8 +88,11 @@ const pausesInPeriod = 8
 
 // ages returns how much older than the first each backup is, as far as the backups between them prove it. usual is Maker.Interval.
 //
-// A gap of more than twice the usual one is a pause, or a jump of the clock. The longest counts as a usual gap. Each other counts for a
-// little, so backups still expire after the schedule has become slower.
+// If the clock jumped a year ahead, the next backup would make all others look expired. So ages adds up the gaps between the backups, and
+// distrusts long ones. A gap of more than twice the usual one is a pause, or a jump of the clock. The longest such gap counts as a usual
+// one. Each other counts for a little, so that backups still expire after the schedule has become slower.
+//
+// The continuous backup has a rule of its own: DESIGN.md in package archive says why.
 func (k Keep) ages(line []Backup, usual time.Duration) []time.Duration {
 	var gaps []time.Duration
 	for i, b := range line[1:] {
@@ -99,6 +113,7 @@ func (k Keep) ages(line []Backup, usual time.Duration) []time.Duration {
 		default:
 			proven += min(gap, max(usual, k.For/pausesInPeriod))
 		}
+		// If the clock has gone back in between, the gaps add up to more than the dates say. The lower age is the safe one.
 		ages[i+1] = min(proven, line[0].Time.Sub(line[i+1].Time))
 	}
 	return ages

@@ -66,12 +66,14 @@ func (m *Maker) Sweep(ctx context.Context) error { return cause(ctx, m.Target.Sw
 func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: cmp.Or(s.Taken, m.Now()).UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
 	var content io.Reader = s
-	if made.Encrypted = len(m.Recipients) > 0; made.Encrypted {
+	made.Encrypted = len(m.Recipients) > 0
+	if made.Encrypted {
 		var err error
 		if content, made.Size, err = encrypted(s, m.Recipients); err != nil {
 			return nil, err
 		}
 	}
+	// The lineage is stored first. In the other order, a crash in between would leave a backup that can be judged only by its revision.
 	var err error
 	if made.Point, err = putLineage(ctx, m.Target, made.Backup, s.Lineage); err != nil {
 		return nil, cause(ctx, err)
@@ -81,18 +83,21 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 		err = m.verify(ctx, made.Backup, sum)
 	}
 	if err != nil {
-		return nil, errors.Join(err, m.discard(ctx, made.Backup, err))
+		discardErr := m.discard(ctx, made.Backup, err)
+		return nil, errors.Join(err, discardErr)
 	}
 	copy(made.sum[:], sum)
-	made.Left = m.retain(ctx, made, s.Lineage)
+	made.Left = m.removeOld(ctx, made, s.Lineage)
 	return made, nil
 }
 
 // discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one.
-// It keeps a backup whose verification was cancelled. That backup is complete, and another server may have verified it by now
-// (invariant 2 in doc.go).
+//
+// It keeps a backup whose verification was cancelled, as by a change of the leader. That backup is complete. The next leader may have
+// verified it by now, and may rely on it.
 func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
-	if ctx.Err() != nil && !errors.Is(why, ErrAltered) {
+	onlyCancelled := ctx.Err() != nil && !errors.Is(why, ErrAltered)
+	if onlyCancelled {
 		return nil
 	}
 	if m.discarding != nil {
@@ -122,6 +127,7 @@ func (m *Maker) store(ctx context.Context, b Backup, content io.Reader) ([]byte,
 	return sum.Sum(nil), nil
 }
 
+// verify reads a backup back, and returns ErrAltered unless it has the SHA-256 of the bytes that were sent.
 func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 	stored, err := m.Target.Open(ctx, b.Name())
 	if err != nil {
@@ -146,15 +152,15 @@ func (m *Maker) Preview(ctx context.Context, listed []Backup, s *Snapshot) *Made
 	if m.Keep == (Keep{}) {
 		return made
 	}
-	v, err := m.applyPolicy(ctx, made.Backup, s.Lineage, listed)
+	v, err := m.decide(ctx, made.Backup, s.Lineage, listed)
 	made.Removed = v.surplus
 	made.Former = v.former
 	made.Left = cmp.Or(err, v.aheadError())
 	return made
 }
 
-// retain applies the retention policy after a new backup.
-func (m *Maker) retain(ctx context.Context, made *Made, l *lineage.Lineage) error {
+// removeOld removes the backups that the retention policy does not keep. The new backup must have been verified.
+func (m *Maker) removeOld(ctx context.Context, made *Made, l *lineage.Lineage) error {
 	if m.Keep == (Keep{}) {
 		return nil
 	}
@@ -162,7 +168,7 @@ func (m *Maker) retain(ctx context.Context, made *Made, l *lineage.Lineage) erro
 	if err != nil {
 		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
 	}
-	v, err := m.applyPolicy(ctx, made.Backup, l, all)
+	v, err := m.decide(ctx, made.Backup, l, all)
 	if err != nil {
 		return err
 	}
@@ -182,7 +188,8 @@ func (m *Maker) retain(ctx context.Context, made *Made, l *lineage.Lineage) erro
 		default:
 			// The error may affect only this backup. Try the others, unless ctx has ended.
 			first = cmp.Or(first, fmt.Errorf("remove %s: %w", old.Name(), cause(ctx, err)))
-			if failed++; ctx.Err() != nil {
+			failed++
+			if ctx.Err() != nil {
 				return first
 			}
 			continue

@@ -43,7 +43,8 @@ func PutMark(ctx context.Context, t Target, b Backup, mark Mark) error {
 	return t.PutObject(ctx, b.Name()+string(mark), nil)
 }
 
-// remove removes a backup, and then its marks and its lineage. Those mean nothing without it.
+// remove removes a backup, and then its marks and its lineage. In the other order, a backup that a lock protects would stay without them,
+// and would be judged wrongly.
 func remove(ctx context.Context, t Target, b Backup) error {
 	if err := t.Remove(ctx, b.Name()); err != nil {
 		return err

@@ -36,9 +36,10 @@ func (l listing) points() map[string]lineage.Point {
 // putLineage stores the lineage of a backup that is about to be stored. It returns the backup's point, which is unknown if there is no
 // lineage.
 func putLineage(ctx context.Context, t Target, b Backup, l *lineage.Lineage) (lineage.Point, error) {
-	if b.Point = l.Point(); l == nil {
+	if l == nil {
 		return lineage.Point{}, nil
 	}
+	b.Point = l.Point()
 	return b.Point, t.PutObject(ctx, b.pointName(), l.Encode())
 }
 
@@ -59,20 +60,30 @@ func ReadLineage(ctx context.Context, t Target, b Backup) (*lineage.Lineage, err
 	return nil, err
 }
 
-// removeStrays removes the lineages and marks whose backup is gone, or never arrived. A later one than made's may belong to an upload.
+// removeStrays removes the cluster's marks and lineages that have no backup. A crash during a removal or an upload leaves such files.
 func removeStrays(ctx context.Context, t Target, made Backup) {
-	names, _ := namesIn(ctx, t) // the next backup tries again
+	names, _ := namesIn(ctx, t) // after an error the next backup tries again
 	all := names.backups()
 	for name := range names {
-		marked, isMark := strings.CutSuffix(name, string(Buried))
-		if b, ok := Parse(marked); isMark && ok && b.Cluster == made.Cluster && !slices.ContainsFunc(all, func(kept Backup) bool { return kept.Name() == marked }) {
+		backupName, isMark := strings.CutSuffix(name, string(Buried))
+		b, ok := Parse(backupName)
+		if !isMark || !ok || b.Cluster != made.Cluster {
+			continue
+		}
+		if _, hasBackup := names[backupName]; !hasBackup {
 			_ = t.Remove(ctx, name)
 		}
 	}
 	for stem, p := range names.points() {
 		b, ok := Parse(stem + ".db")
-		if b.Point = p; ok && b.Cluster == made.Cluster && b.Time.Before(made.Time.Add(-maxClockSkew)) &&
-			!slices.ContainsFunc(all, func(kept Backup) bool { return kept.Point == p && kept.stem() == stem }) {
+		if !ok || b.Cluster != made.Cluster {
+			continue
+		}
+		b.Point = p
+		// A lineage is stored before its backup. So a recent one may belong to another server's upload that is still running.
+		abandoned := b.Time.Before(made.Time.Add(-maxClockSkew))
+		hasBackup := slices.ContainsFunc(all, func(kept Backup) bool { return kept.Point == p && kept.stem() == stem })
+		if abandoned && !hasBackup {
 			_ = t.Remove(ctx, b.pointName())
 		}
 	}

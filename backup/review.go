@@ -11,8 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/standing"
 )
 
-// This file has what a Runner makes of the backups that it finds (invariants 6 and 7).
-
 // ErrUnencrypted means that a backup without encryption would follow an encrypted one.
 var ErrUnencrypted = errors.New("the backups in this destination are encrypted, but there is no --backup-recipient")
 
@@ -26,14 +24,15 @@ type Findings struct {
 	Unencrypted bool
 }
 
-// LastEncrypted reports whether a cluster's last backup is encrypted. A cluster without backups takes after the others in the list: it
+// LastEncrypted reports whether a cluster's last backup is encrypted. For a cluster without backups, the others in the list decide: it
 // may be one of them, with a new ID.
 func LastEncrypted(all []Backup, cluster uint64) bool {
 	own := ofCluster(cluster, all)
 	if present := withMark(own, ""); len(present) > 0 {
 		last := present[0]
 		// The store may have gone back to a time before the encryption began.
-		return last.Encrypted || slices.ContainsFunc(own, func(b Backup) bool { return b.Mark != "" && b.Encrypted && b.Time.After(last.Time) })
+		lostAndEncrypted := func(b Backup) bool { return b.Mark != "" && b.Encrypted && b.Time.After(last.Time) }
+		return last.Encrypted || slices.ContainsFunc(own, lostAndEncrypted)
 	}
 	if len(own) > 0 {
 		all = own
@@ -71,7 +70,8 @@ func (r *Runner) committed(ctx context.Context) (int64, error) {
 	return r.o.Committed(ctx)
 }
 
-// markBuried reviews a listing, and returns the loss that it shows. A mark that cannot be stored is remembered, and stops no backup.
+// markBuried stores the marks that a listing calls for, and returns the loss that it shows. A mark that cannot be stored is remembered,
+// and stops no backup.
 func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, error) {
 	s := State{Cluster: r.o.Cluster}
 	if r.o.Committed == nil {
@@ -84,7 +84,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	if r.o.Lineage != nil {
 		s.Lineage = r.o.Lineage()
 	}
-	failed := s.review(ctx, r.o.Target, all, s.standingsWith(all, r.observe))
+	failed := s.updateMarks(ctx, r.o.Target, all, s.standingsWith(all, r.observe))
 	for _, b := range withMark(all, Buried) {
 		r.buried[b.Name()] = true
 	}
@@ -96,22 +96,28 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	return s.FindBuried(ctx, r.o.Target, all), nil
 }
 
-// observe returns what the Runner knows of a backup besides its mark: that it could not store the mark, or that the backup is older than the
-// Runner and was ahead of the store at the start.
+// observe returns what the Runner knows of a backup besides its mark.
 func (r *Runner) observe(b Backup) standing.Observation {
-	aheadAtStart := r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
+	// A backup from before the start with a higher revision has lost writes, even if clients have taken the store past it since.
+	aheadAtStart := false
+	if r.start != nil {
+		madeBeforeStart := r.now().Sub(b.Time) > time.Since(r.start.at)
+		aheadAtStart = madeBeforeStart && b.Revision > r.start.revision
+	}
+	// The target may have refused the mark of a backup that was found buried earlier.
 	if aheadAtStart || r.buried[b.Name()] {
 		return standing.Missing
 	}
 	return 0
 }
 
-// review returns the findings of a listing.
+// review stores the marks that a listing calls for, and returns its findings.
 func (r *Runner) review(ctx context.Context, all []Backup) (f Findings, err error) {
 	if f.Buried, err = r.markBuried(ctx, all); err != nil {
 		return Findings{}, err
 	}
 	f.Unmarked = f.Buried != nil && r.unmarked
+	// A server that was started without its recipients must not put plain secrets beside encrypted ones.
 	switch {
 	case !r.o.KeepEncrypted || len(r.o.Recipients) > 0:
 	case len(all) == 0 && r.o.OthersEncrypted != nil:

@@ -38,7 +38,8 @@ func room(needs []Need, of func(dir string) (volume, error)) error {
 		if err != nil {
 			return err
 		}
-		if all[d.id] += float64(n.Bytes); all[d.id] > d.free {
+		all[d.id] += float64(n.Bytes)
+		if all[d.id] > d.free {
 			return fmt.Errorf("%w: %.0f bytes are needed on the file system of %s, but only %.0f are free", ErrNoRoom, all[d.id], n.Dir, d.free)
 		}
 	}

@@ -50,7 +50,7 @@ type Options struct {
 	OthersEncrypted func(context.Context) (bool, error)
 	// Report, if set, gets the findings after each listing. A server that does not lead has none.
 	Report func(Findings)
-	// Verify verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
+	// Verify verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Verify is nil, backups are trusted.
 	// Verify is not called for an encrypted backup. The Runner checks its header and its length.
 	Verify func(io.Reader) error
 	// Now returns the wall clock time. The default is time.Now.
@@ -77,7 +77,7 @@ type Runner struct {
 	madeOne    bool      // a backup was made since then
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified    map[string]bool
-	ahead       map[string]bool // see noteFutureDated
+	futureDated map[string]bool // see noteFutureDated
 	findings    Findings
 	unmarked    bool      // see Findings.Unmarked
 	reviewed    time.Time // when findings was set
@@ -132,21 +132,21 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.began = time.Now()
 	r.noteStart(ctx)
 	r.probe(ctx)
-	var e stepRequest
+	var request stepRequest
 	for ctx.Err() == nil {
 		r.reviewedNow = false
-		pause := r.step(ctx, e.trigger)
+		pause := r.step(ctx, request.trigger)
 		r.settled.Store(r.known && r.findings == Findings{} && r.Failure() == nil)
 		if r.reviewedNow {
 			wait.Nudge(r.listed)
 		}
-		if e.done != nil {
-			close(e.done)
+		if request.done != nil {
+			close(request.done)
 		}
 		select {
 		case <-time.After(pause):
-			e = stepRequest{}
-		case e = <-r.requests:
+			request = stepRequest{}
+		case request = <-r.requests:
 		case <-ctx.Done():
 		}
 	}
@@ -178,14 +178,15 @@ func (r *Runner) probe(ctx context.Context) {
 func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 
 // step makes a backup if one is due. It returns the pause until the next step.
-func (r *Runner) step(ctx context.Context, u trigger) time.Duration {
+func (r *Runner) step(ctx context.Context, why trigger) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
 		r.makeFailed = false
 		r.report(Findings{})
 		return poll
 	}
-	if u == onSchedule && r.known && r.fails == 0 && !r.reviewDue() {
+	listingCurrent := r.known && r.fails == 0 && !r.reviewDue()
+	if why == onSchedule && listingCurrent {
 		if pause := r.untilDue(); pause > 0 {
 			return pause
 		}
@@ -195,15 +196,16 @@ func (r *Runner) step(ctx context.Context, u trigger) time.Duration {
 		return r.failed(ctx, err, "the existing backups could not be listed")
 	}
 	r.reviewedNow = true
-	urgent := u == makeNow || u == listNow && r.makeFailed
-	if pause := r.untilDue(); pause > 0 && !urgent {
+	retryNow := why == listNow && r.makeFailed
+	if pause := r.untilDue(); pause > 0 && why != makeNow && !retryNow {
 		// A good listing makes up for a failed one. It does not show that the target can be written.
 		r.fails = 0
 		r.update(func(s *Stats) { s.Failed = s.Failed && r.makeFailed })
 		return pause
 	}
 	err := r.make(ctx)
-	if r.makeFailed = err != nil; r.makeFailed {
+	r.makeFailed = err != nil
+	if err != nil {
 		return r.failed(ctx, err, "the backup failed")
 	}
 	r.fails = 0
@@ -225,21 +227,29 @@ func (r *Runner) untilDue() time.Duration {
 }
 
 // ageUnknown reports whether a backup lacks writes, and may be of any age. A clock that is never set shows the same times in each boot,
-// and may never reach the next one of the schedule.
+// and may never reach the next time of the schedule. Such a machine would never make a second backup.
 func (r *Runner) ageUnknown(b Backup, now time.Time) bool {
-	return walltime.Unset(now.UnixMilli()) && !r.madeOne && time.Since(r.began) >= clockPatience &&
-		(r.o.Revision == nil || b.Revision < r.o.Revision())
+	clockStaysUnset := walltime.Unset(now.UnixMilli()) && time.Since(r.began) >= clockPatience
+	if !clockStaysUnset || r.madeOne {
+		return false
+	}
+	return r.o.Revision == nil || b.Revision < r.o.Revision()
 }
 
-// last returns the newest backup, which may still be unverified. It skips backups that are known to be corrupt or are dated in the future.
-// It also skips an unverified backup that is marked, or whose revision is higher than the store's. A verified one counts in spite of
-// a mark: a clone that is behind marks every new backup, so the next one would always be due.
+// last returns the backup from which the schedule counts. It may still be unverified.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
-		good, known := r.verified[b.Name()]
+		good, checked := r.verified[b.Name()]
 		switch {
-		case r.ahead[b.Name()], b.Time.After(now) && b.Time.Sub(now) > r.tolerance(now), known && !good:
-		case !known && (b.Mark != "" || r.o.Revision != nil && b.Revision > r.o.Revision()):
+		case r.futureDated[b.Name()], b.Time.After(now) && b.Time.Sub(now) > r.tolerance(now):
+			// A wrong clock has dated the backup. Counting from it would stop all backups until that date.
+		case checked && !good:
+			// The backup is corrupt.
+		case checked:
+			// A verified backup counts in spite of a mark. A clone that is behind marks every new backup, so one would always be due.
+			return b, true
+		case b.Mark != "", r.o.Revision != nil && b.Revision > r.o.Revision():
+			// The backup is of another history, so it does not protect this store's writes.
 		default:
 			return b, true
 		}
@@ -344,13 +354,14 @@ func (r *Runner) logOthers() {
 	}
 }
 
+// make makes a backup, and applies the retention policy.
 func (r *Runner) make(ctx context.Context) error {
 	if r.findings.Unencrypted {
 		return ErrUnencrypted
 	}
 	keep := r.o.Keep
 	if buried := r.findings.Buried; buried != nil && buried.Backup.Cluster == r.o.Cluster {
-		keep = Keep{} // the target may lack the mark
+		keep = Keep{} // the target may have refused the mark, without which the Maker would remove backups
 	}
 	start := time.Now()
 	r.update(func(s *Stats) { s.Running = true })
@@ -388,7 +399,8 @@ func (r *Runner) make(ctx context.Context) error {
 	})
 	took := time.Since(start)
 	r.update(func(s *Stats) {
-		if s.Running = false; err == nil {
+		s.Running = false
+		if err == nil {
 			r.noteLastTime(made.Backup)
 			r.made = *made
 			s.succeed(made.Backup, r.now(), took)

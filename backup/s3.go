@@ -208,7 +208,9 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 				return errors.Join(append(errs, u.Err)...)
 			}
 			b, ok := Parse(strings.TrimPrefix(u.Key, s.o.Prefix))
-			if ok && b.Cluster == cluster && (failedPuts[u.Key] || u.Initiated.Before(abandoned)) {
+			// A recent upload of another process may still be running.
+			ended := failedPuts[u.Key] || u.Initiated.Before(abandoned)
+			if ok && b.Cluster == cluster && ended {
 				errs = append(errs, c.RemoveIncompleteUpload(ctx, s.o.Bucket, u.Key))
 			}
 		}

@@ -8,13 +8,13 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// trigger says how much a step does ahead of the schedule.
+// trigger says why a step runs.
 type trigger int
 
 const (
-	onSchedule trigger = iota
-	listNow
-	makeNow
+	onSchedule trigger = iota // the pause has ended
+	listNow                   // Refresh was called
+	makeNow                   // MakeNow was called
 )
 
 // stepRequest asks Run for a step.
@@ -30,15 +30,16 @@ func (r *Runner) Refresh(ctx context.Context) error { return r.requestStep(ctx, 
 // MakeNow is like Refresh, but always makes a backup.
 func (r *Runner) MakeNow(ctx context.Context) error { return r.requestStep(ctx, makeNow) }
 
-func (r *Runner) requestStep(ctx context.Context, u trigger) error {
-	e := stepRequest{u, make(chan struct{})}
+// requestStep has Run make a step, and waits for its result.
+func (r *Runner) requestStep(ctx context.Context, why trigger) error {
+	request := stepRequest{why, make(chan struct{})}
 	select {
-	case r.requests <- e:
+	case r.requests <- request:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	select {
-	case <-e.done:
+	case <-request.done:
 		return r.Failure()
 	case <-ctx.Done():
 		return ctx.Err()
@@ -82,16 +83,19 @@ func (r *Runner) noteLastTime(b Backup) {
 	}
 }
 
-// noteFutureDated remembers the backups that were dated in the future when they were first seen. Their age stays unknown.
-// ageUnknown deals with a clock that is not set.
+// noteFutureDated remembers the backups that were dated in the future when they were first seen. When the clock reaches that date, such
+// a backup would look new, although it may be of any age. ageUnknown deals with a clock that is not set.
 func (r *Runner) noteFutureDated() {
-	now, ahead := r.now(), map[string]bool{}
+	now, futureDated := r.now(), map[string]bool{}
+	clockIsSet := !walltime.Unset(now.UnixMilli())
 	for _, b := range r.have {
-		if name := b.Name(); r.ahead[name] || b.Time.After(now) && !r.verified[name] && !walltime.Unset(now.UnixMilli()) {
-			ahead[name] = true
+		name := b.Name()
+		foundInFuture := clockIsSet && b.Time.After(now) && !r.verified[name]
+		if foundInFuture || r.futureDated[name] {
+			futureDated[name] = true
 		}
 	}
-	r.ahead = ahead
+	r.futureDated = futureDated
 }
 
 // tolerance returns how far the clock may go back behind the last backup before another is made.
