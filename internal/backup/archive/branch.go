@@ -34,8 +34,10 @@ func (t *Timeline) LooseEnds() (tips []*Object) {
 		known[o.From] = true
 	}
 	for _, o := range t.Logs {
-		if !known[o.To] && head.Bases[0].To.Position < o.To.Position && o.To.Position <= head.End.Position {
-			tips, known[o.To] = append(tips, o), true
+		besideHead := head.Bases[0].To.Position < o.To.Position && o.To.Position <= head.End.Position
+		if besideHead && !known[o.To] {
+			tips = append(tips, o)
+			known[o.To] = true
 		}
 	}
 	return tips

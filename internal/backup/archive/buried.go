@@ -13,7 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
-// This file describes timelines to package standing, and names those with buried writes (rule AR7).
+// A timeline has buried writes if the store lacks them, and no operator has given them up. Package standing decides that from the names
+// and the notes alone. So the server that must keep such a timeline and the restore that must not pass over it always agree.
 
 // Copy describes the timeline to package standing.
 func (t *Timeline) Copy() standing.Copy {

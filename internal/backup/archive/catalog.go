@@ -24,7 +24,8 @@ type Catalog struct {
 // Store is the backup of one store.
 type Store struct {
 	ID StoreID
-	// Timelines has the newest first (rule AR4).
+	// Timelines has the one with the highest claim first. No date decides that, because a machine that has lost its disk often has a
+	// wrong clock.
 	Timelines []*Timeline
 
 	place Objects
@@ -53,7 +54,8 @@ func listWith(ctx context.Context, place Objects, known lineageNotes, listNames 
 		if err != nil {
 			return nil, nil, err
 		}
-		switch known, err = c.readLineages(ctx, known); {
+		known, err = c.readLineages(ctx, known)
+		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return nil, nil, err
 		case err == nil || attempt == listings:
@@ -172,7 +174,8 @@ func (s *Store) Named(name string) ([]*Timeline, error) {
 	var found []*Timeline
 	var all []string
 	for _, t := range s.Timelines {
-		if all = append(all, t.ID.String()); name == t.ID.String() || name == strconv.FormatInt(t.ID.Number, 10) {
+		all = append(all, t.ID.String())
+		if name == t.ID.String() || name == strconv.FormatInt(t.ID.Number, 10) {
 			found = append(found, t)
 		}
 	}

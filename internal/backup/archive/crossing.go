@@ -9,14 +9,17 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// This file finds the moment that a time stands for (rule AR8). Package walltime has the rules.
+// A crossing is the batch at which the times in the log pass a wanted time. If the server's clock has jumped, a time has several crossings,
+// or only a distant one. A reader then asks for a revision, because a guess could restore the wrong moment. Package walltime has the rules.
 
 func pointOf(b walltime.Batch) Point { return Point{b.Revision, time.UnixMilli(b.Time)} }
 
 // findTime returns the moment of a time in the newest timeline that has it, or nil. It fails if an older one disagrees.
 func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (*target, error) {
+	// The end of the backup stands for all later times, but not for the future.
 	var head *Span
-	if end, err := newest(timelines, m.Timeline != ""); err == nil && m.Time.Sub(r.machine.Now()).Milliseconds() < walltime.Slack {
+	inFuture := m.Time.Sub(r.machine.Now()).Milliseconds() >= walltime.Slack
+	if end, err := newest(timelines, m.Timeline != ""); err == nil && !inFuture {
 		head = end.span
 	}
 	var found *target
@@ -24,11 +27,15 @@ func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (
 	for _, t := range timelines {
 		for i := range slices.Backward(t.Spans) {
 			span := &t.Spans[i]
-			if earliest, latest := span.times(); m.Time.UnixMilli() < earliest || m.Time.UnixMilli() > latest && span != head {
+			earliest, latest := span.times()
+			beginsLater := m.Time.UnixMilli() < earliest
+			endsEarlier := m.Time.UnixMilli() > latest && span != head
+			if beginsLater || endsEarlier {
 				continue
 			}
 			all, err := span.crossings(ctx, r, m, span == head)
-			if found != nil && !first.Last && !first.Far() && !contradicts(all, first) { // so an older span may be unreadable
+			foundExactly := found != nil && !first.Last && !first.Far()
+			if foundExactly && !contradicts(all, first) { // this older span is not needed, so it may be unreadable
 				if found.timeline != t {
 					found.alsoIn(t)
 				}
@@ -37,7 +44,9 @@ func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (
 			switch {
 			case err != nil:
 				return nil, err
-			case len(all) == 0, found != nil && !first.Far() && all[0].Far() && !contradicts(all, first):
+			case len(all) == 0:
+			case found != nil && !first.Far() && all[0].Far() && !contradicts(all, first):
+				// This older span only passes the time in a leap of a wrong clock.
 			case found != nil:
 				why := fmt.Sprintf("timelines %s and %s both fit %s: give a timeline, or a revision", found.timeline.ID, t.ID, m)
 				return nil, &NotWholeError{Why: why, Nearest: []Point{pointOf(first.Batch), pointOf(all[0].Batch)}, WrongClock: true}
@@ -99,7 +108,8 @@ func (s *Span) crossings(ctx context.Context, r *reader, m Moment, head bool) ([
 			c.add(o.To.Position, o.ToRev, o.Latest)
 		default: // a crossing may lie within o or at its end, and the name does not tell whether the clock fell back before it
 			if err := c.read(ctx, r, o, begin); err != nil {
-				if at < o.Latest || !slices.ContainsFunc(s.Bases, func(b *Base) bool { return b.To == o.To }) {
+				endsAtBase := slices.ContainsFunc(s.Bases, func(b *Base) bool { return b.To == o.To })
+				if at < o.Latest || !endsAtBase {
 					return nil, s.explain(err, nil)
 				}
 				c.add(o.To.Position, o.ToRev, o.Latest) // that base has replaced a bad object, or one with a former key

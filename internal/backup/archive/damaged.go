@@ -24,7 +24,8 @@ func subjectOf(fault error) string {
 		return b.subject
 	}
 	if bad, ok := errors.AsType[*BadObjectError](fault); ok {
-		if o, ok := parseName(bad.Name); ok && o.Reason != Damaged && o.Reason != DamageAccepted && o.Reason != Differs { // only the name of a mark counts
+		// A mark gets no mark of its own, because only its name counts.
+		if o, ok := parseName(bad.Name); ok && !slices.Contains([]Reason{Damaged, DamageAccepted, Differs}, o.Reason) {
 			return bad.Name
 		}
 	}
@@ -43,15 +44,12 @@ func (t *Timeline) hasFaultNote(reason Reason, subject string) bool {
 	return slices.ContainsFunc(t.Notes, func(n *Object) bool { return n.Reason == reason && n.Tag == tagOf(subject) })
 }
 
-// Marked reports whether a verification has found an object of the timeline damaged, or the object is excused.
+// Marked reports whether a verification has found an object of the timeline damaged, or an operator has accepted its damage.
 func (t *Timeline) Marked(o *Object) bool {
-	return t.hasFaultNote(Damaged, o.Name()) || t.damageAccepted(o)
+	return t.hasFaultNote(Damaged, o.Name()) || t.hasFaultNote(DamageAccepted, o.Name())
 }
 
-// damageAccepted reports whether an operator has accepted the damage of an object of the timeline.
-func (t *Timeline) damageAccepted(o *Object) bool { return t.hasFaultNote(DamageAccepted, o.Name()) }
-
-// MarkedFaults describes what a verification has found in the timeline, unless that is gone or excused.
+// MarkedFaults describes what a verification has found in the timeline, unless that is gone or accepted.
 func (t *Timeline) MarkedFaults() (faults []string) {
 	open := func(subject string) bool {
 		return t.hasFaultNote(Damaged, subject) && !t.hasFaultNote(DamageAccepted, subject)
@@ -69,7 +67,8 @@ func (t *Timeline) MarkedFaults() (faults []string) {
 	return faults
 }
 
-// AcceptDamage records that an operator has accepted the breaks that a timeline has now, and its damaged objects.
+// AcceptDamage stores a note for each break that a timeline has now, and for each of its damaged objects. The notes say that an operator
+// has accepted these faults.
 func (s *Store) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
 	var subjects []string
 	for _, fault := range t.breaks() {
@@ -91,7 +90,8 @@ func (s *Store) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Obj
 	return nil
 }
 
-// moveAccepted moves the excused faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment.
+// moveAccepted moves the accepted faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment, because a
+// verification must not pass a backup that a plain restore cannot read.
 func (s *Store) moveAccepted(f *Findings) {
 	t := f.Timeline
 	var needed []*Object
@@ -103,7 +103,8 @@ func (s *Store) moveAccepted(f *Findings) {
 	}
 	f.Faults = slices.DeleteFunc(f.Faults, func(fault error) bool {
 		subject := subjectOf(fault)
-		accepted := subject != "" && t.hasFaultNote(DamageAccepted, subject) && !slices.ContainsFunc(needed, func(o *Object) bool { return o.Name() == subject })
+		isNeeded := slices.ContainsFunc(needed, func(o *Object) bool { return o.Name() == subject })
+		accepted := subject != "" && t.hasFaultNote(DamageAccepted, subject) && !isNeeded
 		if accepted {
 			f.Accepted = append(f.Accepted, fault)
 		}
@@ -135,7 +136,8 @@ func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
 	}
 	for _, f := range all {
 		for _, note := range f.Timeline.Notes {
-			if note.Reason != Damaged && note.Reason != DamageAccepted || wanted[note.Tag] {
+			isMark := note.Reason == Damaged || note.Reason == DamageAccepted
+			if !isMark || wanted[note.Tag] {
 				continue
 			}
 			if err := s.place.RemoveObject(ctx, note.Name()); err != nil {

@@ -13,10 +13,10 @@ import (
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
-// This file finds Timeline.Lineage without a key (rule AR9).
+// A timeline knows its lineage from plain notes, or not at all. So a server without the secret key can tell which writes a timeline has.
 //
-// A note with the reason Descent has the store's lineage at its end of the log, as one plain block. It is stored before the object that
-// leads to that end. The batch ID in the name of a timeline's last object says which generation the timeline is in. So the notes of
+// A note with the reason LineageNoted has the store's lineage at its end of the log, as one plain block. It is stored before the object
+// that leads to that end. The batch ID in the name of a timeline's last object says which generation the timeline is in. So the notes of
 // a clone are never taken for its own, and a batch of an earlier release fits no note.
 
 // LineageAt is the content of such a note: a store's lineage at a revision. The zero value says nothing.
@@ -55,7 +55,10 @@ func (t *Timeline) LineageNote() (best *Object) {
 		case o.Reason != LineageNoted || end.Position == 0:
 		case o.To == end:
 			return o
-		case o.To.Position >= end.Position || lineage.GenerationOf(o.To.Batch) != lineage.GenerationOf(end.Batch):
+		case o.To.Position >= end.Position:
+			// The object that this note precedes has not arrived.
+		case lineage.GenerationOf(o.To.Batch) != lineage.GenerationOf(end.Batch):
+			// The note is of an earlier generation, or of a clone.
 		case best == nil || o.To.Position > best.To.Position:
 			best = o
 		}

@@ -13,18 +13,18 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// A bucket that refuses deletes keeps the sources of every merged object: 500,000 names a month. This file keeps such a place cheap.
+// A bucket that refuses deletes keeps the sources of every merged object: 500,000 names a month. Two measures keep such a place cheap.
 //
-//	N1  A listing leaves out a log object only if a merged one has it: the sources must lead from that one's start to its end, with no
-//	    other way on. So no span gets shorter, and no branch is hidden.
-//	N2  The oldest sources stay in the listing. So the server removes them when it may, and the next ones appear.
-//	N3  A Lister skips the names that it has left out before, and takes the merged objects among them from its memory. It does that
-//	    only in a bucket that lists in order, and never near the end of a timeline.
-//	N4  A Lister reads all names again, so rarely that this costs one page for each listing.
+//   - To save memory, a listing leaves out the sources of merged objects. See folderNames.thin.
+//   - To save requests, a Lister skips the names that it has left out before, and takes the merged objects among them from its memory.
+//     It does that only in a bucket that lists in order, and never near the end of a timeline. Now and then it reads all names again,
+//     so rarely that this costs one page for each listing.
 
 const (
-	// pageNames is the size of a page of a listing. listedSources is the number for N2.
-	pageNames, listedSources = 1000, 2000
+	// pageNames is the size of a page of a listing.
+	pageNames = 1000
+	// listedSources is how many of the oldest sources stay in a listing. The server removes them when it may, and the next ones appear.
+	listedSources = 2000
 	// maxStrays limits Catalog.Strays.
 	maxStrays = 1000
 	// recentMerges is more than the number of objects at the end of a timeline that were merged once, and will be merged again.
@@ -151,10 +151,12 @@ func (n *names) addObject(name string, o *Object) (skipTo string) {
 		f.others = append(f.others, o)
 		return ""
 	}
-	if f.logs = append(f.logs, o); len(f.logs) < f.thinAt || n.unordered {
+	f.logs = append(f.logs, o)
+	if len(f.logs) < f.thinAt || n.unordered {
 		return ""
 	}
-	if f.thin(o.From.Position); f.omitted == 0 || n.known == nil {
+	f.thin(o.From.Position)
+	if f.omitted == 0 || n.known == nil {
 		return ""
 	}
 	known := n.known.settled[id]
@@ -192,7 +194,7 @@ func (n *names) memory() *memory {
 
 // folderNames has the objects of one timeline.
 type folderNames struct {
-	// logs is in the order of the listing. sources has the objects of N2.
+	// logs is in the order of the listing. sources has the sources of merged objects that are not left out.
 	logs, sources, others []*Object
 	omitted               int
 	omittedBytes          int64
@@ -200,12 +202,16 @@ type folderNames struct {
 	thinAt int
 }
 
-// thin takes the sources of merged objects out of f.logs (N1). All objects that begin before the position must have been listed.
+// thin takes the sources of merged objects out of f.logs. All objects that begin before the position must have been listed.
+//
+// The sources must lead from the merged object's start to its end, with no other way on. Otherwise leaving them out could shorten a span,
+// or hide the branch of a clone.
 func (f *folderNames) thin(position int64) {
 	from := map[drivers.End][]*Object{}
 	var merged []*Object
 	for _, o := range f.logs {
-		if from[o.From] = append(from[o.From], o); o.Number > 0 && o.To.Position <= position {
+		from[o.From] = append(from[o.From], o)
+		if o.Number > 0 && o.To.Position <= position {
 			merged = append(merged, o)
 		}
 	}
@@ -244,7 +250,8 @@ func sourcesOf(merged *Object, from map[drivers.End][]*Object) (chain []*Object)
 func (f *folderNames) settled() settled {
 	recent := 0
 	for _, o := range slices.Backward(f.logs) {
-		if recent += int(o.Number); o.Number > 1 || recent > recentMerges {
+		recent += int(o.Number)
+		if o.Number > 1 || recent > recentMerges {
 			return settled{f.logs[:before(f.logs, o.From.Position)], o.From.Position}
 		}
 	}

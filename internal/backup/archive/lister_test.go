@@ -89,7 +89,7 @@ func TestListingHidesNoBranch(t *testing.T) {
 		tip := logBetween(at, at+1, 0)
 		tip.To.Batch[0] = 1
 		b.names = append(b.names, tip.Name())
-		for range len(b.names)/pageNames + 1 { // rule N4
+		for range len(b.names)/pageNames + 1 { // after so many listings, a Lister has read all names again
 			listed(t, l, b)
 		}
 		line := listed(t, l, b)

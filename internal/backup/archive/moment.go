@@ -77,7 +77,10 @@ func (t *target) alsoIn(other *Timeline) {
 	t.notes = append(t.notes, fmt.Sprintf("Timeline %s has this moment too. This is timeline %s.", other.ID, t.timeline.ID))
 }
 
-// newest returns the newest moment (rule AR5). The second argument says that the caller has chosen the timeline.
+// newest returns the newest moment. chosen is set if the caller has named the timeline.
+//
+// If two clones ran until the end, or objects are missing before the last one, newest fails. Taking an older moment instead would lose
+// writes in silence.
 func newest(timelines []*Timeline, chosen bool) (*target, error) {
 	if top := timelines[0]; top.Contested && !chosen && len(timelines) > 1 {
 		other := timelines[1]

@@ -56,7 +56,7 @@ const (
 	KindBase Kind = "base"
 	// KindLog holds the batches between two ends of the log.
 	KindLog Kind = "log"
-	// KindNote has a fact about a timeline, mostly in its name. It does not make that timeline newer. See note.go.
+	// KindNote has a fact about a timeline, mostly in its name. It does not make that timeline newer.
 	KindNote Kind = "note"
 )
 
@@ -77,7 +77,7 @@ const (
 	Rival Reason = "rival"
 	// Alone: that server has stopped.
 	Alone Reason = "alone"
-	// Forked is the reason of a branch, and of the note that reveals it. See branch.go.
+	// Forked is the reason of a branch, and of the note that reveals it. See Timeline.Trunk.
 	Forked Reason = "forked"
 )
 
@@ -121,7 +121,7 @@ type Object struct {
 	Final bool
 	// Keys is the KeysOf the recipients that a base is encrypted to.
 	Keys uint32
-	// Tag is random (rule AR1). The parts of one base share it.
+	// Tag is random, so that two writers never overwrite each other's objects. The parts of one base share it.
 	Tag  uint32
 	Size int64
 }

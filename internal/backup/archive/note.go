@@ -20,7 +20,7 @@ const (
 	Accepted Reason = "accepted"
 	// Contained: the server of another timeline has this end in its own log.
 	Contained Reason = "contained"
-	// Descent: the note's content is the store's lineage at this end of the log. Its number is 0. See lineage.go.
+	// LineageNoted: the note's content is the store's lineage at this end of the log. Its number is 0. See LineageAt.
 	LineageNoted Reason = "lineage"
 	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
 	Cloned Reason = "cloned"
@@ -28,9 +28,9 @@ const (
 	Retired Reason = "retired"
 	// Lost: an operator has accepted that objects were lost. The note's tag is the ID of that loss.
 	Lost Reason = "lost"
-	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name. See damaged.go.
+	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name.
 	Damaged Reason = "damaged"
-	// Excused: an operator has accepted that an object is damaged, or that the chain has a break. The tag is as for Damaged.
+	// DamageAccepted: an operator has accepted that an object is damaged, or that the chain has a break. The tag is as for Damaged.
 	DamageAccepted Reason = "excused"
 	// Differs: keelson backup verify has found that the timeline's newest keys differ from the server's.
 	Differs Reason = "differs"

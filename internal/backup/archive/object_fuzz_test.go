@@ -58,7 +58,7 @@ func readMoments(t *testing.T, s *sample, place *shelf, moment uint8) {
 	}
 }
 
-// FuzzDamage replaces an object, and mends no checksum. A View must be the store at its moment, or fail (rule AR3).
+// FuzzDamage replaces an object, and fixes no checksum. A View must be the store at its moment, or fail.
 func FuzzDamage(f *testing.F) {
 	s, shorts := steadySample(f)
 	for i, short := range shorts {

@@ -58,7 +58,7 @@ func (s *Store) Open(ctx context.Context, o OpenOptions) (*View, error) {
 				return nil, errors.Join(err, lerr)
 			}
 			s.Timelines, s.compared = c.Stores[0].Timelines, false
-		case isBad && b.Retry && errors.Is(err, errWithinPiece): // the base is sound, so there is nothing to report
+		case isBad && b.Retry && errors.Is(err, errWithinPiece): // the base is intact, so there is nothing to report
 		case isBad && b.Retry:
 			notes = append(notes, fmt.Sprintf("An older base is used, because the object %s is bad: %v.", b.Name, b.Err))
 		default:
@@ -94,7 +94,10 @@ func (t *target) base(since *Moment, bad *badBases) *Base {
 	}
 	for _, b := range slices.Backward(usable) {
 		// A base lacks the history of its own revision, so it must lie before the wanted one.
-		if since == nil || b.ToRev < since.Revision || since.Revision == 0 && b.Last().Time.Before(since.Time) {
+		switch {
+		case since == nil, b.ToRev < since.Revision:
+			return b
+		case since.Revision == 0 && b.Last().Time.Before(since.Time):
 			return b
 		}
 	}
@@ -126,10 +129,12 @@ func (v *View) load(ctx context.Context, base *Base, t *target, asked int64) err
 	}
 	end := base.To
 	for i, o := range objects {
-		if errs[i] != nil && o.Kind == KindLog && o.FromRev == asked && (!missing(errs[i]) || v.bad.wasMissed(o)) {
-			break // the keys of the wanted revision are complete without o
-		}
 		if errs[i] != nil {
+			keysComplete := o.Kind == KindLog && o.FromRev == asked // o has no change of the wanted revision
+			mayBeMerged := missing(errs[i]) && !v.bad.wasMissed(o)  // another listing will tell
+			if keysComplete && !mayBeMerged {
+				break
+			}
 			return errs[i]
 		}
 		for _, p := range pieces[i] {
@@ -218,7 +223,8 @@ func (s *Span) explain(err error, known *badBases) error {
 	explained := &BadObjectError{Name: b.Name, Err: b.Err}
 	o, _ := parseName(b.Name)
 	if o.Kind == KindLog {
-		if explained.Whole = s.First; o.From.Position > s.Bases[0].To.Position {
+		explained.Whole = s.First
+		if o.From.Position > s.Bases[0].To.Position {
 			explained.Whole = s.Logs[max(s.After(o.From.Position)-1, 0)].Last()
 		}
 		return explained

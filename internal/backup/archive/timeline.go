@@ -21,7 +21,7 @@ type Timeline struct {
 	Contested bool
 	// Spans has the oldest first. There are several only if objects are missing.
 	Spans []Span
-	// Objects and Bytes are the totals of the listed objects. Omitted and OmittedBytes are those of the others: see lister.go.
+	// Objects and Bytes are the totals of the listed objects. Omitted and OmittedBytes are those that the listing left out.
 	Objects, Omitted    int
 	Bytes, OmittedBytes int64
 
@@ -65,7 +65,7 @@ func (b *Base) Size() (n int64) {
 	return n
 }
 
-// Span is a stretch of a timeline in which every moment is whole (rule AR2).
+// Span is a stretch of a timeline in which every moment is whole: a complete base, and the unbroken chain of log objects after it.
 type Span struct {
 	First, Last Point
 	// End is the end of the log at Last.
@@ -96,17 +96,20 @@ func (t *Timeline) Head() *Span {
 	return &t.Spans[len(t.Spans)-1]
 }
 
-// Broken reports whether objects prove that the timeline went on after its last whole moment (rule AR5).
+// Broken reports whether objects prove that the timeline went on after its last whole moment. Objects are then missing, and the
+// last whole moment must not pass for the newest.
 func (t *Timeline) Broken() bool {
 	head := t.Head()
 	if head == nil {
 		// A writer stores the parts of a base in order, and no log object before the first base is complete.
 		return len(t.Logs) > 0 || slices.ContainsFunc(t.Bases, func(b *Base) bool { return b.Parts[len(b.Parts)-1].Final })
 	}
-	return slices.ContainsFunc(t.Logs, func(o *Object) bool { return o.To.Position > head.End.Position }) ||
-		t.Bases[len(t.Bases)-1].To.Position > head.End.Position
+	hasLaterLog := slices.ContainsFunc(t.Logs, func(o *Object) bool { return o.To.Position > head.End.Position })
+	hasLaterBase := t.Bases[len(t.Bases)-1].To.Position > head.End.Position
+	return hasLaterLog || hasLaterBase
 }
 
+// newTimeline sorts the objects of one folder by their kind, and links them into spans.
 func newTimeline(id TimelineID, objects []*Object) *Timeline {
 	t := &Timeline{ID: id, Rank: id.Number, Objects: len(objects)}
 	slices.SortFunc(objects, func(a, b *Object) int {
@@ -179,6 +182,7 @@ func (t *Timeline) link() {
 	}
 }
 
+// holds reports whether a base lies on the span's chain, as far as the names can tell.
 func (s *Span) holds(b *Base) bool {
 	i := s.After(b.To.Position)
 	return s.Borders(b) || i < len(s.Logs) && s.Logs[i].mayHold(b)

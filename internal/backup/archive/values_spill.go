@@ -21,9 +21,9 @@ import (
 
 // spill keeps the live values of a View in a temporary file.
 //
-//	VS1  The file has no name, and its key exists only in memory. So no value can be read from it after the process has ended.
-//	VS2  Each value is sealed with its position as the nonce. A position always has the same value, so a nonce seals only one text.
-//	VS3  The file only saves time. If it cannot be written or read, the values come from their blocks again.
+//   - The file has no name, and its key exists only in memory. So no value can be read from it after the process has ended.
+//   - Each value is sealed with its position as the nonce. A position always has the same value, so a nonce seals only one text.
+//   - The file only saves time. If it cannot be written or read, the values come from their blocks again.
 type spill struct {
 	pieces []atomic.Pointer[spilled] // by piece; nil until its values are in the file
 	slow   func(error)

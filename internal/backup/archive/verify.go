@@ -63,7 +63,8 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error
 		total += t.Bytes
 	}
 	progress := func(bytes int64) {
-		if done += bytes; o.Progress != nil {
+		done += bytes
+		if o.Progress != nil {
 			o.Progress(done, max(done, total))
 		}
 	}
@@ -119,7 +120,8 @@ func (v *verifier) walk(ctx context.Context, t *Timeline) error {
 		if v.read[o.Name()] {
 			continue
 		}
-		if _, err := v.pieces(ctx, o); err != nil && !v.note(err) {
+		_, err := v.pieces(ctx, o)
+		if err := v.recordBad(err); err != nil {
 			return err
 		}
 		v.read[o.Name()] = true
@@ -228,7 +230,7 @@ func (v *verifier) span(ctx context.Context, s *Span) error {
 		}
 		if !v.read[o.Name()] {
 			if err := v.log(ctx, o, beforePiece); err != nil {
-				if !v.note(s.explain(err, nil)) {
+				if err := v.recordBad(s.explain(err, nil)); err != nil {
 					return err
 				}
 				if o.To.Position > v.end.Position {
@@ -281,22 +283,22 @@ func (v *verifier) base(ctx context.Context, s *Span, b *Base) error {
 	if b == s.Bases[0] && b.To != v.end {
 		v.cut()
 	}
-	state, err := v.load(ctx, b)
-	if err != nil && !v.note(err) {
+	state, loadErr := v.load(ctx, b)
+	if err := v.recordBad(loadErr); err != nil {
 		return err
 	}
 	v.read[first.Name()] = true
 	switch {
-	case err != nil: // readers take an older base, so the stretch goes on
+	case loadErr != nil: // readers take an older base, so the stretch goes on
 	case v.open && b.To != v.end:
-		v.note(bad(first, "it has diverged from the log"))
+		v.Faults = append(v.Faults, bad(first, "it has diverged from the log"))
 	case !v.open, v.state == nil && state != nil:
 		v.end = b.To
 		v.begin(b.Last(), state)
 	case state == nil:
 	default:
 		if difference := v.state.differs(state); difference != "" {
-			v.note(bad(first, "the base at %s is not what the log before it leads to: %s", b.Last(), difference))
+			v.Faults = append(v.Faults, bad(first, "the base at %s is not what the log before it leads to: %s", b.Last(), difference))
 			v.cut()
 			break
 		}
@@ -324,7 +326,8 @@ func (v *verifier) load(ctx context.Context, b *Base) (state *replay, _ error) {
 			if p.From.Position != entries {
 				return nil, bad(o, "it does not continue its base")
 			}
-			if entries = p.To.Position; state == nil {
+			entries = p.To.Position
+			if state == nil {
 				continue
 			}
 			if err := state.add(o, p); v.locked(err) {
@@ -347,13 +350,13 @@ func (v *verifier) begin(at Point, state *replay) {
 
 func (v *verifier) cut() { v.open, v.state = false, nil }
 
-// note records a bad object. It returns false for any other error.
-func (v *verifier) note(err error) bool {
-	ok := IsBad(err)
-	if ok {
-		v.Faults = append(v.Faults, err)
+// recordBad adds a *BadObjectError to the faults, and returns nil for it. It returns any other error, which ends the verification.
+func (v *verifier) recordBad(err error) error {
+	if !IsBad(err) {
+		return err
 	}
-	return ok
+	v.Faults = append(v.Faults, err)
+	return nil
 }
 
 // locked reports whether err says that the key is missing, and records that.
