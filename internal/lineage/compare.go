@@ -9,7 +9,7 @@ import (
 type Verdict int
 
 const (
-	// Unknown: an earlier release has written the store or the point. See guess.go.
+	// Unknown: an earlier release has written the store or the point. See GuessLacks.
 	Unknown Verdict = iota
 	// Has: the store has them all.
 	Has
@@ -44,17 +44,17 @@ func (l *Lineage) Judge(p Point) Verdict {
 	return v
 }
 
-// holds is Judge without the waivers (LI3).
+// holds is Judge without the waivers. The store has the point's writes if it went at least as far in the point's generation.
 func (l *Lineage) holds(p Point) Verdict {
 	switch {
 	case l == nil || !p.Known:
 		return Unknown
 	case p.Number == 0:
-		return Has
+		return Has // the point has no writes
 	case len(l.Generations) == 0:
 		return Foreign
 	case l.Generations[0].ID != p.Root && (l.Adopted || p.Adopted):
-		return Unknown
+		return Unknown // the two may share a past from before the adoption
 	case l.Generations[0].ID != p.Root:
 		return Foreign
 	case p.Number > l.Current().Number:
@@ -148,10 +148,13 @@ func (l *Lineage) LossTo(other *Lineage) Loss {
 	loss := Loss{Settings: other.Tally.Settings > fork.Settings}
 	switch {
 	case other.Tally.Revision <= fork.Revision:
+		// No key has changed since the fork.
 		return loss
 	case next > 0 && other.until(next-1).Revision > fork.Revision:
+		// The other store went further in the last generation that both share.
 		loss.First = max(fork.Revision, other.Generations[next-1].After) + 1
 	case next > 0 && other.Generations[next].Number == other.Generations[next-1].Number+1, next == 0 && !other.Adopted:
+		// The loss begins with the other's next generation. No dropped generation and no unknown past lies before that one.
 		loss.First = other.Generations[next].After + 1
 	}
 	loss.Last = other.Tally.Revision

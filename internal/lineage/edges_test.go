@@ -117,7 +117,7 @@ func TestOnlyLackedWritesAreWaived(t *testing.T) {
 	}
 }
 
-// At and Back leave out a generation without writes. An adopted one stays, because it stands for the past (LI5).
+// At and Back leave out a generation without writes. An adopted one stays, because it stands for the past.
 func TestEarlierStates(t *testing.T) {
 	whole := history(1, 10, 2, 20, 3, 30)
 	for name, c := range map[string]struct{ got, want *Lineage }{

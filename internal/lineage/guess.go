@@ -2,7 +2,7 @@ package lineage
 
 import "github.com/keelson-io/keelson/internal/lineage/headroom"
 
-// Stores, backups and peers of the releases up to d69cb284 have no lineage. This file has the rules by which those releases read a
+// Stores, backups and peers of the releases up to d69cb284 have no lineage. The guesses are the rules by which those releases read a
 // history from its revisions. Call them only if Judge says Unknown.
 
 // GuessLacks reports whether a store lacks writes of a copy. It misses the loss once the store has passed the copy's revision.

@@ -33,11 +33,11 @@ type Lineage struct {
 	// Generations has the oldest first.
 	Generations []Generation
 	Tally       Tally
-	// Adopted is set if the store had writes before its first generation (LI5).
+	// Adopted is set if the store had writes before its first generation, because an earlier release has written it.
 	Adopted bool
 	// Restored is the revision with which the last restore began, or 0.
 	Restored int64
-	// Waived has the writes of other histories that an operator has given up (LI6).
+	// Waived has the writes of other histories that an operator has given up, in a restore or a repair.
 	Waived []Waiver
 }
 
@@ -111,8 +111,10 @@ func (l *Lineage) Begin(id uint64, revision int64) *Lineage {
 	return &next
 }
 
-// leastUseful implements LI4. The short generations of a crash loop then push out only each other. It spares the last two, because At
-// needs them.
+// leastUseful returns the index of the generation to drop from a full list. It is the one that is smallest beside all later ones together.
+// So the short generations of a crash loop push out only each other, and not the long past that the backups are in.
+//
+// The first generation stays, because it names the store. The last two stay, because At needs them.
 func (l *Lineage) leastUseful() (least int) {
 	var later, lowest float64
 	for i := len(l.Generations) - 2; i > 0; i-- {
@@ -133,7 +135,8 @@ func (l *Lineage) Back(revision int64) *Lineage {
 		back.Generations, back.Tally = l.Generations[:n-1], l.Generations[n-2].Until
 	}
 	back.Tally.Revision = min(back.Tally.Revision, revision)
-	if back.Generations = slices.Clone(back.Generations); len(back.Generations) > 0 {
+	back.Generations = slices.Clone(back.Generations)
+	if len(back.Generations) > 0 {
 		back.Generations[len(back.Generations)-1].Until = Tally{}
 	}
 	return &back

@@ -5,7 +5,8 @@ import (
 	"hash/crc32"
 )
 
-// Pending is the lineage of a restored log that does not hold it yet (LI6). The zero value says nothing.
+// Pending is the lineage of a restored log that does not hold it yet. Members that restore separately may find different lineages, but
+// must get the same log. The zero value says nothing.
 type Pending struct {
 	// Batch is the ID of the log's last batch. The lineage holds only while the log ends there.
 	Batch   [16]byte

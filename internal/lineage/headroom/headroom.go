@@ -1,13 +1,14 @@
 // Package headroom chooses the first revision of a store that is restored, replaced, or found to have gone back.
 //
-// [First] takes the highest revision that anybody knows. The clock stands in for the revisions that nobody knows.
+// Clients remember revisions. If such a store gave one of those to another write, a watcher would miss changes, and a compare could
+// succeed by mistake. So [First] begins above the highest revision that anybody knows. A floor, which follows the clock, stands in for the
+// revisions that nobody knows.
 //
-//	HR1  The result is at least the known revision plus a fixed distance, whatever the clock says.
-//	HR2  The floor rises faster than any store writes. So the floor is above every revision of a store that began at or below it.
-//	HR3  The clock adds less than 2^48. A clock that is far ahead leaves room for millions of restores below 2^53.
-//	HR4  A store may be above the floor, because of HR1 or a wrong clock. A drift with the clock then keeps two raises from one revision apart.
-//	HR5  A raise for a Shown loss is below every restore of the lost history, whatever the clocks say. Two such raises together are
-//	     below half of Revisions, at which all releases take a raise for an operator's recovery.
+//   - The result is at least the known revision plus a fixed distance, whatever the clock says.
+//   - The floor rises faster than any store writes. So the floor is above every revision of a store that began at or below it.
+//   - The clock adds less than 2^48. A clock that is far ahead leaves room for millions of restores below 2^53.
+//   - A store may be above the floor, because of the distance or a wrong clock. Two raises from one revision would then be equal.
+//     A drift with the clock keeps them apart.
 //
 // The package reads no clock.
 package headroom
@@ -50,7 +51,10 @@ const (
 	Restored Cause = iota
 	// Suspected is a server's own raise, when nothing shows how far the store had got.
 	Suspected
-	// Shown is a server's own raise above a history that a backup, a peer or a file shows. It takes no floor (HR5).
+	// Shown is a server's own raise above a history that a backup, a peer or a file shows.
+	//
+	// It takes no floor, so it is below every restore of the lost history, whatever the clocks say. Two such raises together are below half
+	// of Revisions. All releases take a larger raise for an operator's recovery, so an old copy would outrank its cluster.
 	Shown
 )
 

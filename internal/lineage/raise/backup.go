@@ -7,7 +7,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// Backup is a backup that a starting server asks (RA4).
+// Backup is a backup that a server asks once, when it starts. It asks again only if the backup has vanished.
+//
+// A running store has not gone back, so a history that appears later is a clone's. If the server raised the store for it, two clones would
+// outbid each other for ever.
 type Backup struct {
 	guard *Guard
 	list  func(context.Context) (Evidence, error)

@@ -15,7 +15,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// patience is the wait of RA5.
+// patience is how long clients wait for the backups at a start. A backup that is down must not keep the store from serving. A later
+// answer counts all the same.
 const patience = 2 * time.Second
 
 // retry is the pause after a backup has not answered, or a raise has failed.
@@ -67,13 +68,13 @@ func (g *Guard) Learn(e Evidence) {
 	wait.Nudge(g.learned)
 }
 
-// Asked returns a channel that is closed when clients may be admitted (RA5).
+// Asked returns a channel that is closed when clients may be admitted: the backups have answered, or the patience has ended.
 func (g *Guard) Asked() <-chan struct{} { return g.asked }
 
 // Clear reports whether a write may go ahead without a call of Settle.
 func (g *Guard) Clear() bool { return wait.Closed(g.asked) && !g.hasPending.Load() }
 
-// Settle returns when a write may go ahead (RA3).
+// Settle returns when a write may go ahead. Until the known histories are compared, the write could take a revision of a lost one.
 func (g *Guard) Settle(ctx context.Context) error {
 	select {
 	case <-g.asked:
@@ -100,8 +101,9 @@ func (g *Guard) compare(ctx context.Context) error {
 	})
 }
 
+// raiseAbove raises the store above each history of the evidence that is lost.
 func (g *Guard) raiseAbove(ctx context.Context, all []Evidence) error {
-	// The first look needs no leader. It is enough unless this server is behind, or the store has gone back.
+	// The first comparison needs no leader. It is enough unless this server is behind, or the store has gone back.
 	if lossIn(ctx, all, g.store.Index()) == (loss{}) {
 		return nil
 	}
@@ -115,6 +117,7 @@ func (g *Guard) raiseAbove(ctx context.Context, all []Evidence) error {
 	}
 	lost := l.furthest
 	if lost == nil {
+		// Only users, roles or quotas were lost, and those take no revision. But the lost history may have had higher terms.
 		g.store.SkipTerms(headroom.Terms)
 		return nil
 	}
@@ -154,7 +157,7 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// ask implements RA5.
+// ask lists all backups, and admits the clients when each has been tried, or the patience has ended.
 func (g *Guard) ask(ctx context.Context) {
 	defer close(g.asked)
 	brief, cancel := context.WithTimeout(ctx, patience)

@@ -18,7 +18,7 @@ type History struct {
 	Lineage *lineage.Lineage
 	// Lost is set if the store is known to lack revisions of the history.
 	Lost bool
-	// Outlasted is set if the backup shows that the store has gone on after a server could see this history (RA6).
+	// Outlasted is set if the backup shows that the store has gone on after a server could see this history.
 	Outlasted bool
 	// Unknown is set if the history stands for all that may have followed Revision. The raise then takes the floor from the clock.
 	Unknown bool
@@ -32,18 +32,25 @@ func Of(histories ...History) Evidence {
 	return func(context.Context, *mvcc.Index) []History { return histories }
 }
 
-// LostIn implements RA1, RA2 and RA6. An index that lags behind the store can make a history look lost.
+// LostIn reports whether the store must be raised above the history. An index that lags behind the store can make a history look lost.
 func (h History) LostIn(ix *mvcc.Index) bool {
 	switch {
 	case h.Revision < ix.Raised():
+		// An earlier raise has passed the history. So one loss makes one raise, however many servers learn of it, and however often they
+		// restart.
 		return false
 	case h.Outlasted:
+		// The history is a drill's or a clone's, and must not cost a healthy store its watches at each start. The exception is a history
+		// that ends just ahead of the store, which would soon reach its revisions. Version 0.5 went on in spite of such a history.
 		return h.Revision > ix.Rev && h.Revision-ix.Rev < headroom.Unattended/2
 	}
-	return h.Lost || h.Revision > ix.Rev || ix.Lineage().LossTo(h.Lineage).Last > 0
+	notReached := h.Revision > ix.Rev
+	// The store may have passed the history's revisions since, and given them to other changes of keys.
+	lacksChanges := ix.Lineage().LossTo(h.Lineage).Last > 0
+	return h.Lost || notReached || lacksChanges
 }
 
-// settingsLostIn implements RA7.
+// settingsLostIn reports whether the store lacks changes of users, roles or quotas that the history has.
 func (h History) settingsLostIn(ix *mvcc.Index) bool {
 	return !h.Outlasted && h.Revision >= ix.Raised() && ix.Lineage().LossTo(h.Lineage).Settings
 }
@@ -52,8 +59,10 @@ func (h History) settingsLostIn(ix *mvcc.Index) bool {
 type loss struct {
 	// furthest is the lost history with the highest revision, or nil.
 	furthest *History
+	// settings is set if changes of users, roles or quotas are lost.
 	settings bool
-	unknown  bool
+	// unknown is set if a lost history may have gone further than its revision.
+	unknown bool
 }
 
 func lossIn(ctx context.Context, all []Evidence, ix *mvcc.Index) (l loss) {
