@@ -12,8 +12,6 @@ import (
 	"github.com/keelson-io/keelson/internal/damage"
 )
 
-// This file has the server's own searches (rule HE5).
-
 const (
 	// readPatience is how long reads wait for one search. A member waits as long for its peers.
 	readPatience  = 3 * time.Second
@@ -48,7 +46,8 @@ func (h *Healer) outcome() outcome {
 	return h.last
 }
 
-// Await implements sqllog.Healer.
+// Await implements sqllog.Healer. A read waits for at most readPatience, and not at all for a value that a search has already missed.
+// Otherwise a client that retries would hang each time.
 func (h *Healer) Await(ctx context.Context, positions []int64) bool {
 	for h.opts.Place != nil {
 		h.mu.Lock()
@@ -76,6 +75,8 @@ func (h *Healer) Await(ctx context.Context, positions []int64) bool {
 	return false
 }
 
+// keepSearching runs one search at a time. New damage starts a search at once. A search that leaves damage is repeated ever more rarely,
+// so that reads of a lost value do not download the backup again and again.
 func (h *Healer) keepSearching(ctx context.Context) {
 	var retry <-chan time.Time
 	var due time.Time
@@ -86,7 +87,8 @@ func (h *Healer) keepSearching(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		if last = h.healValues(ctx, values); ctx.Err() != nil {
+		last = h.healValues(ctx, values)
+		if ctx.Err() != nil {
 			return
 		}
 		h.publish(last)

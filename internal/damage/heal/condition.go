@@ -36,7 +36,7 @@ func (h *Healer) Check(ctx context.Context) []condition.Condition {
 	return nil
 }
 
-// report implements rule HE2.
+// report sets or clears the condition. It holds while the store knows of a damaged value that is not compacted, or of any other damage.
 func (h *Healer) report() {
 	h.reporting.Lock()
 	defer h.reporting.Unlock()
@@ -81,7 +81,8 @@ func (h *Healer) rebuild() remedy.Plan {
 	return remedy.If("you have copied what you need with keelson get", steps...).Losing("the damaged data and the latest writes, unless a backup or another member has them")
 }
 
-// plan implements rule HE6.
+// plan returns the remedy for a damaged entry. It suggests giving a value up only if neither a backup nor an absent member may still have
+// it, because an operator who follows that step loses the value for good.
 func (h *Healer) plan(e damage.Entry) (remedy.Plan, reason.Reason) {
 	last := h.outcome()
 	heal := remedy.Call("repair the value from the backup", slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)...)

@@ -134,7 +134,7 @@ func (h *Healer) keepLocating(ctx context.Context) {
 		if _, unplaced := h.damage(); !unplaced {
 			continue
 		}
-		if h.Store.Locate(ctx) == nil {
+		if err := h.Store.Locate(ctx); err == nil {
 			h.suspected.Store(false)
 			h.Changed()
 		}
@@ -176,7 +176,8 @@ func (h *Healer) keepNote(ctx context.Context) {
 // updateNote examines the positions in the note before it replaces them. They may come from an earlier run, or from another server.
 func (h *Healer) updateNote(ctx context.Context) error {
 	entries, unplaced := h.damage()
-	if h.opts.Note == nil || h.noted != nil && *h.noted == formatNote(entries, unplaced) {
+	upToDate := h.noted != nil && *h.noted == formatNote(entries, unplaced)
+	if h.opts.Note == nil || upToDate {
 		return nil
 	}
 	old, err := h.opts.Note.Suspects(ctx)
@@ -197,6 +198,7 @@ func (h *Healer) updateNote(ctx context.Context) error {
 		}
 	}
 	text := formatNote(h.damage())
+	// A note without a position that this version can read may be of a later format. It is replaced only if there is damage to note.
 	if text != old && (text != "" || len(positions) > 0) {
 		if err := h.opts.Note.SetSuspects(ctx, text); err != nil {
 			return err

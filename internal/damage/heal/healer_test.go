@@ -57,7 +57,7 @@ func runHealer(t *testing.T, o Options) (_ *Healer, readDamaged func()) {
 	}
 }
 
-// Rules HE4 and HE5, by the fake clock.
+// A Healer is idle without damage, and repeats a failed search ever more rarely. The test uses the fake clock.
 func TestBackupThatHangs(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		place := new(hangingPlace)
@@ -79,7 +79,7 @@ func TestBackupThatHangs(t *testing.T) {
 	})
 }
 
-// Rule HE6.
+// The remedy gives up a value only if neither a backup nor an absent member may still have it.
 func TestNoDeleteWhileMembersAreAway(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		h, read := runHealer(t, Options{})

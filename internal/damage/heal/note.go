@@ -12,7 +12,8 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
-// Note keeps one text across restarts (rule HE3). Several servers may share it.
+// Note keeps the damaged positions across restarts, outside of the log. Without it, a restart would end the condition until a read met the
+// damage again. The note is only a hint: a server that starts reads those entries again. Several servers may share it.
 type Note interface {
 	// Suspects returns "" if there is no text.
 	Suspects(ctx context.Context) (string, error)

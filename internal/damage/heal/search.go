@@ -16,6 +16,7 @@ import (
 const maxOpens = 8
 
 // search looks for values in a source. Positions differ between a store and its backup, so it goes by keys and revisions.
+// It opens one moment after another and builds no index, so that it needs little of the server's memory.
 type search struct {
 	// wanted has the store's position of each value. Values leave it when they are taken.
 	wanted map[damage.Value]int64
@@ -49,7 +50,9 @@ func (s *search) momentIn(span source.Span, i int) (revision int64) {
 		last = span.Bases[i+1] - 1
 	}
 	for v := range s.wanted {
-		if v.Revision <= last && (v.Revision >= base || newest || i == 0) {
+		inLog := base <= v.Revision && v.Revision <= last
+		mayBeInBase := v.Revision <= last && (newest || i == 0)
+		if inLog || mayBeInBase {
 			revision = max(revision, base, v.Revision)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
 
-// This file finds the rows that another program has changed or deleted in a database, before a request or the patrol meets them.
+// Another program may change or delete rows of a database. Its traces show that before a request or the patrol meets those rows.
 
 // tracesTime limits the count of the rows. A store that needs longer is left to the patrol.
 const tracesTime = 2 * time.Second

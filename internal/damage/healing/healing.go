@@ -1,6 +1,6 @@
 // Package healing attaches a healer to a store. Package heal does the work, and knows no store of a running server.
 //
-// The healer runs with the engine. So it already mends values while the group waits for other servers.
+// The healer runs with the engine. So it already heals values while the group waits for other servers.
 package healing
 
 import (
@@ -38,5 +38,5 @@ func Attach(to *store.Options, o heal.Options) *Healer {
 	return h
 }
 
-// Busy reports whether the open store is still looking for its damage, or for a sound copy.
+// Busy reports whether the open store is still looking for its damage, or for an intact copy.
 func (h *Healer) Busy() bool { return h.healer.Busy() }

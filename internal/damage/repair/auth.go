@@ -12,7 +12,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file keeps RP5. A lost entry may have turned authentication on, or taken a right away.
+// A lost entry may have turned authentication on, or taken a permission away. If a repair simply kept the surviving entries, it would open
+// the store, or give that permission back. So it assumes the worst, and tells the operator what to grant again.
 
 // authTraces is what the surviving entries show of authentication. The numbers are the positions of the last such entries.
 type authTraces struct {
@@ -52,7 +53,9 @@ func (p *plan) lastSuspect() (position int64) {
 			continue // no entry is known to be lost, and a server would start with the same doubt
 		}
 		// A source from after the gap proves that no such entry is lost, if it has the same state.
-		if !g.onlyKeys && (m == nil || m.Revision <= g.to || !p.sameAuth(m.Auth.Users, m.Auth.Roles) || m.Auth.Enabled != p.ix.AuthEnabled()) {
+		sourceIsLater := m != nil && m.Revision > g.to
+		sourceAgrees := sourceIsLater && p.sameAuth(m.Auth.Users, m.Auth.Roles) && m.Auth.Enabled == p.ix.AuthEnabled()
+		if !g.onlyKeys && !sourceAgrees {
 			position = g.last
 		}
 	}
@@ -72,7 +75,7 @@ func (p *plan) mayHaveBeenOn(suspect int64) bool {
 	case p.ix.AuthEnabled():
 		return true
 	case suspect <= p.auth.switched:
-		return false
+		return false // no entry that may be lost follows the last surviving switch
 	case p.auth.named > p.auth.switched, p.ix.User(mvcc.RootName) != nil:
 		return true
 	case p.source.meta != nil:
@@ -89,7 +92,7 @@ func (p *plan) repairAuth() (*mvcc.Metadata, error) {
 	suspect, m := p.lastSuspect(), new(mvcc.Metadata)
 	on := p.mayHaveBeenOn(suspect)
 	for name, u := range p.ix.Users() {
-		outdated := on && p.auth.users[name] < suspect
+		outdated := on && p.auth.users[name] < suspect // a lost entry may have changed the user since its last surviving one
 		var kept, taken []string
 		for _, role := range u.Roles {
 			isRoot := role == mvcc.RootName
@@ -120,7 +123,8 @@ func (p *plan) repairAuth() (*mvcc.Metadata, error) {
 	if on && !p.ix.AuthEnabled() {
 		p.say(Changed, "authentication is turned on, because a lost entry may have done so. The user root can turn it off: etcdctl auth disable")
 	}
-	if len(m.Users) > 0 || on && suspect > 0 {
+	tokensInDoubt := on && suspect > 0
+	if len(m.Users) > 0 || tokensInDoubt {
 		m.AuthRev, m.AuthEnabled = p.ix.AuthRev+1, on // a new token key makes every client log in again
 	}
 	return m, nil

@@ -105,6 +105,7 @@ func (p *plan) apply(ctx context.Context) error {
 	if err == nil {
 		err = p.begin(n)
 	}
+	// Once the note exists, the next repair needs the new files to finish the exchange.
 	if err != nil && !exists(p.note) {
 		return errors.Join(fmt.Errorf("the store is unchanged: %w", err), p.removeNew())
 	}
@@ -122,6 +123,7 @@ func (p *plan) removeNew() error {
 	return errors.Join(sqlite.RemoveCopy(p.database+newSuffix), os.RemoveAll(p.raftDir+newSuffix))
 }
 
+// build writes the new database, and the new Raft log if there is one. It then checks both.
 func (p *plan) build(ctx context.Context) error {
 	database, raftDir := p.database+newSuffix, p.raftDir
 	c, err := sqlite.NewCopy(database, sqlite.Options{Logger: discard})

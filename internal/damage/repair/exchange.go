@@ -16,8 +16,9 @@ import (
 	"github.com/keelson-io/keelson/internal/node/datastore"
 )
 
-// This file keeps RP7. The database, its journal and the Raft log cannot be replaced in one step. So a note is written first, once the new
-// files are durable and checked. No server starts while the note exists. Each later step can be repeated, and the last one removes the note.
+// The database, its journal and the Raft log cannot be replaced in one step. After a kill in between, a server could start on a new
+// database with an old Raft log. So a note is written first, once the new files are durable and checked. No server starts while the note
+// exists. Each later step can be repeated, and the last one removes the note.
 
 // note is the content of the file datadir.Repairing. It has no paths, because the next repair may see the directories elsewhere.
 type note struct {
@@ -100,12 +101,8 @@ func (f files) exchange(n note) ([]string, error) {
 
 // exchangeDatabase never leaves the database's name unused, because a server that knows no note would create an empty store there.
 func (f files) exchangeDatabase(kept string) error {
-	if exists(f.database) && !exists(kept) && os.Link(f.database, kept) != nil {
-		// Some file systems have no hard links.
-		if err := copyFile(f.database, kept+newSuffix); err != nil {
-			return err
-		}
-		if err := f.move(kept+newSuffix, kept); err != nil {
+	if exists(f.database) && !exists(kept) { // an interrupted repair may have kept it already
+		if err := f.linkOrCopy(f.database, kept); err != nil {
 			return err
 		}
 	}
@@ -113,6 +110,18 @@ func (f files) exchangeDatabase(kept string) error {
 		return err
 	}
 	return f.replace(datadir.BesideDatabase, f.database, kept)
+}
+
+// linkOrCopy gives a file a second name. Some file systems have no hard links. There it makes a copy, which gets its name only when
+// it is complete.
+func (f files) linkOrCopy(from, to string) error {
+	if err := os.Link(from, to); err == nil {
+		return nil
+	}
+	if err := copyFile(from, to+newSuffix); err != nil {
+		return err
+	}
+	return f.move(to+newSuffix, to)
 }
 
 // replace moves the old files of a place from beside path to beside kept. It then moves the new file to path.
@@ -138,10 +147,15 @@ func (f files) resume(ctx context.Context) (r Report, _ error) {
 	if err != nil {
 		return r, fmt.Errorf("read the note of an interrupted repair, %s: %w", f.note, err)
 	}
-	if f.raftDir = filepath.Join(filepath.Dir(f.note), filepath.Base(f.raftDir)); n.InWALDir {
-		f.raftDir = filepath.Join(f.WALDir, filepath.Base(f.raftDir))
+	// The old Raft log may have been moved already, so only the note says where the new one belongs.
+	parent := filepath.Dir(f.note)
+	if n.InWALDir {
+		parent = f.WALDir
 	}
-	if n.InWALDir && f.WALDir == "" || slices.ContainsFunc(f.folders(n), func(dir string) bool { return !exists(dir) }) {
+	f.raftDir = filepath.Join(parent, filepath.Base(f.raftDir))
+	lacksFlag := n.InWALDir && f.WALDir == ""
+	lacksFolder := slices.ContainsFunc(f.folders(n), func(dir string) bool { return !exists(dir) })
+	if lacksFlag || lacksFolder {
 		return r, errors.New("a repair was interrupted: finish it with the same --wal-dir")
 	}
 	if r.Kept, err = f.exchange(n); err != nil {

@@ -200,7 +200,8 @@ func (s *store) repair(from *source.Source) (Report, error) {
 	return r, err
 }
 
-// repaired repairs the store, starts it as the given user, and checks RP2, RP3 and RP4. The report must have each of the texts.
+// repaired repairs the store, starts it as the given user, and compares it with what was written. Nothing may be invented, the report
+// must cover each difference, and a difference must raise the revision. The report must also have each of the texts.
 func (s *store) repaired(from *source.Source, user string, texts ...string) Report {
 	s.Helper()
 	r, err := s.repair(from)

@@ -54,7 +54,7 @@ func entryOf(r *salvage.Row) *drivers.Entry {
 	return &drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta}
 }
 
-// makeInventory makes the inventory.
+// makeInventory reads the plan's rows, and finds the bad values and the gaps. It is called again after rows were added.
 func (p *plan) makeInventory() error {
 	p.inventory = inventory{newest: map[string]mvcc.Version{}, puts: map[revision]int64{}}
 	loader, waiting := mvcc.NewLoader(), map[string]*badValue{}
@@ -109,6 +109,7 @@ type gapFinder struct {
 	open     *gap
 }
 
+// lose adds a range of lost positions to the open gap, or opens one.
 func (g *gapFinder) lose(first, last int64) {
 	switch {
 	case first > last:
@@ -132,6 +133,7 @@ func (g *gapFinder) reach(position int64) {
 	g.position = position
 }
 
+// visit takes the next surviving row. A row with a revision closes the open gap, and bounds the revisions that the gap may have had.
 func (g *gapFinder) visit(position int64, r *mvcc.Record) {
 	g.reach(position)
 	next := mvcc.Version{Main: r.Marker, Position: position}
@@ -142,12 +144,15 @@ func (g *gapFinder) visit(position int64, r *mvcc.Record) {
 		return
 	}
 	if o := g.open; o != nil && position > o.last {
-		if o.to = next.Main; next.Sub == 0 {
+		o.to = next.Main
+		if next.Sub == 0 { // otherwise the first changes of this revision may be lost too
 			o.to--
 		}
 		// Revisions have no gaps, unless a scrub, a restore or a marker has made some.
 		dense := r.Marker == 0 && g.previous.Position >= g.db.Scrubbed && o.count > 0
-		if o.onlyKeys = dense && o.count == next.Main-g.previous.Main-1; o.onlyKeys {
+		// If as many revisions are missing as entries, then no lost entry was about a lease, a user or a member.
+		o.onlyKeys = dense && o.count == next.Main-g.previous.Main-1
+		if o.onlyKeys {
 			o.from++
 		}
 		g.gaps, g.open = append(g.gaps, o), nil

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file tells the lineage what a repair has lost. So a backup that still has those writes is reported, and no other.
+// A repair records its losses in the lineage. So a backup that still has the lost writes is reported, and no other is.
 
 // lineageBefore returns the lineage of the rows that are left, or nil.
 func (p *plan) lineageBefore() *lineage.Lineage {

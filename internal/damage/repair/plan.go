@@ -45,7 +45,8 @@ func (p *plan) make(ctx context.Context, fault error) error {
 	if err := p.takeFromRaftLog(); err != nil {
 		return err
 	}
-	if len(p.rows) == 0 && !(p.raft.Certain && p.end == 0) {
+	provenEmpty := p.raft.Certain && p.end == 0
+	if len(p.rows) == 0 && !provenEmpty {
 		return fmt.Errorf("no row can be read from %s or from the Raft log. %s", p.database, restoreInstead)
 	}
 	if err := p.makeInventory(); err != nil {
@@ -58,7 +59,7 @@ func (p *plan) make(ctx context.Context, fault error) error {
 		return err
 	}
 	entries, err := p.settleLosses()
-	if err = cmp.Or(p.checkMember(), err); err != nil {
+	if err = cmp.Or(p.checkMember(), err); err != nil { // a member has a better remedy than any that err names
 		return err
 	}
 	if err := p.chooseRaftLog(len(entries) > 0); err != nil {
@@ -71,14 +72,18 @@ func (p *plan) make(ctx context.Context, fault error) error {
 	return err
 }
 
+// say adds an item to the report.
 func (p *plan) say(outcome Outcome, format string, args ...any) {
 	p.sayOf(Item{Outcome: outcome}, format, args...)
 }
 
+// sayOf is like say, for an item that names a key or revisions.
 func (p *plan) sayOf(item Item, format string, args ...any) {
 	item.Text = fmt.Sprintf(format, args...)
 	p.report.Items = append(p.report.Items, item)
-	p.report.Loses = p.report.Loses || item.Outcome != Damaged && item.Outcome != Mended
+	if item.Outcome != Damaged && item.Outcome != Mended {
+		p.report.Loses = true
+	}
 }
 
 // describe reports the faults of the files.
@@ -111,12 +116,17 @@ func withoutAdvice(err error) string {
 	return text
 }
 
+// hadRaftLog reports whether the store has or had a Raft log. Only a database that was written through one has marks.
 func (p *plan) hadRaftLog() bool { return p.raft.Exists || p.db.Last.Mark != salvage.Mark{} }
 
 // raftLogFits reports whether a server could go on with the Raft log, once the database is whole again.
 func (p *plan) raftLogFits() bool {
 	r := p.raft
-	return r.Exists && r.Fault == nil && (!r.Behind || r.Shared) && len(r.Later) == 0 && r.End.Position == p.end
+	intact := r.Exists && r.Fault == nil
+	// A member whose Raft log is behind gets the missing entries from its leader. A single server has nobody to ask.
+	canCatchUp := !r.Behind || r.Shared
+	endsWithDatabase := len(r.Later) == 0 && r.End.Position == p.end
+	return intact && canCatchUp && endsWithDatabase
 }
 
 func (p *plan) errForeign() error {
@@ -148,10 +158,15 @@ func (p *plan) takeFromRaftLog() error {
 				setValue(old, row.Value)
 				mended++
 			case old != nil:
+				// The database's row is intact, or does not confirm the value in the Raft log.
 			case row.Position > db.Reach && db.EndKnown:
-				added, replayed = append(added, rowOf(row)), replayed+1
+				// The server stopped before it saved the row. That is no damage.
+				added = append(added, rowOf(row))
+				replayed++
 			case missing, row.Position > db.Reach, row.Position > whole && row.Position <= db.Unlisted:
-				added, mended = append(added, rowOf(row)), mended+1
+				// The row is lost, or may be. Any other absent row may have been scrubbed, and must not return.
+				added = append(added, rowOf(row))
+				mended++
 			}
 		}
 	}
@@ -169,7 +184,9 @@ func (p *plan) takeFromRaftLog() error {
 	if p.hadRaftLog() {
 		// A server only warns of an uncertain end, because a crash is the likely cause. But this disk has already lost other bytes. A
 		// member gets such writes back from its leader.
-		p.lostTail = !(r.Certain && r.End.Position == p.end) && !(r.Shared && p.raftLogFits())
+		endProven := r.Certain && r.End.Position == p.end
+		leaderResends := r.Shared && p.raftLogFits()
+		p.lostTail = !endProven && !leaderResends
 		p.report.EndUncertain = !r.Certain && !p.lostTail
 	}
 	return nil
@@ -220,10 +237,15 @@ func proves(r *salvage.Row, value []byte) bool {
 	return err == nil && slices.Equal(own, value)
 }
 
-// checkMember refuses what a member of a cluster must not do (RP6).
+// checkMember refuses the repair of a member of a cluster, unless nothing is lost and the Raft log stays.
+//
+// A member that lost data would diverge from the others. A member with a new Raft log would forget its votes and its acknowledgements,
+// so a term could get two leaders, or a committed write could vanish.
 func (p *plan) checkMember() error {
-	known := p.raft.Member != 0
-	if !p.raft.Shared && len(p.ix.Members()) <= 1 && (known || len(p.ix.RemovedMembers()) == 0 || !p.hadRaftLog()) {
+	hasOthers := p.raft.Shared || len(p.ix.Members()) > 1
+	// Only the Raft log says which member this is. Without it, this server may be a removed member, and the listed one another server.
+	mayBeRemoved := p.raft.Member == 0 && len(p.ix.RemovedMembers()) > 0 && p.hadRaftLog()
+	if !hasOthers && !mayBeRemoved {
 		return nil
 	}
 	if p.raftLogFits() && !p.report.Loses {
@@ -264,7 +286,8 @@ If no other member is left, %s. If it does not start, restore a snapshot`, why, 
 // chooseRaftLog decides whether the store gets a new Raft log. It must, if the repair appends entries.
 func (p *plan) chooseRaftLog(appends bool) error {
 	r := p.raft
-	if !p.hadRaftLog() || p.raftLogFits() && !appends {
+	keepsRaftLog := p.raftLogFits() && !appends
+	if !p.hadRaftLog() || keepsRaftLog {
 		return nil
 	}
 	p.newRaftLog = &raft.Identity{Cluster: r.Cluster, Member: r.Member, Origin: r.Origin}

@@ -24,14 +24,16 @@ const (
 	onlyValues   = "In a --datastore only values can be repaired. Recover the database with the tools of PostgreSQL, or restore a backup:\n  keelson restore --from SOURCE --datastore URL --datastore-name NEW"
 )
 
-// Datastore is like Run for a log in Postgres. It ignores o.DataDir and o.WALDir. It mends only the values that the source has, each proven
-// by its row's checksum. That loses nothing, so the servers may go on. If other values remain damaged, it mends what it can and fails.
+// Datastore is like Run for a log in Postgres. It ignores o.DataDir and o.WALDir. It repairs only the values that the source has, each proven
+// by its row's checksum. That loses nothing, so the servers may go on. If other values remain damaged, it repairs what it can and fails.
 func Datastore(ctx context.Context, where config.Options, o Options) (r Report, _ error) {
 	sum, bad, err := examine(ctx, where)
 	if errors.Is(err, drivers.ErrCorrupt) {
 		return r, fmt.Errorf("%s. %s", withoutAdvice(err), onlyValues)
 	}
-	if r.Store, r.Sound = sum, err == nil && len(bad) == 0; err != nil || r.Sound {
+	r.Store = sum
+	r.Sound = err == nil && len(bad) == 0
+	if err != nil || r.Sound {
 		return r, err
 	}
 	from, err := o.openSource(ctx, sum.Compact)

@@ -15,12 +15,11 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file decides what to do about what cannot be recovered.
-
 // changes maps a key to its new state. nil deletes the key.
 type changes map[string]*mvccpb.KeyValue
 
-// settleLosses drops the rows with bad values, reports all losses, and returns the entries to append.
+// settleLosses decides what to do about the data that cannot be recovered. It drops the rows with bad values, reports all losses, and
+// returns the entries to append.
 func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 	p.reportMended()
 	p.reportGaps()
@@ -31,7 +30,9 @@ func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 		entries = append(entries, e)
 		return nil
 	}
-	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev && !p.mayLackRelaxedWrites() {
+	// If only old versions are lost, a compaction is enough. The revision stays, so clients that are up to date need not list again.
+	currentStateIntact := len(c)+len(p.gaps) == 0 && !p.mayLackRelaxedWrites()
+	if currentStateIntact && compact <= p.ix.Rev {
 		if compact == 0 {
 			return nil, nil
 		}
@@ -57,7 +58,8 @@ func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 
 // mayLackRelaxedWrites reports whether the store may have crashed with --sync=relaxed. Clients may then have seen higher revisions.
 func (p *plan) mayLackRelaxedWrites() bool {
-	return p.db.Reserved || p.raft.Reserved || p.db.VersionLost && !p.raft.Stopped
+	noteMayBeLost := p.db.VersionLost && !p.raft.Stopped
+	return p.db.Reserved || p.raft.Reserved || noteMayBeLost
 }
 
 func (p *plan) reportMended() {
@@ -134,8 +136,11 @@ func (p *plan) changesFromSource() changes {
 			item := Item{Outcome: Changed, Key: key, Revision: kv.ModRevision}
 			// A scrub leaves no trace of a deleted key. So the key may be absent for that reason, if the source is older than the compaction.
 			_, traced := p.newest[key]
-			switch doubtful := !traced && p.source.meta.Revision < p.ix.Compact; {
-			case doubtful && g.count > 0 && int64(len(candidates[g])) > g.count:
+			doubtful := !traced && p.source.meta.Revision < p.ix.Compact
+			// With more absent keys than lost entries, some of the keys were deleted, and nothing says which.
+			tooMany := g.count > 0 && int64(len(candidates[g])) > g.count
+			switch {
+			case doubtful && tooMany:
 				item.Outcome = Unknown
 				p.sayOf(item, "the %s has it at revision %d. It was lost or deleted since, and stays absent", p.noun(), kv.ModRevision)
 				continue
@@ -150,7 +155,9 @@ func (p *plan) changesFromSource() changes {
 	for key, v := range p.ix.Scan(mvcc.Everything, p.ix.Rev) {
 		// If no gap can hold the deletion, the source is of a history that the store has left, as after a restore.
 		fits := func(g *gap) bool { return g.to >= v.Main && g.from <= p.source.meta.Revision }
-		if _, live := p.source.live[key]; !live && v.Main <= p.source.meta.Revision && slices.ContainsFunc(p.gaps, fits) {
+		_, liveInSource := p.source.live[key]
+		sourceSawDeletion := !liveInSource && v.Main <= p.source.meta.Revision
+		if sourceSawDeletion && slices.ContainsFunc(p.gaps, fits) {
 			p.sayOf(Item{Outcome: Changed, Key: key, Revision: v.Main}, "it is deleted, because the %s shows that its deletion was lost", p.noun())
 			c[key] = nil
 		}
@@ -207,7 +214,8 @@ func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 	if p.source.meta != nil {
 		rev = max(rev, p.source.meta.Revision)
 	}
-	rev = headroom.First(headroom.Restored, rev, p.Machine.Now()) // RP4
+	// Clients may have seen revisions that are lost. Without a raise, their caches would keep keys that the store no longer has.
+	rev = headroom.First(headroom.Restored, rev, p.Machine.Now())
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
 		if from := c[key]; from != nil {

@@ -75,7 +75,7 @@ type Report struct {
 	Items []Item
 	// Sound is set if nothing needs a repair. Applied is set if the store was repaired.
 	Sound, Applied bool
-	// EndUncertain is set if the Raft log is sound and stays, but may have lost its last writes. A server then starts with a warning.
+	// EndUncertain is set if the Raft log is intact and stays, but may have lost its last writes. A server then starts with a warning.
 	EndUncertain bool
 	// Loses is set if the repair loses data or history.
 	Loses bool
@@ -172,7 +172,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// checkUnchanged is like check for the store's own files. Opening a database rolls its journal back, so it then checks a copy (RP1).
+// checkUnchanged is like check for the store's own files. Opening a database rolls its journal back, which changes the files.
+// So a database with a journal is checked in a copy.
 func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 	switch {
 	case !exists(f.database):

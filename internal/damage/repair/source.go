@@ -28,7 +28,8 @@ func (o *Options) openSource(ctx context.Context, compact int64) (*source.State,
 	if err != nil {
 		return nil, err
 	}
-	if err := state.CheckExact(); err != nil { // RP5
+	// The users and roles of an inexact state may be those of another moment, and could grant too much.
+	if err := state.CheckExact(); err != nil {
 		return nil, errors.Join(err, state.Close())
 	}
 	if o.Opened != nil {
@@ -116,7 +117,7 @@ func (p *plan) takeFromSource(ctx context.Context) error {
 	return p.makeInventory()
 }
 
-// compare compares a put with the source's row of the same revision, and mends its value. It reports whether the two are known to be
+// compare compares a put with the source's row of the same revision, and repairs its value. It reports whether the two are known to be
 // equal. It returns an error if they are known to differ.
 func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
 	r, _ := mvcc.Decode(entryOf(row)) // makeInventory has decoded it before
@@ -127,8 +128,9 @@ func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
 		own, err := row.Value()
 		proven = err == nil && slices.Equal(own, kv.Value)
 	}
+	valueDiffers := !proven && !row.BadValue && row.Checked // only an intact value with a checksum can disprove the source's
 	switch {
-	case !same, !proven && !row.BadValue && row.Checked:
+	case !same, valueDiffers:
 		return false, fmt.Errorf("the %s is of another store, or of a diverged copy of this one: revision %d differs. Give another %[1]s, or none", p.noun(), c.Main)
 	case proven && row.BadValue:
 		setValue(row, kv.Value)
@@ -141,7 +143,9 @@ func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
 func (p *plan) fillGaps() error {
 	var added []salvage.Row
 	for _, g := range p.gaps {
-		fits := g.onlyKeys && g.from > p.source.meta.Compact && g.last-g.first+1 == g.count
+		sourceHasHistory := g.from > p.source.meta.Compact
+		contiguous := g.last-g.first+1 == g.count // otherwise the position of each revision is unknown
+		fits := g.onlyKeys && sourceHasHistory && contiguous
 		for rev := g.from; fits && rev <= g.to; rev++ {
 			fits = len(p.source.inGaps[rev]) == 1
 		}

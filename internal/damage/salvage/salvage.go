@@ -11,7 +11,7 @@ const MendBytes = 4096
 // Mark is an sqlite.Mark.
 type Mark = [24]byte
 
-// Row is a row of the database with a sound meta.
+// Row is a row of the database with an intact meta.
 type Row struct {
 	Position      int64
 	Kind          uint8
@@ -68,7 +68,7 @@ type Batch struct {
 
 // RaftLog is what remains of a Raft log, seen from a Database.
 type RaftLog struct {
-	// Exists is false if there is no Raft log. Fault says why a server would refuse the files, and is nil if they are sound.
+	// Exists is false if there is no Raft log. Fault says why a server would refuse the files, and is nil if they are intact.
 	Exists bool
 	Fault  error
 	// Foreign is set if the Raft log contradicts the database.
