@@ -12,7 +12,7 @@ import (
 
 const clocksAhead = "all clocks run ahead"
 
-// disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules B1 to B5 of
+// disasters go beyond the fault model, so they happen between two eras. The store may go back, but only by the rules in
 // internal/lineage/README.md. Each disaster ends where pasted remedies can make the store well.
 var disasters = append([]event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
