@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -145,15 +146,15 @@ func (c *Cluster) membersChanged(ix *mvcc.Index) {
 	wait.Nudge(c.changed)
 }
 
-func (c *Cluster) Size(ctx context.Context) (selfmanage.Size, error) { return c.Resize(ctx, 0) }
+func (c *Cluster) Size(ctx context.Context) (membership.Size, error) { return c.Resize(ctx, 0) }
 
-// Resize implements selfmanage.Sizer. The size 0 changes nothing.
-func (c *Cluster) Resize(ctx context.Context, members int) (selfmanage.Size, error) {
+// Resize implements membership.Sizer. The size 0 changes nothing.
+func (c *Cluster) Resize(ctx context.Context, members int) (membership.Size, error) {
 	if _, leading := c.Leadership(); !leading {
-		return selfmanage.Size{}, drivers.ErrNotLeader
+		return membership.Size{}, drivers.ErrNotLeader
 	}
 	if c.manager == nil {
-		return selfmanage.Size{}, selfmanage.ErrUnmanaged
+		return membership.Size{}, membership.ErrUnmanaged
 	}
 	return c.manager.resize(ctx, members)
 }

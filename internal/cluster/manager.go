@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -412,7 +413,7 @@ func (m *manager) awaitReady(ctx context.Context) bool {
 	return true
 }
 
-func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size, _ error) {
+func (m *manager) resize(ctx context.Context, members int) (size membership.Size, _ error) {
 	err := m.membersLock.with(ctx, func() error {
 		v, err := m.currentView(ctx)
 		if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -30,7 +31,7 @@ const (
 	// maxForks and maxLeftBehind limit the notes. The oldest are dropped.
 	maxForks, maxLeftBehind = 32, 256
 	// maxRemovals limits one fork. A cluster has extra members while it replaces some.
-	maxRemovals = 2 * selfmanage.MaxSize
+	maxRemovals = 2 * membership.MaxSize
 )
 
 type versioned interface {

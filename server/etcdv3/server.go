@@ -16,7 +16,6 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/budget"
 	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/internal/node/quota"
@@ -24,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
@@ -90,7 +90,7 @@ type Options struct {
 	// Members manages the members of a Raft cluster, and is nil without Raft. It replaces Cluster.Members, Cluster.Update and Cluster.Equal.
 	Members Members
 	// Sizer reads and sets the wanted size of a Raft cluster. Optional.
-	Sizer selfmanage.Sizer
+	Sizer membership.Sizer
 	// LeaderFinder finds the leader for forwarding. If the field is nil, this server answers all requests itself.
 	LeaderFinder LeaderFinder
 	// ForMembers is set for the API on the peer port, which other members of the cluster use.

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // sizeServer implements keelson.v1.Membership. Its methods must run on the leader.
@@ -29,8 +29,8 @@ func (s *sizeServer) Size(ctx context.Context, _ *sizepb.SizeRequest) (*sizepb.C
 }
 
 func (s *sizeServer) Resize(ctx context.Context, r *sizepb.ResizeRequest) (*sizepb.ClusterSize, error) {
-	if r.Members < 1 || r.Members > selfmanage.MaxSize {
-		return nil, status.Errorf(codes.InvalidArgument, "keelson: the size must be from 1 to %d, not %d", selfmanage.MaxSize, r.Members)
+	if r.Members < 1 || r.Members > membership.MaxSize {
+		return nil, status.Errorf(codes.InvalidArgument, "keelson: the size must be from 1 to %d, not %d", membership.MaxSize, r.Members)
 	}
 	if s.opts.Sizer == nil {
 		return nil, s.unmanaged()
@@ -38,9 +38,9 @@ func (s *sizeServer) Resize(ctx context.Context, r *sizepb.ResizeRequest) (*size
 	return s.answer(s.opts.Sizer.Resize(ctx, int(r.Members)))
 }
 
-func (s *sizeServer) answer(size selfmanage.Size, err error) (*sizepb.ClusterSize, error) {
+func (s *sizeServer) answer(size membership.Size, err error) (*sizepb.ClusterSize, error) {
 	switch {
-	case errors.Is(err, selfmanage.ErrUnmanaged):
+	case errors.Is(err, membership.ErrUnmanaged):
 		return nil, s.unmanaged()
 	case err != nil:
 		return nil, grpcError(err)
@@ -59,5 +59,5 @@ func (s *sizeServer) unmanaged() error {
 	case s.opts.Cluster.Equal:
 		return errSharedDatastore
 	}
-	return status.Error(codes.FailedPrecondition, "keelson: "+selfmanage.ErrUnmanaged.Error())
+	return status.Error(codes.FailedPrecondition, "keelson: "+membership.ErrUnmanaged.Error())
 }

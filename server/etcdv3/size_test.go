@@ -17,26 +17,26 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // fakeSizer fails with each of its errors once, and then answers.
 type fakeSizer struct {
-	size selfmanage.Size
+	size membership.Size
 	errs []error
 }
 
-func (f *fakeSizer) Size(context.Context) (_ selfmanage.Size, err error) {
+func (f *fakeSizer) Size(context.Context) (_ membership.Size, err error) {
 	if len(f.errs) > 0 {
 		err, f.errs = f.errs[0], f.errs[1:]
 	}
 	return f.size, err
 }
 
-func (f *fakeSizer) Resize(ctx context.Context, members int) (selfmanage.Size, error) {
+func (f *fakeSizer) Resize(ctx context.Context, members int) (membership.Size, error) {
 	if _, err := f.Size(ctx); err != nil {
-		return selfmanage.Size{}, err
+		return membership.Size{}, err
 	}
 	f.size.Wanted = members
 	return f.size, nil
@@ -74,20 +74,20 @@ func callAsClient(ctx context.Context, s *Server, method string, req proto.Messa
 func TestFoundingMembersForwardSizes(t *testing.T) {
 	var log bytes.Buffer
 	sizer := &fakeSizer{
-		size: selfmanage.Size{Wanted: 3, Voters: 2, Founding: true, Leaving: []string{"x"}, Missing: []string{"c"}, Obstacle: "wait"},
+		size: membership.Size{Wanted: 3, Voters: 2, Founding: true, Leaving: []string{"x"}, Missing: []string{"c"}, Obstacle: "wait"},
 		errs: []error{drivers.ErrNotLeader, drivers.ErrNotLeader},
 	}
 	leader := founder(t, Options{Sizer: sizer, ForMembers: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	follower := founder(t, Options{LeaderFinder: leaderServer{server: leader}})
-	want := &sizepb.ClusterSize{Wanted: selfmanage.MaxSize, Voters: 2, Founding: true, Leaving: []string{"x"}, Missing: []string{"c"}, Obstacle: "wait"}
+	want := &sizepb.ClusterSize{Wanted: membership.MaxSize, Voters: 2, Founding: true, Leaving: []string{"x"}, Missing: []string{"c"}, Obstacle: "wait"}
 	check := func(got any, err error) {
 		t.Helper()
 		if err != nil || !proto.Equal(got.(proto.Message), want) {
 			t.Errorf("got %v and error %v, want %v", got, err, want)
 		}
 	}
-	check(callAsClient(t.Context(), follower, sizepb.Membership_Resize_FullMethodName, &sizepb.ResizeRequest{Members: selfmanage.MaxSize}))
-	for _, n := range []int32{-1, 0, selfmanage.MaxSize + 1} {
+	check(callAsClient(t.Context(), follower, sizepb.Membership_Resize_FullMethodName, &sizepb.ResizeRequest{Members: membership.MaxSize}))
+	for _, n := range []int32{-1, 0, membership.MaxSize + 1} {
 		_, err := callAsClient(t.Context(), follower, sizepb.Membership_Resize_FullMethodName, &sizepb.ResizeRequest{Members: n})
 		if status.Code(err) != codes.InvalidArgument {
 			t.Errorf("size %d: got %v", n, err)
@@ -100,8 +100,8 @@ func TestFoundingMembersForwardSizes(t *testing.T) {
 }
 
 func TestStoresWithoutAWantedSize(t *testing.T) {
-	unmanaged := func() selfmanage.Sizer {
-		return &fakeSizer{errs: []error{selfmanage.ErrUnmanaged, selfmanage.ErrUnmanaged}}
+	unmanaged := func() membership.Sizer {
+		return &fakeSizer{errs: []error{membership.ErrUnmanaged, membership.ErrUnmanaged}}
 	}
 	for says, o := range map[string]Options{
 		"in memory":       {Cluster: Cluster{Equal: true, CannotGrow: true}},

@@ -58,7 +58,7 @@ func (t *Timeline) LeadingTo(tips ...*Object) (objects []*Object) {
 }
 
 // addBranches lists a branch for each of the loose ends, right after their trunk.
-func (s *Store) addBranches(trunk *Timeline, tips []*Object) {
+func (s *StoreBackup) addBranches(trunk *Timeline, tips []*Object) {
 	for _, tip := range tips {
 		objects := trunk.LeadingTo(tip)
 		ends := map[drivers.End]bool{}
@@ -77,12 +77,12 @@ func (s *Store) addBranches(trunk *Timeline, tips []*Object) {
 }
 
 // FindBranches adds the branches that no note reveals. It leaves out those that the identities cannot decrypt.
-func (s *Store) FindBranches(ctx context.Context, identities []age.Identity) error {
+func (s *StoreBackup) FindBranches(ctx context.Context, identities []age.Identity) error {
 	return s.findForks(ctx, &reader{place: s.place, identities: identities})
 }
 
 // findForks adds the branches of the newest timeline that no server has noted. Both clones may have stopped before their next listing.
-func (s *Store) findForks(ctx context.Context, r *reader) error {
+func (s *StoreBackup) findForks(ctx context.Context, r *reader) error {
 	t := s.Timelines[0]
 	if s.compared || t.IsForked() {
 		return nil

@@ -33,7 +33,7 @@ func (t *Timeline) Copy() standing.Copy {
 var origins = map[Reason]standing.Origin{Restored: standing.AfterRestore, Gap: standing.AfterGap}
 
 // Copies returns the Copy of each timeline.
-func (s *Store) Copies() []standing.Copy {
+func (s *StoreBackup) Copies() []standing.Copy {
 	copies := make([]standing.Copy, len(s.Timelines))
 	for i, t := range s.Timelines {
 		copies[i] = t.Copy()
@@ -43,7 +43,7 @@ func (s *Store) Copies() []standing.Copy {
 
 // Standings returns how each timeline, and then each of the other copies, stands to the store that writes the given timeline. If that is
 // nil, the store is about to begin one.
-func (s *Store) Standings(own *Timeline, others ...standing.Copy) []standing.Standing {
+func (s *StoreBackup) Standings(own *Timeline, others ...standing.Copy) []standing.Standing {
 	copies := s.Copies()
 	store := standing.Reference{AnyCluster: true, Timeline: &standing.Timeline{Number: math.MaxInt64}}
 	if own != nil {
@@ -57,7 +57,7 @@ func (s *Store) Standings(own *Timeline, others ...standing.Copy) []standing.Sta
 }
 
 // Buried returns the timelines whose writes need an operator, for the store that writes the given one. The argument may be nil.
-func (s *Store) Buried(own *Timeline) (buried []*Timeline) {
+func (s *StoreBackup) Buried(own *Timeline) (buried []*Timeline) {
 	for i, found := range s.Standings(own) {
 		if found.Lacked() {
 			buried = append(buried, s.Timelines[i])
@@ -103,7 +103,7 @@ func DescribeLacked(store *lineage.Lineage, timelines []*Timeline) string {
 }
 
 // Newest returns the timeline of the newest moment. It returns a *BuriedError if that moment passes over the writes of another one.
-func (s *Store) Newest(ctx context.Context, identities []age.Identity) (*Timeline, error) {
+func (s *StoreBackup) Newest(ctx context.Context, identities []age.Identity) (*Timeline, error) {
 	if err := s.FindBranches(ctx, identities); err != nil {
 		return nil, err
 	}

@@ -16,15 +16,15 @@ import (
 // Catalog is what the names and the notes in a place say.
 type Catalog struct {
 	// Stores is sorted by ID.
-	Stores []*Store
+	Stores []*StoreBackup
 	// Strays are the other names in the folder of continuous backups, or a thousand of them.
 	Strays []string
 
 	place backup.Target
 }
 
-// Store is the backup of one store.
-type Store struct {
+// StoreBackup is the continuous backup of one store.
+type StoreBackup struct {
 	ID StoreID
 	// Timelines has the one with the highest claim first. No date decides that, because a machine that has lost its disk often has a
 	// wrong clock.
@@ -78,7 +78,7 @@ func (n *names) catalog(place backup.Target) (*Catalog, error) {
 		found[id.store] = append(found[id.store], t)
 	}
 	for id, timelines := range found {
-		s := &Store{ID: id, Timelines: timelines, place: place}
+		s := &StoreBackup{ID: id, Timelines: timelines, place: place}
 		slices.SortFunc(s.Timelines, func(a, b *Timeline) int {
 			return cmp.Or(cmp.Compare(b.Rank, a.Rank), cmp.Compare(b.ID.Number, a.ID.Number), cmp.Compare(b.ID.Tag, a.ID.Tag))
 		})
@@ -89,7 +89,7 @@ func (n *names) catalog(place backup.Target) (*Catalog, error) {
 		}
 		c.Stores = append(c.Stores, s)
 	}
-	slices.SortFunc(c.Stores, func(a, b *Store) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(c.Stores, func(a, b *StoreBackup) int { return cmp.Compare(a.ID, b.ID) })
 	slices.Sort(c.Strays)
 	return c, nil
 }
@@ -107,19 +107,19 @@ func ParseStoreID(text string) (StoreID, error) {
 }
 
 // Store returns the store with this ID, or nil.
-func (c *Catalog) Store(id StoreID) *Store {
-	if i := slices.IndexFunc(c.Stores, func(s *Store) bool { return s.ID == id }); i >= 0 {
+func (c *Catalog) Store(id StoreID) *StoreBackup {
+	if i := slices.IndexFunc(c.Stores, func(s *StoreBackup) bool { return s.ID == id }); i >= 0 {
 		return c.Stores[i]
 	}
 	return nil
 }
 
 // Retired reports whether an operator has given up the store, and no server has continued its backup since.
-func (s *Store) Retired() bool { return s.Timelines[0].Noted(Retired) }
+func (s *StoreBackup) Retired() bool { return s.Timelines[0].Noted(Retired) }
 
 // Choose returns the store with this ID. An empty ID stands for the only store that is not retired.
-func (c *Catalog) Choose(id string) (*Store, error) {
-	active := slices.DeleteFunc(slices.Clone(c.Stores), (*Store).Retired)
+func (c *Catalog) Choose(id string) (*StoreBackup, error) {
+	active := slices.DeleteFunc(slices.Clone(c.Stores), (*StoreBackup).Retired)
 	switch {
 	case len(c.Stores) == 0:
 		return nil, fmt.Errorf("%w in %s", ErrNoBackup, c.place)
@@ -153,7 +153,7 @@ func (c *Catalog) describe() string {
 }
 
 // Revision returns the highest revision that any object of the store names.
-func (s *Store) Revision() (rev int64) {
+func (s *StoreBackup) Revision() (rev int64) {
 	for _, t := range s.Timelines {
 		rev = max(rev, t.Reached.Revision)
 	}
@@ -161,7 +161,7 @@ func (s *Store) Revision() (rev int64) {
 }
 
 // Timeline returns the timeline with this ID, or nil.
-func (s *Store) Timeline(id TimelineID) *Timeline {
+func (s *StoreBackup) Timeline(id TimelineID) *Timeline {
 	if i := slices.IndexFunc(s.Timelines, func(t *Timeline) bool { return t.ID == id }); i >= 0 {
 		return s.Timelines[i]
 	}
@@ -169,7 +169,7 @@ func (s *Store) Timeline(id TimelineID) *Timeline {
 }
 
 // Named returns the timeline with this ID or number. For an empty name it returns all timelines.
-func (s *Store) Named(name string) ([]*Timeline, error) {
+func (s *StoreBackup) Named(name string) ([]*Timeline, error) {
 	if name = strings.ToLower(strings.TrimSpace(name)); name == "" {
 		return s.Timelines, nil
 	}
@@ -188,7 +188,7 @@ func (s *Store) Named(name string) ([]*Timeline, error) {
 }
 
 // Encrypted reports whether the store's backup is encrypted. The newest timeline with a base or with settings decides.
-func (s *Store) Encrypted() bool {
+func (s *StoreBackup) Encrypted() bool {
 	i := slices.IndexFunc(s.Timelines, func(t *Timeline) bool {
 		_, known := t.Settings()
 		return known || len(t.Bases) > 0

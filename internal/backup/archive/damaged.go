@@ -35,7 +35,7 @@ func subjectOf(fault error) string {
 func tagOf(subject string) uint32 { return uint32(xxhash.Sum64String(subject)) }
 
 // putFaultNote stores a note about a fault. The note's name follows from the subject, so a second note replaces the first.
-func (s *Store) putFaultNote(ctx context.Context, t *Timeline, reason Reason, subject string) error {
+func (s *StoreBackup) putFaultNote(ctx context.Context, t *Timeline, reason Reason, subject string) error {
 	note := &Object{Store: s.ID, Timeline: cmp.Or(t.Trunk, t).ID, Kind: KindNote, Reason: reason, Tag: tagOf(subject)}
 	return s.place.PutObject(ctx, note.Name(), Encode(note, nil))
 }
@@ -69,7 +69,7 @@ func (t *Timeline) MarkedFaults() (faults []string) {
 
 // AcceptDamage stores a note for each break that a timeline has now, and for each of its damaged objects. The notes say that an operator
 // has accepted these faults.
-func (s *Store) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
+func (s *StoreBackup) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Object) bool) error {
 	var subjects []string
 	for _, fault := range t.breaks() {
 		subjects = append(subjects, subjectOf(fault))
@@ -92,7 +92,7 @@ func (s *Store) AcceptDamage(ctx context.Context, t *Timeline, damaged func(*Obj
 
 // moveAccepted moves the accepted faults to Findings.Accepted. A fault stays if it is in the way of the store's newest moment, because a
 // verification must not pass a backup that a plain restore cannot read.
-func (s *Store) moveAccepted(f *Findings) {
+func (s *StoreBackup) moveAccepted(f *Findings) {
 	t := f.Timeline
 	var needed []*Object
 	if t.ID == s.Timelines[0].ID {
@@ -113,7 +113,7 @@ func (s *Store) moveAccepted(f *Findings) {
 }
 
 // MarkDamage marks the damaged objects and the breaks that Verify has found.
-func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
+func (s *StoreBackup) MarkDamage(ctx context.Context, all []*Findings) error {
 	for _, f := range all {
 		for _, fault := range f.Faults {
 			if subject := subjectOf(fault); subject != "" {
@@ -127,7 +127,7 @@ func (s *Store) MarkDamage(ctx context.Context, all []*Findings) error {
 }
 
 // UnmarkIntact removes the marks whose faults are gone. Verify must have replayed the whole store.
-func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
+func (s *StoreBackup) UnmarkIntact(ctx context.Context, all []*Findings) error {
 	wanted := map[uint32]bool{}
 	for _, f := range all {
 		for _, fault := range slices.Concat(f.Faults, f.Accepted) {
@@ -152,7 +152,7 @@ func (s *Store) UnmarkIntact(ctx context.Context, all []*Findings) error {
 func (t *Timeline) FoundDifferent() bool { return len(t.NotesWith(Differs)) > 0 }
 
 // MarkDifferent records that the keys of a timeline differ from those of its server.
-func (s *Store) MarkDifferent(ctx context.Context, t *Timeline) error {
+func (s *StoreBackup) MarkDifferent(ctx context.Context, t *Timeline) error {
 	if t.FoundDifferent() {
 		return nil
 	}
@@ -160,7 +160,7 @@ func (s *Store) MarkDifferent(ctx context.Context, t *Timeline) error {
 }
 
 // UnmarkDifferent undoes MarkDifferent.
-func (s *Store) UnmarkDifferent(ctx context.Context, t *Timeline) error {
+func (s *StoreBackup) UnmarkDifferent(ctx context.Context, t *Timeline) error {
 	for _, note := range t.NotesWith(Differs) {
 		if err := s.place.RemoveObject(ctx, note.Name()); err != nil {
 			return err

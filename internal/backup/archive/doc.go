@@ -2,7 +2,7 @@
 //
 // A place, which is a directory or a bucket, holds stores. A store has timelines. A timeline has bases, which are the live state at one
 // end of the log, and log objects, which lead from one end of the log to a later one. [List] builds a [Catalog] from the names and notes.
-// [Store.Open] turns one moment into a [View].
+// [StoreBackup.Open] turns one moment into a [View].
 //
 // # Invariants
 //

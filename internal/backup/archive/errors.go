@@ -53,7 +53,7 @@ type BadObjectError struct {
 	Err  error
 	// Whole is the newest moment that does not need the object. It is zero if there is none.
 	Whole Point
-	// Retry is set if the object belongs to a base, and an older base leads to the same moment. Store.Open then takes that base.
+	// Retry is set if the object belongs to a base, and an older base leads to the same moment. StoreBackup.Open then takes that base.
 	Retry bool
 }
 

@@ -94,7 +94,7 @@ func TestListingHidesNoBranch(t *testing.T) {
 			listed(t, l, b)
 		}
 		line := listed(t, l, b)
-		s := &Store{Timelines: []*Timeline{line}}
+		s := &StoreBackup{Timelines: []*Timeline{line}}
 		if s.addBranches(line, line.LooseEnds()); len(s.Timelines) != 2 || s.Timelines[1].Head() == nil || s.Timelines[1].End() != tip.To {
 			t.Errorf("the branch at %d is not whole: %d timelines", at, len(s.Timelines))
 		}

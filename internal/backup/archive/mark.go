@@ -60,9 +60,9 @@ func markName(id StoreID) string {
 	return markFolder + id.String() + ".json"
 }
 
-// ReadHostMark is Store.ReadMark for the destination of a host.
+// ReadHostMark is StoreBackup.ReadMark for the destination of a host.
 func ReadHostMark(ctx context.Context, place backup.Target) (Mark, error) {
-	return (&Store{ID: WholeHost, place: place}).ReadMark(ctx)
+	return (&StoreBackup{ID: WholeHost, place: place}).ReadMark(ctx)
 }
 
 // PutMark replaces the mark of a store.
@@ -75,10 +75,10 @@ func PutMark(ctx context.Context, place backup.Target, id StoreID, m Mark) error
 }
 
 // MarkFile returns the path or URL of the store's mark.
-func (s *Store) MarkFile() string { return s.place.String() + markName(s.ID) }
+func (s *StoreBackup) MarkFile() string { return s.place.String() + markName(s.ID) }
 
 // ReadMark returns the store's mark, or the zero Mark if it has none.
-func (s *Store) ReadMark(ctx context.Context) (m Mark, _ error) {
+func (s *StoreBackup) ReadMark(ctx context.Context) (m Mark, _ error) {
 	text, err := s.place.ReadObject(ctx, markName(s.ID), 0, maxMark)
 	if errors.Is(err, fs.ErrNotExist) {
 		return m, nil

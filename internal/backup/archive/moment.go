@@ -33,7 +33,7 @@ type target struct {
 	notes              []string
 }
 
-func (s *Store) find(ctx context.Context, r *reader, m Moment) (*target, error) {
+func (s *StoreBackup) find(ctx context.Context, r *reader, m Moment) (*target, error) {
 	timelines, err := s.Named(m.Timeline)
 	if err != nil {
 		return nil, err

@@ -25,7 +25,7 @@ const (
 	LineageNoted Reason = "lineage"
 	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
 	Cloned Reason = "cloned"
-	// Retired: an operator has given up the whole store at this end of the log. See Store.Retired.
+	// Retired: an operator has given up the whole store at this end of the log. See StoreBackup.Retired.
 	Retired Reason = "retired"
 	// Lost: an operator has accepted that objects were lost. The note's tag is the ID of that loss.
 	Lost Reason = "lost"
@@ -105,7 +105,7 @@ func (t *Timeline) Noted(reason Reason) bool {
 }
 
 // NewNote returns the next note of a timeline. Store it with Timeline.PutNote.
-func (s *Store) NewNote(t *Timeline, reason Reason) *Object {
+func (s *StoreBackup) NewNote(t *Timeline, reason Reason) *Object {
 	o := &Object{Store: s.ID, Timeline: t.ID, Kind: KindNote, Reason: reason, Number: 1, Tag: rand.Uint32()}
 	if t.Trunk != nil {
 		o.Timeline = t.Trunk.ID

@@ -41,7 +41,7 @@ const (
 var errWithinPiece = errors.New("no piece of the log begins where it ends")
 
 // Open returns the store as it was at a moment. It reads the metas, and no values.
-func (s *Store) Open(ctx context.Context, o OpenOptions) (*View, error) {
+func (s *StoreBackup) Open(ctx context.Context, o OpenOptions) (*View, error) {
 	var notes []string
 	for listed := 1; ; {
 		v, err := s.open(ctx, o)
@@ -67,7 +67,7 @@ func (s *Store) Open(ctx context.Context, o OpenOptions) (*View, error) {
 	}
 }
 
-func (s *Store) open(ctx context.Context, o OpenOptions) (*View, error) {
+func (s *StoreBackup) open(ctx context.Context, o OpenOptions) (*View, error) {
 	r := &reader{place: s.place, identities: o.Identities, machine: o.Machine}
 	if err := s.findForks(ctx, r); err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// VerifyOptions says what Store.Verify checks.
+// VerifyOptions says what StoreBackup.Verify checks.
 type VerifyOptions struct {
 	// Timeline is the ID or the number of a timeline. If it is empty, all timelines are checked.
 	Timeline string
@@ -24,7 +24,7 @@ type VerifyOptions struct {
 	Progress func(done, total int64)
 }
 
-// Findings is what Store.Verify has found in a timeline.
+// Findings is what StoreBackup.Verify has found in a timeline.
 type Findings struct {
 	// Timeline is from the last listing.
 	Timeline *Timeline
@@ -53,7 +53,7 @@ type Stretch struct {
 // that the place could not be read. A server may merge and remove objects meanwhile.
 //
 // Verify needs memory for one object, and for two indexes of the store.
-func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error) {
+func (s *StoreBackup) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error) {
 	timelines, err := s.Named(o.Timeline)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Findings, error
 type verifier struct {
 	Findings
 	options  VerifyOptions
-	store    *Store
+	store    *StoreBackup
 	progress func(bytes int64)
 	read     map[string]bool // the objects that are done
 

@@ -164,7 +164,7 @@ func (s *sample) name(short string) string { return s.objects[short].Name() }
 // copyOfPlace returns a place that a test may change. It must not write to the bytes of an object.
 func (s *sample) copyOfPlace() *shelf { return &shelf{data: maps.Clone(s.place.data)} }
 
-func storeIn(t *testing.T, place backup.Target) *Store {
+func storeIn(t *testing.T, place backup.Target) *StoreBackup {
 	t.Helper()
 	c, err := List(t.Context(), place)
 	if err != nil || len(c.Stores) != 1 {

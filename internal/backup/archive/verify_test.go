@@ -107,7 +107,7 @@ func (s *sample) damages(short string, otherStore, otherTimeline *sample) map[st
 }
 
 // keysAt reads a moment in both ways that a View has. Like a restore, it opens the store again after a bad base.
-func (s *sample) keysAt(t *testing.T, st *Store, o OpenOptions) (map[string]string, Point, error) {
+func (s *sample) keysAt(t *testing.T, st *StoreBackup, o OpenOptions) (map[string]string, Point, error) {
 	v, err := st.Open(t.Context(), o)
 	if err != nil {
 		return nil, Point{}, err

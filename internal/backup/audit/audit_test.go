@@ -597,7 +597,7 @@ func TestExpiryBehindAcceptedTimeline(t *testing.T) {
 	}
 }
 
-func (s *site) listed() *archive.Store {
+func (s *site) listed() *archive.StoreBackup {
 	catalog, err := archive.List(s.t.Context(), s.bucket)
 	assert.OK(s.t, err)
 	return catalog.Stores[0]

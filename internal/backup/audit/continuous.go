@@ -156,7 +156,7 @@ func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.E
 
 // checkNewest returns the error with which a restore would refuse the newest moment of a store. It calls the code of a restore, so that
 // the promise cannot differ from what a restore does.
-func checkNewest(ctx context.Context, catalog *archive.Catalog, store *archive.Store) error {
+func checkNewest(ctx context.Context, catalog *archive.Catalog, store *archive.StoreBackup) error {
 	s, err := source.FromListing(catalog, source.Options{Store: store.ID.String(), Identities: source.Keys(nil)})
 	if err != nil {
 		return err
@@ -304,7 +304,7 @@ func hasAcceptedLoss(timelines []*archive.Timeline, loss LossID) bool {
 }
 
 // putAcceptedDamage stores a note for each damaged object and each break. Without them, keelson backup verify would go on failing.
-func (c *continuous) putAcceptedDamage(ctx context.Context, store *archive.Store, timelines []*archive.Timeline) error {
+func (c *continuous) putAcceptedDamage(ctx context.Context, store *archive.StoreBackup, timelines []*archive.Timeline) error {
 	for _, t := range timelines {
 		if err := store.AcceptDamage(ctx, t, c.damaged); err != nil {
 			return err
@@ -349,7 +349,7 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 
 func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) condition.Evidence {
 	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
-	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool {
+	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.StoreBackup) bool {
 		skippedByRestore := s.Retired() && !ownRetired
 		return s.ID == own || skippedByRestore
 	})
@@ -360,7 +360,7 @@ func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) cond
 	if len(others) == 0 {
 		return condition.Evidence{}
 	}
-	other := slices.MaxFunc(others, func(a, b *archive.Store) int { return cmp.Compare(a.Revision(), b.Revision()) })
+	other := slices.MaxFunc(others, func(a, b *archive.StoreBackup) int { return cmp.Compare(a.Revision(), b.Revision()) })
 	text := fmt.Sprintf("the destination also has the store %s up to %s, so a restore would not choose this store (%s)",
 		other.ID, other.Timelines[0].Reached, own)
 	return broken(condition.SeveralStores, text, r.OtherStore(own, other.ID))

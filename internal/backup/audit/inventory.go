@@ -194,7 +194,7 @@ type expiry struct {
 }
 
 // expiry judges a listed store, which may be nil.
-func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.Time) expiry {
+func (v inventory) expiry(store *archive.StoreBackup, keepFor time.Duration, now time.Time) expiry {
 	var listed []*archive.Timeline
 	if store != nil {
 		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })

@@ -74,7 +74,7 @@ func TestRetentionMayMoveTheBeginning(t *testing.T) {
 			for _, timeline := range []*archive.Timeline{{Bases: []*archive.Base{{Range: later}}}, {Logs: []*archive.Object{{Range: later}}}} {
 				timeline.Spans = []archive.Span{{}}
 				had := inventory{Stretches: from(1, -3*day)}
-				e := had.expiry(&archive.Store{Timelines: []*archive.Timeline{timeline}}, day, now)
+				e := had.expiry(&archive.StoreBackup{Timelines: []*archive.Timeline{timeline}}, day, now)
 				assert.Equal(t, len(had.lostStretches(from(5, c.base), e)), c.lost)
 			}
 		})

@@ -98,7 +98,7 @@ func (c comparer) restore(source []string) remedy.Plan {
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
-func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.Store, error) {
+func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.StoreBackup, error) {
 	catalog, err := archive.List(ctx, target)
 	if err != nil {
 		return nil, err
@@ -115,8 +115,8 @@ func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluste
 
 // furthestLacked returns the timeline and the snapshot with the highest revision, among those with writes that the member lacks. In a
 // tie it is the newest timeline. The store and both results may be nil.
-func furthestLacked(own cluster.DataExtent, s *archive.Store, snapshots []backup.Backup) (t *archive.Timeline, b *backup.Backup) {
-	s = cmp.Or(s, new(archive.Store))
+func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []backup.Backup) (t *archive.Timeline, b *backup.Backup) {
+	s = cmp.Or(s, new(archive.StoreBackup))
 	copies := s.Copies()
 	for i, t := range s.Timelines {
 		switch head := t.Head(); {
@@ -155,7 +155,7 @@ func furthestLacked(own cluster.DataExtent, s *archive.Store, snapshots []backup
 }
 
 // lackedBy returns a remark on the writes that a restore of the timeline would give up, or "". An explicit --timeline does not ask.
-func lackedBy(s *archive.Store, t *archive.Timeline) string {
+func lackedBy(s *archive.StoreBackup, t *archive.Timeline) string {
 	others := s.Buried(t)
 	if len(others) == 0 {
 		return ""

@@ -55,9 +55,9 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 		"a later snapshot without a lineage":   {snapshot: snapshot(1, nil, 51), wantSnapshot: true},
 		"an earlier one without a lineage":     {snapshot: snapshot(1, nil, 20)},
 	} {
-		var s *archive.Store
+		var s *archive.StoreBackup
 		if c.all != nil {
-			s = &archive.Store{Timelines: c.all}
+			s = &archive.StoreBackup{Timelines: c.all}
 		}
 		var got int64
 		var snapshots []backup.Backup

@@ -44,7 +44,7 @@ func TestWhichTimelineIsNewer(t *testing.T) {
 		"such a drill, and a newer one": {all: timelines{copyAt(restored), first(21)}, want: 1},
 		"a drill with writes":           {all: timelines{copyAt(restored + 1), first(21)}, want: 2, lacks: 1},
 	} {
-		s := &archive.Store{Timelines: c.all}
+		s := &archive.StoreBackup{Timelines: c.all}
 		var got int64
 		var text string
 		if best, _ := furthestLacked(cluster.DataExtent{Revision: 20, Position: 20}, s, nil); best != nil {

@@ -114,7 +114,7 @@ func (r *Restorer) Look(ctx context.Context) *start.Backup {
 
 // listBackup lists the destination. It returns nil and no error only if that holds no backup of any kind. The server begins an empty
 // store then, so every doubt is an error.
-func (r *Restorer) listBackup(ctx context.Context) (_ *archive.Store, err error) {
+func (r *Restorer) listBackup(ctx context.Context) (_ *archive.StoreBackup, err error) {
 	if r.backups == nil {
 		if r.backups, err = r.place.Open(); err != nil {
 			return nil, unreadableError{err}

@@ -73,7 +73,7 @@ func TestEverybodyFindsTheSameLoss(t *testing.T) {
 		assert.OK(t, err)
 		catalog, err := archive.List(ctx, dir)
 		assert.OK(t, err)
-		s := &archive.Store{ID: 1, Timelines: append(timelines{timeline(9, c.store)}, c.older...)}
+		s := &archive.StoreBackup{ID: 1, Timelines: append(timelines{timeline(9, c.store)}, c.older...)}
 		catalog.Stores = append(catalog.Stores, s)
 
 		found := map[string]bool{}

@@ -50,7 +50,7 @@ func (s keySums) hash() string {
 	return fmt.Sprintf("%.8x", h.Sum(nil))
 }
 
-func (c *prover) compareKeys(ctx context.Context, st *archive.Store) (k Comparison, _ error) {
+func (c *prover) compareKeys(ctx context.Context, st *archive.StoreBackup) (k Comparison, _ error) {
 	conn, status, err := c.Connect(ctx)
 	if err != nil {
 		return k, err

@@ -26,7 +26,7 @@ const (
 
 // awaitUploads waits for the continuous backup to reach the server's present revision, and returns its newest listing. If that takes too
 // long, lag says so. It compares no clocks.
-func (c *prover) awaitUploads(ctx context.Context, st *archive.Store) (_ *archive.Store, lag string, _ error) {
+func (c *prover) awaitUploads(ctx context.Context, st *archive.StoreBackup) (_ *archive.StoreBackup, lag string, _ error) {
 	if c.Timeline != "" { // the server may write another one
 		return st, "", nil
 	}

@@ -206,7 +206,7 @@ func (c *prover) fault(timeline string, err error) {
 
 // compareWithServer waits for the server's last write to be uploaded, and then compares the keys. It returns the newest listing, so that
 // the proof covers that write too, and the lag of awaitUploads. A failure does not end the proof.
-func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) (*archive.Store, string) {
+func (c *prover) compareWithServer(ctx context.Context, st *archive.StoreBackup) (*archive.StoreBackup, string) {
 	var k Comparison
 	st, lag, err := c.awaitUploads(ctx, st)
 	if err == nil {

@@ -68,7 +68,7 @@ func leadsTo(b, last backup.Backup, found standing.Standing) bool {
 }
 
 // TimelineToAccept returns the timeline that --timeline names.
-func TimelineToAccept(s *archive.Store, name string) (*archive.Timeline, error) {
+func TimelineToAccept(s *archive.StoreBackup, name string) (*archive.Timeline, error) {
 	top := s.Timelines[0]
 	if strings.TrimSpace(name) == "" {
 		if buried := s.Buried(source.NewestWhole(s)); len(buried) > 0 {

@@ -44,7 +44,7 @@ type Extent struct {
 }
 
 // ExtentOf returns the extent of a listed store.
-func ExtentOf(s *archive.Store) Extent {
+func ExtentOf(s *archive.StoreBackup) Extent {
 	e := Extent{Store: s.ID, revision: s.Revision()}
 	for _, t := range s.Timelines {
 		if t.Trunk != nil {
@@ -60,7 +60,7 @@ func ExtentOf(s *archive.Store) Extent {
 }
 
 // QuietTime returns how long a backup must stand still before its server counts as gone. The interval is for a backup that names none.
-func QuietTime(s *archive.Store, interval time.Duration) time.Duration {
+func QuietTime(s *archive.StoreBackup, interval time.Duration) time.Duration {
 	if len(s.Timelines) > 0 {
 		settings, _ := s.Timelines[0].Settings()
 		interval = cmp.Or(settings.Interval, interval)
@@ -84,7 +84,7 @@ type Watch struct {
 }
 
 // Check returns nil if the backup has stood still for long enough, and no server that it names answers.
-func (w *Watch) Check(ctx context.Context, s *archive.Store) error {
+func (w *Watch) Check(ctx context.Context, s *archive.StoreBackup) error {
 	err := w.CheckStill(ctx, s)
 	if err != nil && !errors.Is(err, ErrInUse) { // a call to a machine that is gone takes seconds, so it comes last
 		return err
@@ -93,7 +93,7 @@ func (w *Watch) Check(ctx context.Context, s *archive.Store) error {
 }
 
 // CheckStill is like Check, but calls no server.
-func (w *Watch) CheckStill(ctx context.Context, s *archive.Store) error {
+func (w *Watch) CheckStill(ctx context.Context, s *archive.StoreBackup) error {
 	mark, err := s.ReadMark(ctx)
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (w *Watch) CheckStill(ctx context.Context, s *archive.Store) error {
 
 // CheckSilent returns an error if a server that the store's mark names answers. That finds a store that cannot write to its backup,
 // such as one without a leader. It calls the client ports, because a server without data keeps those closed.
-func CheckSilent(ctx context.Context, s *archive.Store, mark archive.Mark, m machine.Machine) error {
+func CheckSilent(ctx context.Context, s *archive.StoreBackup, mark archive.Mark, m machine.Machine) error {
 	living := make([]string, len(mark.Members))
 	var calls sync.WaitGroup
 	for i, member := range mark.Members {

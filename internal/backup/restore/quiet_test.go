@@ -11,7 +11,7 @@ import (
 )
 
 // listedStore returns a place, and the listing of its only store.
-func listedStore(t *testing.T) (backup.Target, *archive.Store) {
+func listedStore(t *testing.T) (backup.Target, *archive.StoreBackup) {
 	place := backup.NewWriteDir(t.TempDir())
 	claim := &archive.Object{Store: 1, Timeline: archive.TimelineID{Number: 1}, Kind: archive.KindClaim, Number: 1, Reason: archive.First}
 	assert.OK(t, place.PutObject(t.Context(), claim.Name(), archive.Encode(claim, nil)))

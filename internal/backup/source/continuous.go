@@ -17,7 +17,7 @@ import (
 type continuous struct {
 	source     *Source
 	listed     *archive.Catalog
-	store      *archive.Store
+	store      *archive.StoreBackup
 	timeline   string // empty unless the user has chosen one
 	identities []age.Identity
 	notes      []string // of checkNewest, for each state

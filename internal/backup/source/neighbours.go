@@ -45,7 +45,7 @@ func ContinuousEncrypted(ctx context.Context, place backup.Target, own archive.S
 	case catalog.Store(own) != nil:
 		return catalog.Store(own).Encrypted(), nil
 	default:
-		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted), nil
+		return slices.ContainsFunc(catalog.Stores, (*archive.StoreBackup).Encrypted), nil
 	}
 }
 

@@ -95,7 +95,7 @@ func PassesOver(err error) bool {
 }
 
 // NewestWhole returns the newest timeline that has a span, or nil.
-func NewestWhole(s *archive.Store) *archive.Timeline {
+func NewestWhole(s *archive.StoreBackup) *archive.Timeline {
 	if i := slices.IndexFunc(s.Timelines, func(t *archive.Timeline) bool { return t.Head() != nil }); i >= 0 {
 		return s.Timelines[i]
 	}
@@ -103,4 +103,4 @@ func NewestWhole(s *archive.Store) *archive.Timeline {
 }
 
 // Contested reports whether a reader must choose a timeline.
-func Contested(s *archive.Store) bool { return s.Timelines[0].Contested && len(s.Timelines) > 1 }
+func Contested(s *archive.StoreBackup) bool { return s.Timelines[0].Contested && len(s.Timelines) > 1 }

@@ -19,9 +19,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/resolve"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 const majorityAdvice = "A quorum of the members must be running first. If you have scaled a StatefulSet down, scale it back. The members' logs have details"
@@ -189,7 +189,7 @@ func (c *memberClient) listMembers(ctx context.Context, l *memberLink) error {
 }
 
 // size returns nil and no error if the store has no wanted size.
-func (l *memberLink) size(ctx context.Context) (*selfmanage.Size, error) {
+func (l *memberLink) size(ctx context.Context) (*membership.Size, error) {
 	resp, err := sizepb.NewMembershipClient(l).Size(needingLeader(ctx), &sizepb.SizeRequest{})
 	switch status.Code(err) {
 	case codes.OK:
@@ -200,8 +200,8 @@ func (l *memberLink) size(ctx context.Context) (*selfmanage.Size, error) {
 	return nil, err
 }
 
-func clusterSize(s *sizepb.ClusterSize) selfmanage.Size {
-	return selfmanage.Size{
+func clusterSize(s *sizepb.ClusterSize) membership.Size {
+	return membership.Size{
 		Wanted: int(s.GetWanted()), Voters: int(s.GetVoters()), Founding: s.GetFounding(),
 		Leaving: s.GetLeaving(), Missing: s.GetMissing(), Obstacle: s.GetObstacle(),
 	}

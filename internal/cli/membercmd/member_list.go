@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // MemberList is "keelson member list".
@@ -48,7 +48,7 @@ func (c *memberListCommand) Run(ctx context.Context, p *command.Program, _ []str
 		return err
 	}
 	defer l.Close()
-	var size *selfmanage.Size
+	var size *membership.Size
 	var unread error
 	if l.leader != 0 {
 		if size, err = l.size(ctx); err != nil {
@@ -76,7 +76,7 @@ func (l *memberLink) role(m *pb.Member) string {
 	return "voter"
 }
 
-func writeMembers(out io.Writer, l *memberLink, size *selfmanage.Size) error {
+func writeMembers(out io.Writer, l *memberLink, size *membership.Size) error {
 	w := display.NewTable(out, "NAME", "ID", "ROLE", "PEER URLS", "CLIENT URLS")
 	for _, m := range l.members {
 		fmt.Fprintf(w, "%s\t%x\t%s\t%s\t%s\n", cmp.Or(printable.Name(m.Name), "(not started)"), m.ID, l.role(m),
@@ -90,7 +90,7 @@ func writeMembers(out io.Writer, l *memberLink, size *selfmanage.Size) error {
 }
 
 // describeSize returns lines that say how far a cluster is from its wanted size.
-func describeSize(s selfmanage.Size) string {
+func describeSize(s membership.Size) string {
 	lines := []string{fmt.Sprintf("the wanted size is %d, and %s", s.Wanted, units.Agree(s.Voters, "member votes", "members vote"))}
 	if s.Founding && s.Voters < s.Wanted { // otherwise it is about to end
 		lines = append(lines, "the cluster is still bootstrapping, and serves no clients until it has the wanted size")
@@ -111,7 +111,7 @@ func describeSize(s selfmanage.Size) string {
 	return strings.Join(lines, "\n") + "\n"
 }
 
-func membersAsJSON(l *memberLink, size *selfmanage.Size) any {
+func membersAsJSON(l *memberLink, size *membership.Size) any {
 	members := []any{}
 	for _, m := range l.members {
 		members = append(members, map[string]any{
@@ -128,7 +128,7 @@ func membersAsJSON(l *memberLink, size *selfmanage.Size) any {
 	return all
 }
 
-func sizeAsJSON(size selfmanage.Size) any {
+func sizeAsJSON(size membership.Size) any {
 	return map[string]any{
 		"wanted": size.Wanted, "voters": size.Voters, "founding": size.Founding,
 		"missing": neverNull(size.Missing), "leaving": neverNull(size.Leaving), "obstacle": size.Obstacle,

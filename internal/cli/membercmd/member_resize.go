@@ -12,9 +12,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // MemberResize is "keelson member resize".
@@ -72,8 +72,8 @@ func (c *resizeCommand) Run(ctx context.Context, p *command.Program, args []stri
 	if c.patience <= 0 {
 		return command.UsageError("--timeout must be more than 0")
 	}
-	if c.wanted, err = strconv.Atoi(args[0]); err != nil || c.wanted < 1 || c.wanted > selfmanage.MaxSize {
-		return command.UsageError("the size must be a number from 1 to %d, not %q", selfmanage.MaxSize, args[0])
+	if c.wanted, err = strconv.Atoi(args[0]); err != nil || c.wanted < 1 || c.wanted > membership.MaxSize {
+		return command.UsageError("the size must be a number from 1 to %d, not %q", membership.MaxSize, args[0])
 	}
 	if err := c.prepare(); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (c *resizeCommand) preview(ctx context.Context, p *command.Program) error {
 }
 
 // resize connects anew after each failure. A Kubernetes Service then leads to another member, and an expired login is replaced.
-func (c *resizeCommand) resize(ctx context.Context) (selfmanage.Size, error) {
+func (c *resizeCommand) resize(ctx context.Context) (membership.Size, error) {
 	for {
 		size, err := c.attempt(ctx)
 		if err == nil || errors.As(err, new(errFinal)) || errors.Is(err, errNoLogin) && c.User == "" {
@@ -138,7 +138,7 @@ func (c *resizeCommand) resize(ctx context.Context) (selfmanage.Size, error) {
 }
 
 // attempt uses one connection until the cluster has shrunk, or a call fails.
-func (c *resizeCommand) attempt(ctx context.Context) (size selfmanage.Size, _ error) {
+func (c *resizeCommand) attempt(ctx context.Context) (size membership.Size, _ error) {
 	l, err := c.link(ctx)
 	switch {
 	case errors.As(err, new(errFinal)), errors.Is(err, errNoLogin), errors.Is(err, errLeaderless):
@@ -170,7 +170,7 @@ func (c *resizeCommand) attempt(ctx context.Context) (size selfmanage.Size, _ er
 }
 
 // call sets the size until that is confirmed, and reads it afterwards.
-func (c *resizeCommand) call(ctx context.Context, server sizepb.MembershipClient) (selfmanage.Size, error) {
+func (c *resizeCommand) call(ctx context.Context, server sizepb.MembershipClient) (membership.Size, error) {
 	ctx, cancel := etcdclient.WithTimeout(needingLeader(ctx), c.CommandTimeout)
 	defer cancel()
 	if c.committed {

@@ -77,7 +77,7 @@ func (s *setup) describeRetention() {
 }
 
 // keepRetention takes over a longer retention from the last server of a backup. The new server would otherwise delete backups early.
-func (s *setup) keepRetention(store *archive.Store) {
+func (s *setup) keepRetention(store *archive.StoreBackup) {
 	if len(store.Timelines) == 0 || s.earlier.exists {
 		return
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // Member is a member as the leader sees it.
@@ -190,9 +192,9 @@ func (v *View) shrink(wanted []Member) (Step, error) {
 		case m.ID == v.Self:
 			return -1
 		case !m.Connected:
-			return MaxSize + 1
+			return membership.MaxSize + 1
 		case rank < 0:
-			return MaxSize
+			return membership.MaxSize
 		default:
 			return rank
 		}
@@ -227,8 +229,8 @@ func (v *View) Missing() (missing []string) {
 }
 
 // Size sums the view up for the operator.
-func (v *View) Size() Size {
-	s := Size{Wanted: v.Wanted, Voters: len(filter(v.Members, votes)), Founding: v.Founding, Missing: v.Missing()}
+func (v *View) Size() membership.Size {
+	s := membership.Size{Wanted: v.Wanted, Voters: len(filter(v.Members, votes)), Founding: v.Founding, Missing: v.Missing()}
 	for _, m := range filter(v.Members, v.extra) {
 		s.Leaving = append(s.Leaving, m.String())
 	}

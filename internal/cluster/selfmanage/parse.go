@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/base/text"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // maxItem limits the bytes of one name=URL.
@@ -32,8 +33,8 @@ func ParsePeers(list string) (Peers, error) {
 	switch {
 	case len(items) == 0:
 		return nil, errors.New("the list is empty: give each server as name=URL, such as a=https://a.example:2380")
-	case len(items) > MaxSize:
-		return nil, fmt.Errorf("the list has %d servers, and at most %d are possible: 3 or 5 are usual", len(items), MaxSize)
+	case len(items) > membership.MaxSize:
+		return nil, fmt.Errorf("the list has %d servers, and at most %d are possible: 3 or 5 are usual", len(items), membership.MaxSize)
 	}
 	var all Peers
 	names := map[string]Peer{}

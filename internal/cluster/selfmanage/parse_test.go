@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 var longestItem = strings.Repeat("a", maxItem-len("=http://a:1")) + "=http://a:1"
@@ -65,9 +67,9 @@ func TestParsePeers(t *testing.T) {
 		t.Errorf("an item of %d bytes: %v", maxItem, err)
 	}
 	text := ""
-	for n := 1; n <= MaxSize+1; n++ {
+	for n := 1; n <= membership.MaxSize+1; n++ {
 		text += fmt.Sprintf("http://k-%d:1,", n)
-		if _, err := ParsePeers(text); (err != nil) != (n > MaxSize) {
+		if _, err := ParsePeers(text); (err != nil) != (n > membership.MaxSize) {
 			t.Errorf("%d peers: %v", n, err)
 		}
 	}

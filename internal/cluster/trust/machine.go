@@ -14,6 +14,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/server/membership"
 )
 
 // State is how far a machine has left the cluster. It only advances.
@@ -178,7 +179,7 @@ func (r *Record) MayAdd(name string, at Address) error {
 		return fmt.Errorf("the name %s differs from that of the machine %s only in its case: spell it the same to replace that machine, or choose another", name, old.Name)
 	case replaces && old.State == Leaving:
 		return fmt.Errorf("the machine %s is leaving the cluster: wait until it has left, or choose another name", name)
-	case !replaces && len(all) >= selfmanage.MaxSize:
+	case !replaces && len(all) >= membership.MaxSize:
 		return fmt.Errorf("the cluster has %d machines, which is the limit: remove one with keelson member evict", len(all))
 	}
 	if other, taken := r.otherAt(name, at); taken {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -75,7 +75,7 @@ func TestAddRefuses(t *testing.T) {
 	_, err := New(stolen, c.signer())
 	assert.Fails(t, err, "wrong certificate")
 
-	for i := len(c.List()); i < selfmanage.MaxSize; i++ {
+	for i := len(c.List()); i < membership.MaxSize; i++ {
 		assert.OK(t, c.add(fmt.Sprint("m", i), fmt.Sprint("m", i)))
 	}
 	assert.Fails(t, c.add("c", "c"), "which is the limit")

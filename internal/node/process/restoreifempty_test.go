@@ -42,7 +42,7 @@ func comingBack(t *testing.T, place string, more ...string) config.Options {
 }
 
 // backedUp returns a place with the backup of a stopped server that has the key "k".
-func backedUp(t *testing.T, more ...string) (place string, store *archive.Store) {
+func backedUp(t *testing.T, more ...string) (place string, store *archive.StoreBackup) {
 	t.Helper()
 	place = filepath.Join(t.TempDir(), "backup")
 	s := nt.Begin(t, comingBack(t, place, more...))
@@ -60,7 +60,7 @@ func writeFile(t *testing.T, path, text string) {
 }
 
 // objectsIn returns the paths of a store's objects of one kind.
-func objectsIn(place string, s *archive.Store, kind archive.Kind) (paths []string) {
+func objectsIn(place string, s *archive.StoreBackup, kind archive.Kind) (paths []string) {
 	line := s.Timelines[0]
 	all := slices.Concat(line.Claims, line.Logs)
 	for _, b := range line.Bases {

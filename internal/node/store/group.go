@@ -6,10 +6,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -61,7 +61,7 @@ type Replicated interface {
 	Redundancy
 	etcdv3.Members
 	etcdv3.LeaderFinder
-	selfmanage.Sizer
+	membership.Sizer
 	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.
 	WantedMembers() int
 	// Removing reports whether Raft still counts a member that the log no longer has.

@@ -22,20 +22,20 @@ func RestoreIfEmptyFlags(place string) []string {
 }
 
 // AwaitBackup waits until the directory has a whole moment at this revision or later. It returns the store of that moment.
-func AwaitBackup(t *testing.T, place string, revision int64) *archive.Store {
+func AwaitBackup(t *testing.T, place string, revision int64) *archive.StoreBackup {
 	t.Helper()
 	return AwaitBackupIn(t, backup.NewReadDir(place), revision)
 }
 
 // AwaitBackupIn is like AwaitBackup, for any place.
-func AwaitBackupIn(t *testing.T, place backup.Target, revision int64) (store *archive.Store) {
+func AwaitBackupIn(t *testing.T, place backup.Target, revision int64) (store *archive.StoreBackup) {
 	t.Helper()
 	await.Until(t, fmt.Sprint("a backup of revision ", revision), func() bool {
 		c, err := archive.List(t.Context(), place)
 		if err != nil {
 			return false
 		}
-		i := slices.IndexFunc(c.Stores, func(s *archive.Store) bool {
+		i := slices.IndexFunc(c.Stores, func(s *archive.StoreBackup) bool {
 			head := s.Timelines[0].Head()
 			return head != nil && head.Last.Revision >= revision
 		})

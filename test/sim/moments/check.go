@@ -92,7 +92,7 @@ func Check(ctx context.Context, o Options) error {
 // checker checks one store.
 type checker struct {
 	Options
-	store *archive.Store
+	store *archive.StoreBackup
 	from  *source.Source
 
 	newest  string          // the timeline of the newest moment

@@ -151,7 +151,7 @@ func TestOvertaken(t *testing.T) {
 		"two restores":           {timeline(archive.Restored, 3, 4), timeline(archive.Restored, 7, 9), false},
 		"a restore follows":      {timeline(archive.First, 1, 2), timeline(archive.Restored, 1, 9), false},
 	} {
-		store := &archive.Store{Timelines: []*archive.Timeline{c.earlier, c.later}}
+		store := &archive.StoreBackup{Timelines: []*archive.Timeline{c.earlier, c.later}}
 		if earlier, later := isOvertaken(store, c.earlier), isOvertaken(store, c.later); earlier != c.want || later {
 			t.Errorf("%s: got %v and %v, want %v and false", name, earlier, later, c.want)
 		}

@@ -71,7 +71,7 @@ func (c *checker) spansEver(ctx context.Context) (spans []source.Span, _ error) 
 }
 
 // isOvertaken reports whether a later leader has begun the backup too, because the first base of t had not arrived when it listed the place.
-func isOvertaken(store *archive.Store, t *archive.Timeline) bool {
+func isOvertaken(store *archive.StoreBackup, t *archive.Timeline) bool {
 	return slices.ContainsFunc(store.Timelines, func(later *archive.Timeline) bool {
 		sameStart := t.Reason == archive.First || t.Reason == archive.Restored && later.Began.Revision == t.Began.Revision
 		return later.Reason == t.Reason && sameStart && later.Reached.Revision > t.Reached.Revision

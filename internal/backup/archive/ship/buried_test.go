@@ -262,7 +262,7 @@ func TestClonesInOneTimeline(t *testing.T) {
 }
 
 // inSomeTimeline checks that one of the timelines ends with the server's state.
-func (s *server) inSomeTimeline(store *archive.Store) {
+func (s *server) inSomeTimeline(store *archive.StoreBackup) {
 	s.t.Helper()
 	for _, line := range store.Timelines {
 		if line.End() == s.data.Index().End {

@@ -27,7 +27,7 @@ type clock struct {
 }
 
 // observe notes the wall clock's time.
-func (c *clock) observe(wall time.Time, store *archive.Store, period time.Duration) {
+func (c *clock) observe(wall time.Time, store *archive.StoreBackup, period time.Duration) {
 	wasSetAfterBoot := c.corrected != 0 && wall.UnixMilli() >= c.corrected
 	if c.first.IsZero() || wasSetAfterBoot {
 		// The jump may have happened before this start. So the first period trusts only the time that the backup proves.

@@ -31,7 +31,7 @@ const (
 )
 
 // window returns the times that a retention wants of the i-th timeline. keepFor is at least Options.KeepFor.
-func (k *keeper) window(store *archive.Store, i int, keepFor time.Duration) window {
+func (k *keeper) window(store *archive.StoreBackup, i int, keepFor time.Duration) window {
 	wall := k.wall()
 	now := k.clock.now(wall)
 	if keepFor > k.opts.KeepFor {
@@ -46,7 +46,7 @@ func (k *keeper) window(store *archive.Store, i int, keepFor time.Duration) wind
 //
 // This server may be a copy that an operator has started with a short retention. So it must not apply that retention to the timeline of
 // another server, which may be production's.
-func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
+func (k *keeper) retentions(store *archive.StoreBackup, own *archive.Timeline) map[*archive.Timeline]time.Duration {
 	yielding := false
 	if own != nil {
 		yielding = k.yieldToLongerRetention(own)
@@ -103,7 +103,7 @@ func (k *keeper) yieldToLongerRetention(own *archive.Timeline) bool {
 const yieldListings = 3
 
 // expire removes the moments that are older than their retention. own is the server's own timeline, and may be nil.
-func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.Timeline) error {
+func (k *keeper) expire(ctx context.Context, store *archive.StoreBackup, own *archive.Timeline) error {
 	if k.opts.KeepFor == 0 {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 //
 // A restore gives up those writes, so they are not buried for this server. But the restore may have been a drill, and this server may be
 // the drill's copy. So the timelines stay until the restored store has replaced the other server for a whole retention.
-func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
+func (k *keeper) buriedForOthers(ctx context.Context, store *archive.StoreBackup, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
 	lastRestore := int64(0) // the number of its timeline
 	for _, t := range store.Timelines {
 		if t.Reason == archive.Restored {
@@ -177,7 +177,7 @@ func (k *keeper) buriedForOthers(ctx context.Context, store *archive.Store, rete
 }
 
 // replaced reports whether a newer timeline than the i-th can take its place.
-func (k *keeper) replaced(ctx context.Context, store *archive.Store, i int, wanted window) bool {
+func (k *keeper) replaced(ctx context.Context, store *archive.StoreBackup, i int, wanted window) bool {
 	newer := store.Timelines[:i]
 	cutoff := k.clock.nowIn(newer, k.wall(), k.opts.KeepFor) - k.opts.KeepFor.Milliseconds()
 	for _, t := range newer {

@@ -160,7 +160,7 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 
 // checkListing compares the listing with the cursor, which is older, and stores the notes and claims that the listing calls for.
 // It returns the cursor's timeline, or nil if nothing may be merged or removed in this round.
-func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *cursor) (*archive.Timeline, error) {
+func (k *keeper) checkListing(ctx context.Context, store *archive.StoreBackup, c *cursor) (*archive.Timeline, error) {
 	t := c.in(store)
 	if t == nil {
 		k.vanished()
@@ -192,7 +192,7 @@ func (k *keeper) checkListing(ctx context.Context, store *archive.Store, c *curs
 }
 
 // cursorOutdated reports whether another server's uploads require the uploader to look for the end of its chain again.
-func (k *keeper) cursorOutdated(ctx context.Context, store *archive.Store, c *cursor, ix *mvcc.Index) bool {
+func (k *keeper) cursorOutdated(ctx context.Context, store *archive.StoreBackup, c *cursor, ix *mvcc.Index) bool {
 	own, top := c.in(store), store.Timelines[0]
 	head := own.Head()
 	onChain := head.End == c.end || slices.ContainsFunc(head.Logs, func(o *archive.Object) bool { return o.From == c.end })
@@ -212,7 +212,7 @@ func (k *keeper) cursorOutdated(ctx context.Context, store *archive.Store, c *cu
 //
 // A loose end is usually a duplicate from another server of this store, and is removed after a merge. But it may have the only copy of a
 // clone's writes. So this comparison comes before any merge or removal. After a fork both clones begin a new timeline.
-func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) (bool, error) {
+func (k *keeper) noteFork(ctx context.Context, store *archive.StoreBackup, t *archive.Timeline, ix *mvcc.Index) (bool, error) {
 	if t.IsForked() {
 		return true, nil
 	}
@@ -231,7 +231,7 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 
 // keepNewest writes a higher claim if this server's timeline is not the newest one. Otherwise a restore would choose another history than
 // the one that runs.
-func (k *keeper) keepNewest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+func (k *keeper) keepNewest(ctx context.Context, store *archive.StoreBackup, t *archive.Timeline) error {
 	k.quiet++
 	top := store.Timelines[0]
 	// An earlier leader has sent a claim with the same number, and it has arrived late. No base follows it, so there is no rival.

@@ -49,7 +49,7 @@ func outdatedLineageNotes(t *archive.Timeline) []*archive.Object {
 //
 // A process that is cloned with its memory goes on in the same generation. The lineage then says that this store has the clone's writes,
 // and their timeline could expire. The log disproves that only until the position is scrubbed, so the note keeps the proof.
-func (s *Shipper) noteClones(ctx context.Context, store *archive.Store, ix *mvcc.Index) error {
+func (s *Shipper) noteClones(ctx context.Context, store *archive.StoreBackup, ix *mvcc.Index) error {
 	l := ix.Lineage()
 	for _, t := range store.Timelines {
 		if !standingOf(t, ix).Proven() {

@@ -18,7 +18,7 @@ import (
 // that of the server's own timeline, which may lag.
 //
 // It first stores in notes what only this server's log can prove. A restore has no log, and must come to the same result.
-func (s *Shipper) reviewBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
+func (s *Shipper) reviewBuried(ctx context.Context, store *archive.StoreBackup, own *archive.Timeline, ix *mvcc.Index) error {
 	if err := s.noteClones(ctx, store, ix); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s *Shipper) reviewBuried(ctx context.Context, store *archive.Store, own *a
 }
 
 // reportRival reports that another timeline was the newest one a short while ago. causes lists what cannot be cured while that lasts.
-func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline, causes ...condition.Name) {
+func (s *Shipper) reportRival(store *archive.StoreBackup, other *archive.Timeline, causes ...condition.Name) {
 	s.update(func(st *state) { st.rival = true })
 	c := condition.Condition{
 		Name: condition.BackupRival, Causes: causes,
@@ -87,7 +87,7 @@ func (s *Shipper) endReports() {
 //
 // A store without a backup follows the other stores of the place, because it may be one of them, restored from a snapshot. If the place has
 // no store, it follows the snapshots.
-func (s *Shipper) checkEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
+func (s *Shipper) checkEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.StoreBackup, own *archive.Timeline) (err error) {
 	encrypted, what := false, "the continuous backup is"
 	switch {
 	case len(s.opts.Recipients) > 0 || s.opts.Unencrypted:
@@ -96,7 +96,7 @@ func (s *Shipper) checkEncryption(ctx context.Context, catalog *archive.Catalog,
 	case store != nil:
 		encrypted = store.Encrypted()
 	case len(catalog.Stores) > 0 || s.opts.SnapshotsEncrypted == nil:
-		encrypted = slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
+		encrypted = slices.ContainsFunc(catalog.Stores, (*archive.StoreBackup).Encrypted)
 	default:
 		what = "the snapshots in the destination are"
 		if encrypted, err = s.opts.SnapshotsEncrypted(ctx); err != nil {

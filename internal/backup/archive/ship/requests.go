@@ -41,7 +41,7 @@ func (s *Shipper) newListing(began time.Time, catalog *archive.Catalog, c *curso
 }
 
 // in returns the cursor's timeline, if its chain reaches the cursor. The store may be nil.
-func (c *cursor) in(store *archive.Store) *archive.Timeline {
+func (c *cursor) in(store *archive.StoreBackup) *archive.Timeline {
 	if store == nil {
 		return nil
 	}

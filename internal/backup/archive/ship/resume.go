@@ -72,7 +72,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	}
 	id := archive.StoreIDOf(ix)
 	store := catalog.Store(id)
-	hasOthers := slices.ContainsFunc(catalog.Stores, func(s *archive.Store) bool { return s != store })
+	hasOthers := slices.ContainsFunc(catalog.Stores, func(s *archive.StoreBackup) bool { return s != store })
 	if hasOthers && !u.warned {
 		u.warned = true
 		u.logger.Warn("the destination has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
@@ -130,7 +130,7 @@ func (u *uploader) sharedMark(ctx context.Context) (int64, error) {
 //
 // On a shared log, another server may upload and then scrub at any time. The old listing then shows a gap that does not exist, and this
 // server would begin a timeline for nothing.
-func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, before int64) error {
+func (u *uploader) stillCurrent(ctx context.Context, store *archive.StoreBackup, before int64) error {
 	now, err := u.sharedMark(ctx)
 	if err != nil || store == nil {
 		return err
@@ -144,7 +144,7 @@ func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, befor
 }
 
 // takeCharge makes a timeline that the log continues the newest one, and reports what the store lacks.
-func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) error {
+func (u *uploader) takeCharge(ctx context.Context, store *archive.StoreBackup, t *archive.Timeline, ix *mvcc.Index) error {
 	if err := u.noteSettings(ctx, store, t); err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 }
 
 // noteSettings tells other servers how this one keeps its timeline, unless the timeline says so already.
-func (s *Shipper) noteSettings(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+func (s *Shipper) noteSettings(ctx context.Context, store *archive.StoreBackup, t *archive.Timeline) error {
 	o := store.NewNote(t, archive.Writer)
 	o.To, o.Settings = drivers.End{}, s.settings()
 	if noted, ok := t.Settings(); ok && noted == o.Settings {
@@ -205,7 +205,7 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 
 // findContinued returns the newest timeline that the log continues. If there is none, it returns the reason for a new timeline. The newest
 // timeline with a usable span decides that reason. The store may be nil.
-func (s *Shipper) findContinued(ctx context.Context, store *archive.Store, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
+func (s *Shipper) findContinued(ctx context.Context, store *archive.StoreBackup, ix *mvcc.Index) (*archive.Timeline, archive.Reason, error) {
 	reason := archive.First
 	if store == nil {
 		return nil, reason, nil
@@ -294,7 +294,7 @@ func (u *uploader) report(reason archive.Reason) {
 }
 
 // prepareTimeline claims a timeline, and writes its notes. After a failure it uses the same timeline again.
-func (u *uploader) prepareTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) error {
+func (u *uploader) prepareTimeline(ctx context.Context, id archive.StoreID, store *archive.StoreBackup, reason archive.Reason) error {
 	u.update(func(st *state) { st.unchained = true })
 	u.report(reason)
 	store, err := u.claimTimeline(ctx, id, store, reason)
@@ -343,9 +343,9 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive
 }
 
 // claimTimeline sets u.begun. It returns the store's backup with that timeline.
-func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*archive.Store, error) {
+func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store *archive.StoreBackup, reason archive.Reason) (*archive.StoreBackup, error) {
 	if store == nil {
-		store = &archive.Store{ID: id}
+		store = &archive.StoreBackup{ID: id}
 	}
 	next := archive.TimelineID{Number: 1, Tag: rand.Uint32()}
 	if len(store.Timelines) > 0 {

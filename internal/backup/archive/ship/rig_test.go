@@ -161,7 +161,7 @@ func (p *place) uploads() int {
 }
 
 // store returns the only store of the place.
-func (p *place) store(t *testing.T) *archive.Store {
+func (p *place) store(t *testing.T) *archive.StoreBackup {
 	t.Helper()
 	s, err := got(archive.List(t.Context(), p)).Choose("")
 	if err != nil {

@@ -74,7 +74,7 @@ func outOfReach(err error) bool {
 
 // trackStall updates keeper.stall and keeper.soon from a listing. It reports whether the backup has stood still for too long, while it
 // lacked changes. The store may be nil.
-func (k *keeper) trackStall(store *archive.Store, ix *mvcc.Index, listed time.Time) bool {
+func (k *keeper) trackStall(store *archive.StoreBackup, ix *mvcc.Index, listed time.Time) bool {
 	now, limit := backupState{store: archive.StoreIDOf(ix)}, 2*k.opts.Interval+lateUpload
 	lacks := ix.Rev > 1
 	switch {

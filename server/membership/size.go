@@ -1,4 +1,4 @@
-package selfmanage
+package membership
 
 import (
 	"context"
